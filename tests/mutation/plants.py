@@ -1490,8 +1490,8 @@ PLANTS: Final = (
     Plant(
         "V6: a shard gives up slots that it has not frozen",
         "state/tables/sharding.py",
-        "return changed & ~self._moving_bits if self.is_undecided else changed",
-        "return 0",
+        "        return changed\n",
+        "        return 0\n",
         HISTORIES,
     ),
     Plant(
@@ -1675,24 +1675,24 @@ PLANTS: Final = (
     Plant(
         "shards, M2: the new map is sent before it is committed",
         "features/shards/coordinator.py",
-        "            own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n",
-        "            own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n"
-        "            directory.send([envelope.node], MapNews(known.finished(move.id)))\n",
+        "            self._own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n",
+        "            self._own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n"
+        "            self._directory.to_leader(finished.by_name[move.target], MapNews(finished))\n",
         (SHARDS,),
     ),
     Plant(
         "shards, M3: a new leader of the source begins a complete import again",
         "state/machine/shards/effects.py",
-        " or (state is not None and state.is_complete):",
-        ":",
+        "if state is not None and state.is_complete:",
+        "if False:",
         (SHARDS,),
         also=(("features/shards/importer.py", "imported.is_complete or (part.attempt", "(part.attempt"),),
     ),
     Plant(
         "shards, M4: the slots are frozen only when few changes are left",
         "features/shards/export.py",
-        " or has_given_up)",
-        ")",
+        "if backlog.copied_again > max(backlog.copied, CATCH_UP_MIN):",
+        "if False:",
         (SHARDS,),
     ),
     Plant(

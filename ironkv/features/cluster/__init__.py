@@ -1,12 +1,15 @@
 """Cluster: shows the members and their roles in the forms that clients expect, and changes the members.
 
-All forms derive from one `status.RaftStatus`, so they agree. It is this node's knowledge, and may be stale.
+All these forms are derived from one `status.RaftStatus`, so they agree with each other. They show what this
+node knows, without asking the leader, and may therefore be stale.
 
-Read in this order:
-    status     the typed state of Raft and of the members
+Read the files in this order:
+
+    status     the state of Raft and of the members
     raft       RAFT, IronKV's own commands
     roles      ROLE, and the sections of INFO
-    peers      the members as one master and its replicas, for the next two
+    peers      the members as one master and its replicas, for the next two files
     cluster    CLUSTER, for clients of Redis Cluster
     sentinel   SENTINEL, for clients of Redis Sentinel
+    standby    how far a standby lags behind
 """

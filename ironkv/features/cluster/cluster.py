@@ -1,7 +1,8 @@
 """CLUSTER and ASKING: describe the cluster as a Redis Cluster, for clients that support one.
 
-The leader of a shard owns its slots, and the followers are its replicas. Without shards it owns all 16,384.
-A node presents itself as part of a Redis Cluster only with on_follower_write = "redirect".
+The leader of each shard appears as the master that owns the shard's slots, and the followers as its replicas.
+A cluster without shards appears as one master with all 16,384 slots. These commands are available only with
+on_follower_write = "redirect". In the other modes, a node presents itself as a standalone Redis.
 """
 
 from __future__ import annotations
@@ -83,20 +84,26 @@ class ClusterCommands(Feature):
         """
         flags = ["myself"] if peer.is_me else []
         flags.append("master" if peer.is_master else "slave")
-        if not (peer.online or peer.is_me):
+        if not peer.is_reachable:
             flags.append("fail?")
-        name = "" if _is_address(peer.host) else f",{peer.host}"
+        address = f"{peer.host}:{peer.port}@{peer.cluster_port}"
+        if not _is_address(peer.host):
+            address += f",{peer.host}"
+        master_id = "-"
+        if not peer.is_master and shard.master is not None:
+            master_id = shard.master.id.decode()
         words = [
             peer.id.decode(),
-            f"{peer.host}:{peer.port}@{peer.cluster_port}{name}",
+            address,
             ",".join(flags),
-            "-" if peer.is_master or shard.master is None else shard.master.id.decode(),
-            "0",
-            "0",
-            str(shard.term),
-            "connected" if peer.online or peer.is_me else "disconnected",
-            *([format_ranges(shard.slots, " ")] if peer.is_master and shard.slots else []),
+            master_id,
+            "0",  # ping-sent
+            "0",  # pong-recv
+            str(shard.term),  # config-epoch
+            "connected" if peer.is_reachable else "disconnected",
         ]
+        if peer.is_master and shard.slots:
+            words.append(format_ranges(shard.slots, " "))
         return " ".join(words).encode()
 
     def _known(self) -> list[ShardView]:
@@ -114,10 +121,13 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|SLOTS")
     def slots(self, client: Client, args: Args) -> Reply:
-        """Reply with each range, its owner and the reachable replicas. Before any leader it is empty."""
+        """Reply with each range of slots, its master and its reachable replicas.
+
+        The slots of a shard are left out until the shard has had its first leader.
+        """
         ranges: dict[int, Reply] = {}
         for shard in self._known():
-            shown = [peer for peer in shard.peers if peer.is_master or peer.is_me or peer.online]
+            shown = [peer for peer in shard.peers if peer.is_master or peer.is_reachable]
             nodes: list[Reply] = [[peer.host.encode(), peer.port, peer.id, []] for peer in shown]
             if shard.master is not None:
                 ranges |= {first: [first, last, *nodes] for first, last in shard.slots}
@@ -135,7 +145,13 @@ class ClusterCommands(Feature):
         ]
 
     def _node(self, peer: Peer) -> Reply:
-        loading = peer.is_me and self.group.loading
+        """Describe a node for CLUSTER SHARDS."""
+        if peer.is_me and self.group.loading:
+            health = b"loading"
+        elif peer.is_reachable:
+            health = b"online"
+        else:
+            health = b"failed"
         shown: dict[Reply, Reply] = {
             b"id": peer.id,
             b"port": peer.port,
@@ -147,7 +163,7 @@ class ClusterCommands(Feature):
         return shown | {
             b"role": b"master" if peer.is_master else b"replica",
             b"replication-offset": peer.offset,
-            b"health": b"loading" if loading else b"online" if peer.online or peer.is_me else b"failed",
+            b"health": health,
         }
 
     @serves("CLUSTER|NODES")
@@ -157,9 +173,10 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|INFO")
     def info(self, client: Client, args: Args) -> Reply:
-        """Reply with the cluster's state. `cluster_state` is `fail` while no slot has a known leader.
+        """Reply with the state of the cluster. `cluster_state` is `fail` only if no slot has a known leader.
 
-        Shards fail alone, as with `cluster-require-full-coverage no`. ioredis sends nothing after `fail`.
+        One failed shard does not fail the cluster, as in Redis with `cluster-require-full-coverage no`.
+        Otherwise ioredis, which sends nothing after `fail`, would stop using the healthy shards as well.
         """
         shards = self._known()
         owners = [shard for shard in shards if shard.master is not None and shard.slots]
@@ -180,10 +197,10 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|LINKS")
     def links(self, client: Client, args: Args) -> Reply:
-        """Reply with a map for the connection to each other node, and next to it for that from the node.
+        """Reply with two maps for each other node: one for the connection to it, and one for that from it.
 
-        A node also accepts a connection for probes (`replication.peers.probes`). Only the fuller of the two
-        is shown.
+        A node also accepts a second connection from each peer, for probes (`replication.peers.probes`). Redis
+        has only one in each direction, so the connection with more unsent bytes is shown.
         """
         self._check_enabled()
         fullest_last = sorted(self.group.links.view(), key=lambda link: (link.unsent, -link.made_ms))
@@ -218,11 +235,12 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|COUNTKEYSINSLOT")
     def count_keys(self, client: Client, args: Args) -> Reply:
-        """CLUSTER COUNTKEYSINSLOT slot: count this node's keys, with expired ones not yet deleted."""
+        """CLUSTER COUNTKEYSINSLOT slot: count this node's keys, including expired ones not yet deleted."""
         self._check_enabled()
         return len(self._keys(_slot(args[2], "ERR Invalid slot")))
 
     def _keys(self, slot: int) -> Collection[bytes]:
+        """Return the keys of a slot. Keys that are still arriving or are left over from a move are hidden."""
         database = self.keyspace.database(0)
         return database.values[slot] if database.owned[slot] else ()
 
@@ -273,7 +291,7 @@ class ClusterCommands(Feature):
     def count_failure_reports(self, client: Client, args: Args) -> Reply:
         """CLUSTER COUNT-FAILURE-REPORTS node-id: reply 1 if this node cannot reach that node, else 0."""
         peer = self._named(args[2])[1]
-        return int(not (peer.online or peer.is_me))
+        return int(not peer.is_reachable)
 
     @serves("CLUSTER|HELP")
     def cluster_help(self, client: Client, args: Args) -> Reply:
@@ -308,7 +326,7 @@ def _number_of_slot(text: bytes) -> int:
 
 
 def _parse_order(words: Args) -> tuple[int, bool]:
-    """Parse metric [LIMIT limit] [ASC | DESC] -> (maximum slots, descending). Raises CommandError."""
+    """Parse `metric [LIMIT limit] [ASC | DESC]` into (maximum slots, descending). Raises CommandError."""
     if words[0].upper() != b"KEY-COUNT":
         raise CommandError("ERR Unrecognized sort metric for ORDERBY.")
     maximum: int | None = None

@@ -1,7 +1,7 @@
-"""Peers: the nodes as Redis Cluster and Sentinel clients expect them, one master and its replicas.
+"""Peers: the nodes as clients of Redis Cluster and Sentinel expect them, one master and its replicas.
 
-While no leader is known, the last one is shown as master. Redis does the same until a failover has ended.
-Clients that find no owner of the slots give up. Clients that cannot reach the owner retry.
+During an election, the previous leader is still shown as master, as Redis does until a failover has ended.
+This matters to clients: they retry if they cannot reach the owner of a slot, but give up if it has no owner.
 """
 
 from __future__ import annotations
@@ -31,17 +31,22 @@ class Peer(NamedTuple):
     """Index of the newest log entry that the node is known to have, 0 if unknown."""
     lag_ms: int
 
+    @property
+    def is_reachable(self) -> bool:
+        """Whether the node is this one, or is known to be online."""
+        return self.online or self.is_me
+
 
 class ShardView(NamedTuple):
-    """Shard as this node sees it. A cluster without shards is one that owns all slots."""
+    """A shard as this node sees it. A cluster without shards appears as one shard that owns all slots."""
 
     name: str
     slots: Ranges
     term: int
     peers: list[Peer]
-    """Its nodes, with the master first if there ever was one."""
+    """The nodes of the shard. The master comes first, unless the shard has never had a leader."""
     is_up: bool
-    """Whether it is known to have a leader."""
+    """Whether the shard is known to have a leader now."""
 
     @property
     def master(self) -> Peer | None:
@@ -58,30 +63,33 @@ def shard_id(cluster: str) -> bytes:
 
 
 def own_view(group: Group) -> ShardView:
-    """Return this node's own cluster."""
+    """Return this node's own cluster as a shard that owns all slots."""
     term = raft_status(group).term
     return ShardView(group.settings.cluster.name, ALL_SLOTS, term, peers(group), has_leader(group))
 
 
 def peers(group: Group) -> list[Peer]:
-    """Return all nodes, with the master first if there ever was one."""
+    """Return the nodes of this cluster. The master comes first, unless no leader was ever known."""
     settings = group.settings
     raft = raft_status(group)
     me = settings.node.id
-    master = me if is_master(group) else raft.leader or raft.last_leader
+    if is_master(group):
+        master: str | None = me
+    else:
+        master = raft.leader or raft.last_leader
     found = [
         Peer(
-            member.id,
-            node_id(settings.cluster.name, member.id),
-            member.host,
-            member.port,
-            member.cluster_port,
-            member.id == me,
-            member.id == master,
-            member.vote == "voter",
-            member.online,
-            raft.applied if member.id == me else member.match or 0,
-            member.lag_ms or 0,
+            name=member.id,
+            id=node_id(settings.cluster.name, member.id),
+            host=member.host,
+            port=member.port,
+            cluster_port=member.cluster_port,
+            is_me=member.id == me,
+            is_master=member.id == master,
+            votes=member.vote == "voter",
+            online=member.online,
+            offset=raft.applied if member.id == me else (member.match or 0),
+            lag_ms=member.lag_ms or 0,
         )
         for member in raft.nodes
     ]

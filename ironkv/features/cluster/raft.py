@@ -38,10 +38,7 @@ class RaftCommands(Feature):
 
     @serves("RAFT|MEMBERS")
     def members(self, client: Client, args: Args) -> Reply:
-        """Reply with a map for each member.
-
-        `status.Member` describes the fields.
-        """
+        """Reply with a map for each member. `status.MemberStatus` describes the fields."""
         return [_described(member) for member in raft_status(self.group).nodes]
 
     @serves("RAFT|TRANSFER")
@@ -56,7 +53,7 @@ class RaftCommands(Feature):
 
     @serves("RAFT|ADD")
     def add(self, client: Client, args: Args) -> Reply:
-        """RAFT ADD id host port cluster_port [STANDBY]: reply OK once it is a member at this address."""
+        """RAFT ADD id host port cluster_port [STANDBY]: reply OK once the node is a member."""
         if len(args) > 7:
             raise SyntaxFault
         return change_members(self.group, args[1:])

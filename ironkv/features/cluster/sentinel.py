@@ -1,7 +1,9 @@
 """SENTINEL commands: every node answers on its client port like a Sentinel that monitors this cluster.
 
-The master has two names: the cluster's name, and `mymaster`. When the leader changes, each node publishes
-`+switch-master` to its own subscribers. Valkey calls the master a primary in the names of its commands.
+Clients may ask for the master by the cluster's name or by `mymaster`, the name in most examples. When the
+leader changes, each node publishes `+switch-master` to its own subscribers. The subcommands with PRIMARY in
+their names are Valkey's aliases.
+
 https://redis.io/docs/latest/operate/oss_and_stack/management/sentinel/
 """
 
@@ -30,8 +32,7 @@ class Sentinel(Feature):
 
     def _described(self, name: bytes, peer: Peer, role: str, flags: list[str]) -> dict[Reply, Reply]:
         """Return the fields that masters, replicas and Sentinels have in common."""
-        online = peer.online or peer.is_me
-        if not online:
+        if not peer.is_reachable:
             flags = [*flags, "s_down", "disconnected"]
         return {
             b"name": name,
@@ -60,7 +61,10 @@ class Sentinel(Feature):
 
     @serves("SENTINEL|GET-PRIMARY-ADDR-BY-NAME", "SENTINEL|GET-MASTER-ADDR-BY-NAME")
     def get_master(self, client: Client, args: Args) -> Reply:
-        """SENTINEL GET-MASTER-ADDR-BY-NAME master-name: null while no leader is known, so clients retry."""
+        """SENTINEL GET-MASTER-ADDR-BY-NAME master-name: reply with the leader's host and port.
+
+        While no leader is known, the reply is null, which makes clients ask again.
+        """
         if args[2] not in master_names(self.settings) or not has_leader(self.group):
             return NULL_ARRAY
         master = peers(self.group)[0]
@@ -88,11 +92,15 @@ class Sentinel(Feature):
         """SENTINEL REPLICAS master-name."""
         self._check_name(args[2])
         found = peers(self.group)
-        host, port = (found[0].host, found[0].port) if found and found[0].is_master else ("?", 0)
+        host = "?"
+        port = 0
+        if found and found[0].is_master:
+            host = found[0].host
+            port = found[0].port
         shown: list[Reply] = []
         for peer in found:
             if not peer.is_master:
-                link_up = has_leader(self.group) and (peer.online or peer.is_me)
+                link_up = has_leader(self.group) and peer.is_reachable
                 described = self._described(f"{peer.host}:{peer.port}".encode(), peer, "slave", [])
                 described |= {
                     b"role-reported": b"slave",
@@ -116,7 +124,7 @@ class Sentinel(Feature):
         """SENTINEL CKQUORUM master-name: check that this node and the nodes it reaches are a majority."""
         self._check_name(args[2])
         found = peers(self.group)
-        usable = sum(peer.votes and (peer.online or peer.is_me) for peer in found)
+        usable = sum(peer.votes and peer.is_reachable for peer in found)
         if usable < _quorum(found):
             raise CommandError(
                 f"NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the majority "

@@ -1,8 +1,11 @@
-"""Standby: measures how far a member that stays a learner is behind the cluster.
+"""Standby: measures how far a standby lags behind the cluster. A standby is a member that stays a learner.
 
-The standby runs ReadIndex rounds, one after the other. When one ends, its state has every write that was
-acknowledged before the round began. So the age of that beginning is an upper bound of the lag. It needs no
-common clock, and it keeps growing while the leader is out of reach.
+The standby runs one ReadIndex round after another. When a round succeeds, the standby has every write that
+was acknowledged before the round began. So the time since the start of that round is an upper bound of the
+lag.
+
+Comparing log indexes would not do: a standby that is cut off hears of no new entries, and would report no
+lag. This measure keeps growing while the leader is unreachable, and needs no synchronized clocks.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ ASK_EVERY_S: Final = 0.25
 
 
 class Standby(Feature):
-    """Lag of this node, while it is a standby."""
+    """Measures and reports the lag of this node while it is a standby."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
@@ -33,17 +36,19 @@ class Standby(Feature):
 
     @property
     def lag_ms(self) -> int | None:
-        """Age of the oldest acknowledged write that this node may lack; None if it is not a standby."""
+        """Upper bound of the age of any acknowledged write that this node lacks; None if it is no standby."""
         if not self.is_active:
             return None
-        if self._current_ms is None:  # it has not reached a leader since its start
+        if self._current_ms is None:
+            # No round has succeeded since the start. Fall back on the age of the last applied entry.
             return max(self.group.clock_us() // 1000 - self.keyspace.stamp_ms, 0)
         return int(self.group.scheduler.steady_ms() - self._current_ms)
 
     def _ask(self) -> None:
         if self._is_asking or not self.is_active:
             return
-        self._is_asking, began_ms = True, self.group.scheduler.steady_ms()
+        self._is_asking = True
+        began_ms = self.group.scheduler.steady_ms()
 
         def ended(is_current: bool) -> None:
             self._is_asking = False

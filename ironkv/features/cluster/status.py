@@ -20,11 +20,12 @@ class MemberStatus(NamedTuple):
     """`voter`, `learner`, `standby`, or `leaving` during a change of voters."""
     role: str
     match: int | None
-    """Index of the newest log entry that it is known to have."""
+    """Index of the newest log entry that the member is known to have."""
     lag_ms: int | None
+    """Time since the leader last heard from the member."""
     online: bool
     offline_since: int | None
-    """Unix time in seconds at which this node lost its connection; None if it has one, or never had."""
+    """Unix time in seconds at which the connection to the member was lost; None if it is up, or never was."""
 
 
 class RaftStatus(NamedTuple):
@@ -50,7 +51,11 @@ class RaftStatus(NamedTuple):
 
 
 def raft_status(group: Group) -> RaftStatus:
-    """Return the state of Raft. While the node loads, the log may still change the members."""
+    """Return the state of Raft on this node.
+
+    While the node is loading, there is no Raft core yet. The figures then come from the journal, and the list
+    of members is provisional, because entries that are not replayed yet may change it.
+    """
     addresses = group.address_book.clients
     if group.loading:
         journal = group.persistence.journal
@@ -98,6 +103,7 @@ def is_transferring(group: Group) -> bool:
 
 
 def _configured_member(group: Group, name: str) -> MemberStatus:
+    """Return a member with only its address known, and defaults for all that the Raft core would tell."""
     book = group.address_book
     host, port = book.clients[name]
     is_me = name == group.settings.node.id
@@ -115,13 +121,20 @@ def _vote(rules: Configuration, name: str) -> str:
 def _member(group: Group, name: str) -> MemberStatus:
     core = group.driver.core
     is_me = name == group.settings.node.id
-    follower = core.followers.get(name)
-    rules = core.configuration
+    role = "leader" if name == core.leader else "follower"
+    match = None
+    lag_ms = None
+    if follower := core.followers.get(name):  # only a leader has followers
+        match = follower.match
+        lag_ms = int(clock.boot_ms() - follower.heard)
+    if is_me:
+        role = core.role.name.lower()
+        match = core.last_index
     return _configured_member(group, name)._replace(
-        vote=_vote(rules, name),
-        role=core.role.name.lower() if is_me else "leader" if name == core.leader else "follower",
-        match=core.last_index if is_me else follower.match if follower else None,
-        lag_ms=int(clock.boot_ms() - follower.heard) if follower else None,
+        vote=_vote(core.configuration, name),
+        role=role,
+        match=match,
+        lag_ms=lag_ms,
         online=is_me or group.links.online(name),
         offline_since=group.peer_events.lost_at.get(name),
     )

@@ -1,4 +1,12 @@
-"""Importer: runs a link with the source on the leader, logs what arrives, and reports the progress."""
+"""Importer: keeps a link to the source open on the leader, logs what arrives, and reports the progress.
+
+A part takes this way: the link's thread posts it to the event loop, where it joins `_waiting`. Once there is
+memory for it, it is submitted and moves to `_sent`. When its entry has been applied, `deliver` tells the
+link, which may then acknowledge the offset to the source.
+
+After any failure, the importer closes the link and forgets the waiting parts. The next link starts from the
+position in the replicated state, so nothing is lost or applied twice.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +41,14 @@ from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables import feature_level
-from ironkv.state.tables.migration import Phase
+from ironkv.state.tables.migration import Migration, Phase
 
 log = logging.getLogger(__name__)
 
 RETRY_S: Final = 0.5
+"""Seconds between the end of a link and the next connection to the source."""
 RETRY_TRANSFER_S: Final = 5.0
-"""Seconds before the next connection to the source. Each new transfer costs the source a fork."""
+"""The same after a failed transfer. It is longer, because the source has to fork for each new transfer."""
 NO_MEMORY: Final = "the leader's machine has too little memory for the data of the source"
 
 
@@ -49,8 +58,10 @@ class MigrationProgress(NamedTuple):
     link: str
     """`up`, `transfer` or `down`."""
     trouble: str
+    """Why the last link has ended or no link can be opened; empty while data arrives."""
     offset: int
     lag_s: float
+    """Seconds for which the oldest uncommitted part has waited, or for which the stream has been down."""
     bytes: int = 0
     total_bytes: int = 0
     total_keys: int = 0
@@ -69,7 +80,7 @@ def _without_functions(received: Received) -> list[Any]:
 
 
 class RedisImporter(Feature, ReplyReceiver):
-    """Importer of the data of a Redis server (IRONKV FOLLOW). It receives the replies to its own entries."""
+    """The feature behind IRONKV FOLLOW. It is also the `ReplyReceiver` of the entries that it submits."""
 
     def __init__(self, server: Server, scripts: Scripts, pubsub: PubSub) -> None:
         Feature.__init__(self, server)
@@ -81,11 +92,13 @@ class RedisImporter(Feature, ReplyReceiver):
         self._trouble = ""
         """Reason why the last link ended."""
         self._waiting: deque[tuple[bytes, Received, float]] = deque()
-        """Parts of the link that are not logged yet, each with its token and the time of its arrival."""
+        """Parts that are not submitted yet, each with its transfer's token and its monotonic time of arrival.
+        """
         self._sent: deque[tuple[SourceLink, Received, float]] = deque()
-        """Parts on their way through the log, each with its link and the monotonic time of its arrival."""
+        """Parts that are submitted but not applied yet, each with its link and its monotonic time of arrival.
+        """
         self._heard_s = time.monotonic()
-        """Monotonic time at which the last link had its newest data."""
+        """Monotonic time at which the previous link last received data."""
         self.route(self._run_follow, lambda command: command.name == "IRONKV|FOLLOW")
         self.group.cron.every(STORAGE_INTERVAL_S, self.check)
         self._resealing = ReplyReceiver()
@@ -93,7 +106,10 @@ class RedisImporter(Feature, ReplyReceiver):
             self.group.cron.every(STORAGE_INTERVAL_S, self.reseal)
 
     def _run_follow(self, client: Client, command: Command, args: Args) -> bool:
-        """Run IRONKV FOLLOW. Its password is sealed before the request is logged or forwarded."""
+        """Run IRONKV FOLLOW.
+
+        The password is sealed first, so that it is not logged or forwarded in the clear.
+        """
         try:
             seal_password(args, self.group.links.secret)
         except CommandError as error:
@@ -103,23 +119,34 @@ class RedisImporter(Feature, ReplyReceiver):
         return self.server.writes.run(client, command, args)
 
     def check(self) -> None:
-        """Start or end the link as the state and the role of this node require."""
+        """Open or close the link, as the state of the migration and the role of this node require."""
         group = self.group
         state = self.keyspace.migration
         link = self._link
-        wanted = group.leading and state is not None and state.phase is not Phase.STOPPED
-        if link is not None:
-            if not wanted or state is None or state.number != link.state.number:
+        if not group.leading or state is None or state.phase is Phase.STOPPED:
+            if link is not None:
                 self._end(link, "")
             return
-        # A new leader knows the position once it has applied an entry of its own term.
-        ready = wanted and not self.pending and group.driver.applied_term == group.driver.core.term
-        if not ready or state is None or time.monotonic() < self._retry_at:
+        if link is not None:
+            if link.state.number != state.number:  # the link belongs to an earlier migration
+                self._end(link, "")
             return
+        # The link continues from the offset in the state, so that offset must be final. It is not while parts
+        # of the previous link are in flight, or while a new leader has yet to apply its predecessor's
+        # entries.
+        if self.pending or group.driver.applied_term != group.driver.core.term:
+            return
+        if time.monotonic() >= self._retry_at:
+            self._connect(state)
+
+    def _connect(self, state: Migration) -> None:
+        """Start a link in a new thread, or note in `_trouble` why that is not possible."""
+        group = self.group
         if self.keyspace.feature_level < feature_level.LEVEL:
-            # An older member may not know a form of the stream, or give it another result.
-            older = ", ".join(self.keyspace.outdated_members)
-            self._trouble = f"all members must have this version first: upgrade {older}" if older else ""
+            # A member of an older version may not know a command of the stream, or apply it differently.
+            self._trouble = ""
+            if older := ", ".join(self.keyspace.outdated_members):
+                self._trouble = f"all members must have this version first: upgrade {older}"
             return
         context = None
         if state.tls:
@@ -130,14 +157,11 @@ class RedisImporter(Feature, ReplyReceiver):
                 return
         if state.is_sealed:
             try:
-                state = replace(
-                    state,
-                    password=sealed_password.unseal(state.password, group.links.secrets),
-                    is_sealed=False,
-                )
+                password = sealed_password.unseal(state.password, group.links.secrets)
             except ValueError as error:
                 self._trouble = f"the password cannot be read, because {error}: repeat the first command"
                 return
+            state = replace(state, password=password, is_sealed=False)
         log.info("following the Redis server %s from offset %d", state.address, state.offset)
         port = group.settings.server.port
         link = SourceLink(state, context, port, secrets.token_bytes(8), self._post, self._has_ended)
@@ -148,7 +172,11 @@ class RedisImporter(Feature, ReplyReceiver):
             self._end(link, str(error))
 
     def reseal(self) -> None:
-        """Seal the password with the new cluster secret, once every node that may lead next can open that."""
+        """Seal the source's password with the new cluster secret, during a rotation of that secret.
+
+        Otherwise the password would become unreadable when the previous secret is removed. This waits until
+        all reachable nodes have the new secret, because any of them may be the next leader.
+        """
         group = self.group
         links = self.group.links
         state = self.keyspace.migration
@@ -167,14 +195,17 @@ class RedisImporter(Feature, ReplyReceiver):
                 self.server.admission.submit(self._resealing, Effects([effect]), need=Need.NOTHING)
 
     def _end(self, link: SourceLink, why: str) -> None:
+        """Close the link and schedule the next one. `why` is empty if the link has not failed."""
         link.close()
         self._link = None
         self._waiting.clear()
         if link.received:
             self._heard_s = link.heard_s
         state = self.keyspace.migration
-        repeats = why and state is not None and state.phase is Phase.TRANSFER
-        self._retry_at = time.monotonic() + (RETRY_TRANSFER_S if repeats else RETRY_S)
+        if why and state is not None and state.phase is Phase.TRANSFER:
+            self._retry_at = time.monotonic() + RETRY_TRANSFER_S
+        else:
+            self._retry_at = time.monotonic() + RETRY_S
         if why and why != self._trouble:
             address = link.state.address
             log.warning("the connection to the Redis server %s has ended: %s", address, why)
@@ -198,6 +229,7 @@ class RedisImporter(Feature, ReplyReceiver):
     # -- on the event loop
 
     def _after(self, link: SourceLink, why: str, is_final: bool) -> None:
+        """Handle the end of a link. If `is_final`, a new link would fail as well, so stop the migration."""
         if link is not self._link:
             return
         self._end(link, why)
@@ -214,13 +246,14 @@ class RedisImporter(Feature, ReplyReceiver):
                 self._log_waiting()
 
     def _log_waiting(self) -> None:
-        """Log the waiting parts in their order, up to one that must wait longer."""
+        """Log the waiting parts in order, and stop at the first one that has to wait longer."""
         while self._waiting and (link := self._link) is not None:
             try:
                 if not self._log(link, *self._waiting[0]):
                     return
             except Exception as error:
-                # No later part may be logged without this one. The next link begins at the logged offset.
+                # This part cannot be skipped, so give up the whole link. The next link asks the source for
+                # everything after the last logged offset.
                 self.group.scheduler.report(self._log_waiting, error)
                 self._end(link, NO_MEMORY if isinstance(error, MemoryError) else str(reply_for(error)))
                 return
@@ -250,23 +283,31 @@ class RedisImporter(Feature, ReplyReceiver):
         return self._write(link, received, guard, values, arrived_s, Cost(0, memory))
 
     def _waits_for_script(self) -> bool:
-        """Return whether a script runs. The waiting parts are then tried again later."""
+        """Return whether a script is running, and if so, schedule another try for the waiting parts."""
         if self._scripts.is_free:
             return False
         self.group.scheduler.call_later(0.02, self._log_waiting)
         return True
 
     def _memory_of(self, link: SourceLink, received: Received) -> int | None:
-        """Return the bytes that a part may add, if the machine has them.
+        """Return the bytes that a part may add, if the machine has that much memory.
 
-        Else return None: the part waits for the earlier ones, or the migration has stopped.
+        Return None if the part has to wait, or if it does not fit and the migration has been stopped. The
+        source has already acknowledged these writes to its clients, so a single one cannot be refused. And a
+        part that exhausts the memory after it is logged would take down every replica.
+
+        The cheap upper bound is tried first. It can be far too high, so before giving up, the writes are run
+        on a draft, which shows their real sizes.
         """
         admission = self.server.admission
         state = self.keyspace.migration
-        cost = Cost(0, received.memory, 3 * received.size) if received.memory else FREE
+        cost = FREE
+        if received.memory:  # a part of the transfer
+            cost = Cost(0, received.memory, 3 * received.size)
         writes = None
         if received.kind is EffectKind.COMMANDS and state is not None:
-            # The database matters only for estimates, and for those all earlier parts are applied.
+            # `state.database` is out of date while earlier parts are in flight. That does no harm: only
+            # estimates that depend on the state use it, and these wait until those parts are applied.
             writes = PartWrites(received.values[3], state.database)
             if writes.depend_on_state and self.pending:
                 return None
@@ -303,17 +344,22 @@ class RedisImporter(Feature, ReplyReceiver):
         if item.size > ITEM_MAX:
             self._after(link, f"a value or transaction of {item.size} bytes is too large for the log", True)
             return False
-        # `_memory_of` has found room. A second check would count values that the part frees again.
+        # `_memory_of` has already found room. Admission must not check again, because `cost` also counts
+        # values that the part itself deletes later.
         self.server.admission.submit(self, item, cost, need=Need.NOTHING)
         self._sent.append((link, received, arrived_s))
-        self.group.proposals.close_batch()  # large entries would make the nodes wait for each other
+        self.group.proposals.close_batch()  # one part for each entry, since a large entry stalls all nodes
         return True
 
     def _with_effects(self, items: Sequence[Args | int]) -> list[Args | int]:
-        """Return the items, with its effects in place of each that loads libraries. Raises CommandError."""
+        """Return the items, with each command that loads a library replaced by its effects.
+
+        Loading a library runs Lua code, which only the leader does. So the leader runs the FUNCTION commands
+        on a draft, and logs the result. Raises CommandError if a library cannot be loaded.
+        """
         keyspace = self.keyspace
         draft = Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)
-        draft.migration = None  # the libraries are the source's
+        draft.migration = None  # these writes come from the source, so the draft must not refuse them
         logged: list[Args | int] = []
         for item in items:
             if isinstance(item, int) or item[0] != b"FUNCTION":
@@ -329,7 +375,7 @@ class RedisImporter(Feature, ReplyReceiver):
         return logged
 
     def deliver(self, replies: list[Reply]) -> None:
-        """Acknowledge the parts that are committed, or end the link of a part that is not."""
+        """Tell the link which of its parts have been applied. If a part has failed, close the link."""
         self.pending -= len(replies)
         for reply in replies:
             link, received, _ = self._sent.popleft()
@@ -341,7 +387,8 @@ class RedisImporter(Feature, ReplyReceiver):
             link.applied(received.end)
             for name, channel, message in received.messages:
                 self._pubsub.publish(name == b"SPUBLISH", channel, message)
-        if self._waiting and not self.pending:  # not at once: the node is in the middle of applying entries
+        if self._waiting and not self.pending:
+            # Continue in a later turn of the event loop, because this node is still applying entries.
             self.group.scheduler.call_later(0, self._log_waiting)
 
     # -- progress
@@ -355,21 +402,34 @@ class RedisImporter(Feature, ReplyReceiver):
         now = time.monotonic()
         rate = 0.0
         left_s = None
-        if link is None or link.state.number != state.number:  # `check` ends that of a former migration
+        # A link of an earlier migration exists only until the next `check`, and does not count.
+        if link is None or link.state.number != state.number:
             return MigrationProgress("down", self._trouble, state.offset, now - self._heard_s)
         if link.received and state.phase is Phase.TRANSFER and state.token == link.token:
             rate = state.keys / max(now - link.began_s, 0.001)
             if link.expected_keys and rate:
                 left_s = max(link.expected_keys - state.keys, 0) / rate
+        if link.online:
+            link_state = "up"
+        elif link.received:
+            link_state = "transfer"
+        else:
+            link_state = "down"
+        if self._sent:
+            _, _, behind_since_s = self._sent[0]
+        elif link.online:
+            behind_since_s = now
+        else:
+            behind_since_s = self._heard_s
         return MigrationProgress(
-            link="up" if link.online else "transfer" if link.received else "down",
+            link=link_state,
             trouble="" if link.received else self._trouble,
             offset=max(link.settled, state.offset),
             bytes=link.received,
             total_bytes=link.expected_bytes,
             total_keys=link.expected_keys,
             keys_per_second=rate,
-            lag_s=now - (self._sent[0][2] if self._sent else now if link.online else self._heard_s),
+            lag_s=now - behind_since_s,
             left_s=left_s,
         )
 

@@ -1,4 +1,7 @@
-"""Memory of a part of the stream. Its size does not bound it: `SETRANGE k 500000000 x` has 40 bytes."""
+"""Estimates of the memory that a part of the replication stream needs.
+
+The size of the part is no bound: `SETRANGE k 500000000 x` takes about 40 bytes, and allocates 500 MB.
+"""
 
 from __future__ import annotations
 
@@ -13,22 +16,27 @@ from ironkv.state.keyspace.keyspace import Keyspace
 
 
 class PartWrites:
-    """The writes among the items of a part, which begins in `database`."""
+    """The writes among the items of a part.
+
+    `database` is the one that is selected at the start of the part.
+    """
 
     def __init__(self, items: Sequence[Args | int], database: int) -> None:
         self._items = items
         self._database = database
         self.depend_on_state = False
-        memory = scratch = 0
+        """Whether the cost of a write depends on existing values, as that of COPY does."""
+        memory = 0
+        scratch = 0
         for row, args, _ in self._each():
             cost = cost_of_request(row, args)
-            memory = memory + cost.memory
-            scratch = scratch + cost.scratch
+            memory += cost.memory
+            scratch += cost.scratch
             self.depend_on_state |= _has_estimate(row, args)
         self._of_requests = Cost(0, memory, scratch)
 
     def _each(self) -> Iterator[tuple[Command, Args, int]]:
-        """Yield each write to keys with its row and its database."""
+        """Yield (row of the command table, arguments, database index) for each write to keys."""
         database = self._database
         for item in self._items:
             if isinstance(item, int):
@@ -37,10 +45,15 @@ class PartWrites:
                 yield row, item, database
 
     def upper_bound(self, keyspace: Keyspace) -> Cost:
-        """Return an upper bound of their cost. If they `depend_on_state`, earlier parts must be applied."""
+        """Return an upper bound of the cost of all writes, without running them.
+
+        If `depend_on_state` is set, all earlier parts must have been applied to `keyspace`.
+        """
         total = self._of_requests
-        growths = Growths()
-        for row, args, index in self._each() if self.depend_on_state else ():
+        if not self.depend_on_state:
+            return total
+        growths = Growths()  # what earlier writes of this part may add to the values that later ones use
+        for row, args, index in self._each():
             if _has_estimate(row, args):
                 cost = cost_of_state(row, Sizes(keyspace.database(index), UNKNOWN - 1, [growths]), args)
                 if cost.work >= UNKNOWN and row.grows is not None:  # the estimate may have given up
@@ -50,7 +63,11 @@ class PartWrites:
         return total
 
     def trial(self, keyspace: Keyspace, take: Callable[[Cost], bool]) -> bool:
-        """Run them on a draft, where the sizes are exact. Return False once `take` refuses a write's cost."""
+        """Run the writes on a draft, where each one sees the exact sizes that the earlier ones have left.
+
+        `take` is called with the cost of each write before the write runs. Return False as soon as `take`
+        does, or if the memory runs out.
+        """
         with closing(Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)) as draft:
             return self._run(draft, take)
 
@@ -67,7 +84,9 @@ class PartWrites:
                 source_commands.apply(db, [*args], draft.now_ms)
             except MemoryError:
                 return False
-            except Exception:  # the migration stops there, and reports it, when the part is applied
+            except Exception:
+                # This write will fail again when the part is applied, and stop the migration with a proper
+                # message. The writes behind it will never run, so they need no memory.
                 break
             draft.applying = False
             if draft.packing_due:

@@ -1,10 +1,14 @@
-"""Connection to the source, in a thread: handshake, transfer of all keys, and the stream.
+"""The link to the source of a migration: the replica's side of Redis replication, in a thread.
 
-The thread decodes what it receives and passes it to the event loop in parts. At most `PARTS_MAX` of them are
-on their way, so a slow cluster slows down the source's connection and needs no more memory.
+After the handshake, the link sends PSYNC. The source either continues its stream at the requested offset, or
+first transfers all keys as an RDB file. The transfer has one of two forms: `$length` announces the size of
+the file, and `$EOF:mark` announces 40 random bytes that will follow the file.
 
-The transfer has one of two forms. `$length` announces the size of the RDB file. `$EOF:mark` ends with a mark
-of 40 random bytes, which follow the file.
+The thread decodes what it receives, and passes it to the event loop in parts. At most `PARTS_MAX` parts are
+uncommitted at a time. If the cluster is slower than the source, the thread stops reading from the socket, so
+the backlog grows at the source and not in this node's memory.
+
+https://redis.io/docs/latest/operate/oss_and_stack/management/replication/
 """
 
 from __future__ import annotations
@@ -33,10 +37,11 @@ from ironkv.state.tables.migration import Migration, Phase
 log = logging.getLogger(__name__)
 
 PARTS_MAX: Final = 16
-"""Maximum parts on their way to a commit: enough to keep a busy cluster at work, and at most 8 MB."""
+"""Maximum number of uncommitted parts. This keeps the cluster busy, and normally takes at most 8 MB."""
 KEYS_MAX: Final = 2_000
+"""Number of keys at which a part of the transfer is closed."""
 BYTES_MAX: Final = 512 << 10
-"""Maximum keys and bytes of one part of the transfer. A larger value is a part of its own."""
+"""Bytes at which a part of the transfer is closed. A value is never divided, so a part may be larger."""
 VALUE_BYTES: Final = 512 << 20
 """Maximum bytes of one key in the transfer. It must fit into the memory and into one log entry."""
 LINE_MAX: Final = 4_096
@@ -44,25 +49,31 @@ CONNECT_S: Final = 5.0
 SILENCE_S: Final = 60.0
 """Seconds without data after which the connection counts as broken, as `repl-timeout` of Redis."""
 VALKEY: Final = b"9.1.0"
-"""Newest Valkey whose transfer can be read.
+"""The version that the link announces: the newest Valkey whose transfer it can read.
 
 Valkey refuses a replica of an older version if a hash has fields with deadlines.
 """
 ACK_S: Final = 1.0
+"""Seconds between two REPLCONF ACK messages, as on a replica of Redis."""
 MARK_SIZE: Final = 40
 
 
 class Received(NamedTuple):
-    """Effect for the log: `kind` and `values` as `commands.admin.follow` defines them, without the guard."""
+    """A part that the link passes to the event loop. `EffectKind` describes the `values` of each `kind`.
+
+    The importer adds the guard, and logs the part as an effect.
+    """
 
     kind: EffectKind
     values: list[Any]
     size: int = 0
+    """Approximate bytes of the part."""
     end: int = 0
-    """Offset to acknowledge once it is applied; 0 during the transfer."""
+    """Offset in the stream to acknowledge once the part is applied; 0 during the transfer."""
     messages: list[Args] = []  # noqa: RUF012  (never changed)
+    """PUBLISH and SPUBLISH commands. They are not logged, but published once the part is applied."""
     has_code: bool = False
-    """Whether the items, the fourth of the values, load function libraries. The leader logs their effects."""
+    """Whether a command in `values[3]` loads a function library. The leader logs its effects instead."""
     memory: int = 0
     """Estimated bytes that the keys of a part of the transfer need in memory."""
 
@@ -72,11 +83,11 @@ class SourceRefused(OSError):
 
 
 class Closed(Exception):
-    """The node has ended the link."""
+    """The event loop has closed the link. This exception unwinds the thread."""
 
 
 class Wire:
-    """Socket with a buffer for reading."""
+    """A blocking socket with a read buffer, and the little of RESP that the handshake needs."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -160,7 +171,10 @@ def _known_database(index: int) -> int:
 
 
 class SourceLink:
-    """One connection to the source. `run` is the thread's function; the event loop uses the other methods."""
+    """One connection to the source.
+
+    `run` is the thread's function; the event loop calls `applied` and `close`.
+    """
 
     def __init__(
         self,
@@ -171,47 +185,58 @@ class SourceLink:
         post: Callable[[SourceLink, Received], None],
         ended: Callable[[SourceLink, str, bool], None],
     ) -> None:
-        """Prepare a link that continues from `state`.
+        """Prepare a link that continues the migration from `state`.
 
-        `post` gets each part, and `ended` the reason for the end and whether it is final. Both are called in
-        the thread. `token` names a transfer if one is needed.
+        `post` is called with each part. `ended` is called once, with the reason for the end and whether a new
+        link would fail as well. Both are called in the thread. `port` is this node's client port, which the
+        source shows in its list of replicas. `token` identifies the new transfer, if one turns out to be
+        needed.
         """
         self.state = state
         self.token = state.token
-        """Token of the effects that are posted now."""
+        """Token of the transfer to which the parts belong that are posted now."""
         self._context = context
         self._port = port
         self._new_token = token
         self._post = post
         self._ended = ended
         self._free = threading.Semaphore(PARTS_MAX)
-        self._posted = self._applied = 0
+        # Parts are in flight while these two counts differ. The thread writes only the first, and the event
+        # loop only the second, so they need no lock.
+        self._posted = 0
+        self._applied = 0
         self._acked = state.offset
+        """Offset that the next REPLCONF ACK reports. It never includes an uncommitted write."""
         self._next_ack = 0.0
         self._key_begins = 0
-        """Bytes received when the current key of the transfer began."""
+        """Value of `received` when the current key of the transfer began."""
         self._socket: socket.socket | None = None
         self.closed = False
         self.online = False
         """Whether the source sends its stream."""
         self.settled = state.offset
-        """Offset up to which nothing is missing here."""
+        """Offset up to which the cluster has every write of the stream."""
         self.received = 0
-        """Bytes received in this link, and the expected bytes and keys of a transfer (0: unknown)."""
-        self.expected_bytes = self.expected_keys = 0
-        self.began_s = self.heard_s = time.monotonic()
-        """Monotonic times at which the transfer began, and of the newest data."""
+        """Bytes of the transfer and the stream that this link has received."""
+        self.expected_bytes = 0
+        """Size of the transfer; 0 if the source does not announce it."""
+        self.expected_keys = 0
+        """Number of keys at the source; 0 if it refuses INFO."""
+        self.began_s = time.monotonic()
+        """Monotonic time at which the transfer began."""
+        self.heard_s = self.began_s
+        """Monotonic time at which data last arrived."""
 
     # -- on the event loop
 
     def applied(self, end: int) -> None:
-        """Note that the oldest part on its way is committed."""
+        """Note that the oldest part in flight has been applied. `end` is its `Received.end`."""
         self._acked = max(self._acked, end)
         self._applied += 1
         self._free.release()
 
     def close(self) -> None:
-        """End the link soon."""
+        """Make the thread end soon, whether it is waiting for the socket or for room to post a part."""
         self.closed = True
         if self._socket is not None:
             with contextlib.suppress(OSError):
@@ -227,11 +252,10 @@ class SourceLink:
         try:
             with socket.create_connection((self.state.host, self.state.port), CONNECT_S) as plain:
                 plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                self._socket = (
-                    self._context.wrap_socket(plain, server_hostname=self.state.host)
-                    if self._context
-                    else plain
-                )
+                if self._context is None:
+                    self._socket = plain
+                else:
+                    self._socket = self._context.wrap_socket(plain, server_hostname=self.state.host)
                 with self._socket:
                     self._socket.settimeout(SILENCE_S)
                     self._receive(Wire(self._socket))
@@ -247,16 +271,47 @@ class SourceLink:
             why = f"internal error: {error!r}"
             is_final = True
         self.online = False
-        self._ended(self, *(("", False) if self.closed else (why, is_final)))
+        if self.closed:  # any error was caused by `close`, and is not worth reporting
+            self._ended(self, "", False)
+        else:
+            self._ended(self, why, is_final)
 
     def _receive(self, wire: Wire) -> None:
+        """Ask the source to continue its stream or to transfer all keys, and then follow the stream."""
+        self._handshake(wire)
+        state = self.state
+        resumes = state.phase is Phase.FOLLOWING
+        if resumes:
+            wire.send(b"PSYNC", state.replid.encode(), b"%d" % (state.offset + 1))
+        else:
+            wire.send(b"PSYNC", b"?", b"-1")
+        words = wire.reply().split()
+        if words[:1] == [b"CONTINUE"] and resumes:
+            # After a failover at the source, the same stream continues under a new replication id.
+            if len(words) > 1 and _replid(words[1]).decode() != state.replid:
+                self._give(Received(EffectKind.RENAME, [words[1]]))
+            self._follow(wire, ReplicationStream(state.offset, state.database))
+        elif words[:1] == [b"FULLRESYNC"] and len(words) == 3:
+            offset = _number(words[2])
+            self._acked = 0
+            self.settled = 0
+            database = self._transfer(wire, _replid(words[1]), offset)
+            self._follow(wire, ReplicationStream(offset, database))
+        else:
+            raise Unusable(f"the source replied {b' '.join(words)[:80]!r} to PSYNC")
+
+    def _handshake(self, wire: Wire) -> None:
+        """Log in, and introduce this node as a replica."""
         state = self.state
         if state.password:
-            wire.send(b"AUTH", *([state.user.encode()] if state.user else []), state.password.encode())
+            if state.user:
+                wire.send(b"AUTH", state.user.encode(), state.password.encode())
+            else:
+                wire.send(b"AUTH", state.password.encode())
             wire.reply()
         wire.send(b"PING")
         wire.reply()
-        with contextlib.suppress(SourceRefused):
+        with contextlib.suppress(SourceRefused):  # the number of keys serves only to show the progress
             wire.send(b"INFO", b"keyspace")
             self.expected_keys = _keys_in(wire.reply())
         for option in (
@@ -265,28 +320,17 @@ class SourceLink:
             (b"version", VALKEY),
         ):
             wire.send(b"REPLCONF", *option)
-            with contextlib.suppress(SourceRefused):  # as Redis: an old server may not know an option
+            # An old server may not know the option. A replica of Redis ignores this error, too.
+            with contextlib.suppress(SourceRefused):
                 wire.reply()
-        resumes = state.phase is Phase.FOLLOWING
-        wire.send(
-            b"PSYNC", *((state.replid.encode(), b"%d" % (state.offset + 1)) if resumes else (b"?", b"-1"))
-        )
-        words = wire.reply().split()
-        if words[:1] == [b"CONTINUE"] and resumes:
-            if len(words) > 1 and _replid(words[1]).decode() != state.replid:
-                self._give(Received(EffectKind.RENAME, [words[1]]))
-            self._follow(wire, ReplicationStream(state.offset, state.database))
-        elif words[:1] == [b"FULLRESYNC"] and len(words) == 3:
-            offset = _number(words[2])
-            self._acked = self.settled = 0
-            database = self._transfer(wire, _replid(words[1]), offset)
-            self._follow(wire, ReplicationStream(offset, database))
-        else:
-            raise Unusable(f"the source replied {b' '.join(words)[:80]!r} to PSYNC")
 
     def _give(self, received: Received) -> None:
-        """Pass a part to the event loop once there is room for it."""
-        if received.has_code:  # the code runs on the state that all earlier parts have left
+        """Post a part to the event loop. Block while `PARTS_MAX` parts are in flight. Raises Closed.
+
+        A part that loads libraries travels alone. The leader runs its code on the applied state, so all
+        earlier parts must be applied first, and no later part may overtake it.
+        """
+        if received.has_code:
             self._wait_until_applied()
         while not self._free.acquire(timeout=ACK_S):
             pass
@@ -294,7 +338,7 @@ class SourceLink:
             raise Closed
         self._posted += 1
         self._post(self, received)
-        if received.has_code:  # the leader may delay such a part, and no other must overtake it
+        if received.has_code:
             self._wait_until_applied()
 
     def _wait_until_applied(self) -> None:
@@ -346,17 +390,21 @@ class SourceLink:
             log.warning("the migration has dropped %s", each)
         if next(pieces, b"") or reading.offset != self.received:
             raise Unusable(f"the transfer has more data behind its end, at byte {reading.offset}")
-        # A source that is a replica itself passes its stream on as it is, so no SELECT comes first.
+        # A master begins its stream with SELECT. A source that is itself a replica passes on its master's
+        # stream unchanged, and names the selected database in the file instead.
         database = _known_database(_number(reading.aux.get(b"repl-stream-db", b"0")))
         code = [[b"FUNCTION", b"LOAD", text] for text in reading.libraries]
         values = [count, replid, offset, code, database]
         self._give(Received(EffectKind.FOLLOW, values, end=offset, has_code=bool(code)))
-        self._wait_until_applied()  # the first ACK says that the cluster has all keys
+        self._wait_until_applied()  # the first ACK tells the source that the cluster has all keys
         return database
 
     def _give_keys(self, reading: file.RdbReader) -> int:
-        """Pass on all keys and return their number. Raises Corrupt, Unusable."""
-        total = count = size = memory = 0
+        """Post all keys of the transfer in parts, and return their number. Raises Corrupt or Unusable."""
+        total = 0  # keys in the parts that are posted; the next three describe the part that is being filled
+        count = 0
+        size = 0
+        memory = 0
         parts: list[Any] = []
         records: list[Any] = []
         database = -1
@@ -366,13 +414,19 @@ class SourceLink:
                 database = _known_database(index)
                 records = []
                 parts += index, records
-            data = value if type(value) is bytes else payload.dump(value, VERSION_MAX)
+            is_string = type(value) is bytes
+            data = value if is_string else payload.dump(value, VERSION_MAX)
             if len(data) > VALUE_BYTES:
                 raise Unusable(f"key {key[:100]!r} has more than {VALUE_BYTES >> 20} MB")
-            records += key, deadline_ms or 0, data if data is value else [data]
+            if is_string:
+                records += key, deadline_ms or 0, data
+                memory += len(data)
+            else:  # the enclosing list tells a DUMP payload from a string
+                records += key, deadline_ms or 0, [data]
+                memory += footprint(value, SAMPLES)
             count += 1
             size += len(key) + len(data)
-            memory += KEY_BYTES + len(key) + (len(data) if data is value else footprint(value, SAMPLES))
+            memory += KEY_BYTES + len(key)
             if count >= KEYS_MAX or size >= BYTES_MAX:
                 self._give(Received(EffectKind.KEYS, [total, parts], size, memory=memory))
                 total += count
@@ -388,12 +442,18 @@ class SourceLink:
     # -- stream
 
     def _follow(self, wire: Wire, stream: ReplicationStream) -> None:
-        """Receive the stream until the link ends. The first ACK makes the source begin."""
+        """Receive the stream and acknowledge what is committed, until the link ends.
+
+        After a transfer that ends with a mark, the source sends nothing until it gets the first ACK.
+        """
         self.online = True
         while not self.closed:
             in_flight = self._posted != self._applied
             if not in_flight:
-                self._acked = self.settled = stream.settled
+                # The source's PINGs advance the offset, but are not logged. Count them once everything before
+                # them is committed, or this replica would never appear to have caught up.
+                self.settled = stream.settled
+                self._acked = stream.settled
             now = time.monotonic()
             if now >= self._next_ack or (stream.wants_ack and not in_flight):
                 stream.wants_ack = False
@@ -414,7 +474,7 @@ class SourceLink:
 
 
 class _TransferFile:
-    """Readable object for `state.rdb.file`."""
+    """The transfer as an object with a method `read`, which is what `state.rdb.file` needs."""
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
         self.read = read
@@ -429,7 +489,11 @@ def up_to(some: Callable[[int], bytes], size: int) -> Iterator[bytes]:
 
 
 def until_mark(some: Callable[[], bytes], mark: bytes) -> Iterator[bytes]:
-    """Yield the data before the mark. The source sends nothing behind the mark before the first ACK."""
+    """Yield the data up to the mark that ends a transfer.
+
+    The mark may be split between two reads, so the last bytes are always held back. It can only be at the
+    very end of what has arrived, because the source sends nothing more until it gets the first ACK.
+    """
     held = b""
     while held[-len(mark) :] != mark:
         data = held + some()

@@ -1,7 +1,8 @@
-"""Replication stream: divides the source's commands into parts that are applied as a whole.
+"""Replication stream: divides the source's commands into parts, each of which is applied as a whole.
 
-A part ends at a command boundary, and never within a transaction. Offsets count the bytes of the stream, as
-Redis counts them. `state.commands.admin.source_commands` knows the forms of the writes.
+A part ends between two commands, and never inside a transaction, so that no reader sees half of one. Offsets
+count the bytes of the stream, as in Redis. `state.commands.admin.source_commands` knows how the writes in the
+stream differ from those of a client.
 """
 
 from __future__ import annotations
@@ -19,28 +20,32 @@ from ironkv.state.commands.table import TABLE, Args, find
 from ironkv.state.keyspace.keyspace import DATABASES
 
 CHUNK: Final = 64 << 10
-"""Maximum bytes to feed at once. They are one part, which all nodes apply without a pause."""
+"""Maximum bytes to pass to `feed` at once. They become one part, which every node applies without a pause."""
 TRANSACTION_BYTES: Final = 128 << 20
 """Maximum bytes of a transaction. It must fit into one log entry."""
 IDLE_BYTES: Final = 64 << 10
-"""Bytes without a write after which a part only moves the offset."""
+"""Bytes without a write after which an empty part is logged, only to advance the offset.
+
+An idle source still sends PINGs. If the logged offset never moved, it would drop out of the source's backlog,
+and the next link would need a full transfer.
+"""
 _OF_SLOT_MOVES: Final = (b"RESTORE-ASKING", b"TRIMSLOTS", b"CLUSTER")
 """Commands that Redis Cluster and Valkey send to their replicas only for a move of slots."""
 
 
 class Unusable(Exception):
-    """Data of the source that IronKV cannot apply. The migration must stop."""
+    """The source has sent something that IronKV cannot apply. Retrying is useless, so the migration stops."""
 
 
 class StreamPart(NamedTuple):
-    """Part of the stream."""
+    """The commands between the offsets `begin` and `end` of the stream."""
 
     begin: int
     end: int
     database: int
     """Database that is selected at `end`."""
     items: list[Any]
-    """Writes, and indexes of databases for the following writes."""
+    """The writes. An integer among them selects the database for the following ones."""
     messages: list[Args]
     """PUBLISH and SPUBLISH commands."""
     has_code: bool = False
@@ -53,13 +58,13 @@ class StreamPart(NamedTuple):
 
 
 class ReplicationStream:
-    """The stream from an offset on."""
+    """A parser for the replication stream, which starts at `offset` with `database` selected."""
 
     def __init__(self, offset: int, database: int = 0) -> None:
         self.offset = offset
         """Offset after the last complete command."""
         self.wants_ack = False
-        """Whether the source has asked for the offset since this was last reset."""
+        """Whether the source has sent REPLCONF GETACK. The link resets this when it answers."""
         self._begin = offset
         self._received = offset
         self._parser = Parser()
@@ -68,9 +73,11 @@ class ReplicationStream:
             for name, command in TABLE.items()
             if source_commands.is_write(command) and not command.subcommands
         }
-        """The usual commands, by name."""
-        self._database = self._written = database
-        """Database that the stream has selected, and the one of the last item."""
+        """The ordinary writes by name, for the fast path of `feed`."""
+        self._database = database
+        """Database that the stream has selected."""
+        self._written = database
+        """Database that is selected at the end of `_items`."""
         self._items: list[Any] = []
         self._messages: list[Args] = []
         self._has_code = False
@@ -78,14 +85,17 @@ class ReplicationStream:
 
     @property
     def settled(self) -> int:
-        """Offset up to which everything was returned by `feed`."""
+        """Offset up to which `feed` has yielded everything that has to be applied."""
         return self._begin if self._items or self._messages or self._in_transaction else self.offset
 
     def feed(self, data: bytes) -> Iterator[StreamPart]:
-        """Yield the parts that `data` completes, up to `CHUNK` bytes. Raises Unusable."""
+        """Parse up to `CHUNK` further bytes, and yield a part if they complete one. Raises Unusable."""
         requests = self._parser.feed(data)
         self._received += len(data)
         end = self.offset + wire_size(requests)
+        # The offset is computed from the parsed commands, which assumes that each was a plain array of bulk
+        # strings. Any other encoding would make the offset wrong, and a later PSYNC would skip or repeat
+        # bytes.
         if self._parser.idle and end != self._received and self._parser.error is None:
             raise Unusable(f"after offset {self.offset} of the stream: a command in an unknown form")
         writes = self._writes
@@ -125,7 +135,7 @@ class ReplicationStream:
         return part
 
     def _add(self, args: Args) -> None:
-        """Add a command that `_writes` does not have. Raises CommandError."""
+        """Handle a command that the fast path of `feed` has not taken. Raises CommandError."""
         name = args[0] = args[0].upper()
         if name == b"PING":
             return
@@ -140,9 +150,10 @@ class ReplicationStream:
             if not 0 <= self._database < DATABASES:
                 raise CommandError(f"IronKV has {DATABASES} databases")
         elif name == b"MULTI" or name == b"EXEC":
-            if self._in_transaction is (name == b"MULTI"):
+            begins = name == b"MULTI"
+            if begins == self._in_transaction:
                 raise CommandError("it is nested, or has no MULTI")
-            self._in_transaction = name == b"MULTI"
+            self._in_transaction = begins
         elif command.publishes:
             self._messages.append(args)
         elif command.name == "SCRIPT|LOAD":

@@ -1,12 +1,29 @@
-"""Shards at run time: what the nodes of a sharded cluster say to each other, and what their leaders log.
+"""Shards at run time: the messages between the nodes of a sharded cluster, and the steps that leaders log.
 
-`ironkv.state.machine.shards` has the rules that keep the data safe. Nothing here is needed for that: messages
-may be lost, repeated or late, and any node may forget all of this. Each part only compares the state with
-what it has heard, and takes the next step. A cluster without shards runs none of them.
+The rules that keep the data safe are in `ironkv.state.machine.shards`. This package only makes progress: it
+decides which step to log next. Messages between shards may be lost, repeated or late, and a node may crash
+and forget everything that is kept here. So no part has a queue of work. Each has a method `poll`, which
+compares the replicated state with the latest messages and takes the next step. A cluster without shards runs
+none of this.
 
-Read `shards` first, then `messages`, `directory` and `gate`. `export`, `importer` and `coordinator` make a
-move. `shared` changes users and functions, and `distribution` brings them to all shards. `replica_reads`
-keeps followers current, and `monitor`, `status` and `access_report` inform operators.
-`unjoined` is for a cluster that is meant to be a shard, and is none. `histories`
-stops a shard that was set back or replaced, which its own log cannot notice.
+docs/internals/shards.md follows one slot move through the code. Read the files in this order:
+
+    shards          builds the parts, and polls them
+    own_log         the state of this node's shard, and how its leader logs a step
+    messages        what shards send to each other
+    directory       delivers messages, and finds the leader of each shard
+    gate            answers MOVED, or holds a request while its slot changes owner
+
+    export          a move at its source
+    importer        a move at its target
+    coordinator     a move at the first shard, which decides the owner and distributes the map
+
+    shared          sends changes of users and functions to the first shard
+    distribution    copies users and functions from there to all other shards
+    contact         notices when this node may have missed such a change
+
+    histories       stops a shard whose volumes were set back, or that was replaced
+    unjoined        refuses keys in a cluster that is meant to be a shard, but is not one yet
+    replica_reads   keeps followers current for clients that read from them
+    monitor, status, access_report    inform operators
 """

@@ -1,4 +1,8 @@
-"""SHARDS ACCESS: what decides about access to this node, in a form that can be compared with other nodes."""
+"""SHARDS ACCESS: the settings and users that control access to this node.
+
+The tools compare these reports between nodes, because a shard with weaker settings would expose the keys that
+move there. The report contains no secret, only fingerprints.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from ironkv.state.commands.table import Args
 
 
 class AccessReport(Feature):
-    """Access settings and users of this node. Its cluster need not be a shard."""
+    """The command SHARDS ACCESS. It also works in a cluster that is not a shard yet."""
 
     def __init__(self, server: Server, accounts: Accounts) -> None:
         super().__init__(server)
@@ -23,14 +27,18 @@ class AccessReport(Feature):
 
     @serves("SHARDS|ACCESS")
     def shards_access(self, client: Client, args: Args) -> Reply:
-        """Return each access setting, and a fingerprint of each user with the passwords that count here."""
+        """Return the access settings, and a fingerprint of each user with the passwords valid here."""
         return {
             b"settings": {key.encode(): self._shown(key).encode() for key in access_settings(self.settings)},
             b"users": {user.name: fingerprint(user.image).encode() for user in self._accounts.everyone()},
         }
 
     def _shown(self, key: str) -> str:
-        """Return what a setting means for access. Any free text may be a secret, so it is a fingerprint."""
+        """Return a setting in a form that can be compared between nodes.
+
+        Free text may be a secret, so only its fingerprint is shown. Ports and paths may differ between nodes
+        without harm, so they are replaced by what they mean for access.
+        """
         settings = self.settings
         value = settings.value(key)
         if key == "cluster.secret":  # it may come from cluster.secret_file
@@ -53,7 +61,7 @@ def _encryption(tls_port: int, port: int) -> str:
 
 
 def _authorities(path: str) -> str:
-    """Return a fingerprint of the certificates in a file, whatever their order and the text between them."""
+    """Return a fingerprint of the certificates in a PEM file, ignoring their order and any other text."""
     try:
         text = Path(path).read_bytes() if path else b""
     except OSError:

@@ -1,7 +1,9 @@
-"""Contact: whether this node may have missed changes of the first shard's users.
+"""Contact with the first shard: tells whether this node may have missed a change of users.
 
-The first shard sends only its newest state. It acknowledges a change without a shard that it cannot reach in
-time, so that shard may later skip a user's deletion (`features.acl.stale_logins`).
+The first shard distributes only its newest state, not each change. If it cannot reach a shard in time, it
+acknowledges the change anyway. Suppose that a user is deleted and then created again while this shard is cut
+off. This shard never sees the deletion, so it would keep the connections that the deletion should have
+closed. `features.acl.stale_logins` therefore asks here whether a change of users follows a gap in contact.
 """
 
 from __future__ import annotations
@@ -14,19 +16,23 @@ from ironkv.features.shards.messages import Envelope, Heartbeat
 from ironkv.features.shards.own_log import OwnLog
 
 GAP_SHARE: Final = 2 / 3
-"""Share of `Directory.silent_ms` that counts as a gap. In small clusters, this is `shared.SPREAD_MS`."""
+"""Fraction of `Directory.silent_ms` after which silence counts as a gap in contact.
+
+In a small cluster this equals `shared.SPREAD_MS`, the time for which the first shard waits for the others.
+"""
 
 
 class Contact:
-    """Times at which this node is known to have had the shared state of the first shard."""
+    """Tracks when this node last had the same users and functions as the first shard."""
 
     def __init__(self, own: OwnLog, directory: Directory) -> None:
         self._own = own
         self._directory = directory
         self._scheduler = own.group.scheduler
         self._current_ms: float | None = None
-        """Last such time of the steady clock; None if there was none since the start."""
+        """Steady time at which this node was last known to be current; None if never since its start."""
         self._doubt_until_ms = -inf
+        """Steady time until which every change counts as late, because a gap has only just ended."""
         directory.on(Heartbeat, self._on_heartbeat)
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
@@ -34,7 +40,8 @@ class Contact:
         if self._directory.is_from(envelope, first.name) and heartbeat.shared == self._own.shared.digest:
             now = self._scheduler.steady_ms()
             if self._current_ms is not None and self._has_gap(now):
-                # This heartbeat may be old, for example if it has waited while this node was frozen.
+                # One heartbeat does not prove that the gap is over. It may be old, for example if it has
+                # waited in a socket buffer while this process was paused.
                 self._doubt_until_ms = now + self._directory.silent_ms
             self._current_ms = now
 
@@ -42,11 +49,13 @@ class Contact:
         return self._current_ms is None or now - self._current_ms >= GAP_SHARE * self._directory.silent_ms
 
     def is_late(self) -> bool:
-        """Return whether the change of users that is applied now follows a gap."""
+        """Return whether the change of users that is being applied may follow changes that were missed."""
         if self._own.sharding.is_first:
             return False
         now = self._scheduler.steady_ms()
         if now < self._doubt_until_ms or self._has_gap(now):
             return True
-        self._current_ms = now  # in a series of changes, no heartbeat may show the same state
+        # The change itself counts as contact. During a rapid series of changes, no heartbeat may happen to
+        # show the digest that this node has, and that must not look like a gap.
+        self._current_ms = now
         return False

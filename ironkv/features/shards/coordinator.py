@@ -1,7 +1,11 @@
-"""Coordinator: the leader of the first shard ends moves, and spreads the map.
+"""Coordinator: ends slot moves at the first shard, and brings the map to all other shards.
 
-The leaders of the other shards record what it sends them. It needs no memory: each heartbeat tells it what a
-shard lacks.
+The leader of the first shard reads the heartbeats of the other leaders. When a target reports a complete
+import, the leader logs `Finish`, which changes the owner of the slots. When a heartbeat shows an old map, it
+sends the current one, and the receiving leader logs that as `Learn`.
+
+Every heartbeat repeats the whole situation of its shard. So a new leader of the first shard needs nothing
+from its predecessor, and a lost message only causes a delay.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ log = logging.getLogger(__name__)
 
 
 class Coordinator:
-    """Work of this node for the map, in the first shard or in another one."""
+    """Both sides of the map's distribution: the first shard sends the map, and the others record it."""
 
     def __init__(self, own: OwnLog, directory: Directory, check: HistoryCheck) -> None:
         self._own = own
@@ -29,9 +33,9 @@ class Coordinator:
         self._directory = directory
         self._check = check
         self._spread = 0
-        """Version of the map that all leaders were last sent."""
+        """Version of the map that this node last sent to the leaders of the other shards."""
         self._newest: Learn | None = None
-        """Newest map that has arrived here."""
+        """Newest map that has arrived from the first shard, until this shard's state has it."""
         directory.on(Heartbeat, self._on_heartbeat)
         directory.on(MapNews, self._on_map)
 
@@ -40,32 +44,48 @@ class Coordinator:
         return self._own.leads and self._own.sharding.is_first
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
+        """At the leader of the first shard, act on what another leader reports."""
         if not self._coordinates:
             return
-        own = self._own
-        directory = self._directory
-        name = envelope.shard
-        known = own.sharding.map
-        if own.sharding.has_had(heartbeat.version, heartbeat.map_digest) is False:
-            return  # this node was deposed, or is about to stop
-        self._send_map(envelope.node, heartbeat)  # also to a shard that was removed
-        if not directory.is_from(envelope, name):
+        sharding = self._own.sharding
+        if sharding.has_had(heartbeat.version, heartbeat.map_digest) is False:
+            # The sender has a map that this log never had. Either this node has been deposed, or its shard
+            # was set back and `HistoryCheck` is about to stop it. In both cases it must not decide anything.
             return
-        if directory.heard[name].heartbeat is heartbeat and heartbeat.members != known.by_name[name].members:
-            own.submit((SetMembers, name), SetMembers(name, heartbeat.members), need=Need.NOTHING)
-        move = known.running.get(name)
-        if move is not None and (move.id, move.target) == (heartbeat.imported, name):
-            finished = known.finished(move.id)
-            if own.sharding.unexplained_slots(finished):  # this shard is the source, and has lost its freeze
-                self._check.examine(finished)
-            else:
-                own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)
+        # The map also goes to a shard that is no longer in it. That is how a shard learns of its removal.
+        self._send_map(envelope.node, heartbeat)
+        name = envelope.shard
+        if not self._directory.is_from(envelope, name):
+            return
+        is_newest = self._directory.heard[name].heartbeat is heartbeat  # and not from a deposed leader
+        if is_newest and heartbeat.members != sharding.map.by_name[name].members:
+            self._own.submit((SetMembers, name), SetMembers(name, heartbeat.members), need=Need.NOTHING)
+        move = sharding.map.running.get(name)
+        if move is None:
+            return
+        if move.target == name and heartbeat.imported == move.id:
+            self._finish(move)
         export = heartbeat.export
-        if move is not None and export is not None and export.move == move.id and export.needs_restart:
+        if export is not None and export.move == move.id and export.needs_restart:
             self._restart(move)
 
+    def _finish(self, move: Move) -> None:
+        """Make the target the owner of the slots, now that it has all their keys."""
+        sharding = self._own.sharding
+        finished = sharding.map.finished(move.id)
+        if sharding.unexplained_slots(finished):
+            # The first shard is the source of this move, but its state has no freeze. An import is only
+            # complete after the freeze, so this log must have been set back.
+            self._check.examine(finished)
+        else:
+            self._own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)
+
     def _restart(self, move: Move) -> None:
-        """Thaw the slots of a move. If it finishes at the same time, the first of the two steps wins."""
+        """Give a move a new id, so that its source thaws the slots and begins again.
+
+        The target may complete its import at the same time. That is safe: `Finish` and `RestartMove` go
+        through the same log, and whichever comes second no longer finds the move's id.
+        """
         if self._group.keyspace.feature_level >= RESTARTED_MOVES:
             self._own.submit((RestartMove, move.id), RestartMove(move.id), need=Need.NOTHING)
 
@@ -73,15 +93,18 @@ class Coordinator:
         """Send the map and the histories to the leader of a shard, if its heartbeat shows older ones."""
         sharding = self._own.sharding
         has_had = sharding.has_had(heartbeat.version, heartbeat.map_digest)
+        if has_had is False:
+            return  # the receiver's map proves that this log was set back, and must not be overwritten
+        lacks_map = heartbeat.version < sharding.map.version
         lacks_histories = (
             heartbeat.level >= SHARD_HISTORIES and heartbeat.newest_place < sharding.newest_place
         )
-        if has_had is not False and (heartbeat.version < sharding.map.version or lacks_histories):
+        if lacks_map or lacks_histories:
             follows = heartbeat.map_digest if has_had else b""
             self._directory.send([leader], MapNews(sharding.map, sharding.histories, follows))
 
     def poll(self) -> None:
-        """Record the newest map; or send a changed one to the leaders of the other shards."""
+        """Log a map that has arrived. At the first shard, send a changed map to the other leaders."""
         own = self._own
         directory = self._directory
         known = self._own.sharding.map
@@ -94,11 +117,13 @@ class Coordinator:
                     self._send_map(heard.leader, heard.heartbeat)
 
     def _on_map(self, envelope: Envelope, news: MapNews) -> None:
+        """Keep a map of the first shard until `poll` can log it."""
         sharding = self._own.sharding
         if news.map.id != envelope.cluster or sharding.is_first:
             return
-        # A first shard that was set back counts its versions again. If such a map replaced the one here, no
-        # heartbeat would show any longer what has happened.
+        # Accept only a successor of the map that this shard has. A first shard whose volumes were set back
+        # gives out the same version numbers a second time, for different maps. The map here is the proof of
+        # that, and if it were replaced, the first shard would never notice.
         if news.follows not in (b"", sharding.map.digest):
             return
         for history in news.histories:
@@ -108,7 +133,10 @@ class Coordinator:
             self._own.wake()
 
     def _learn(self, news: Learn) -> None:
-        """Log a map and its histories, unless the state has both, or contradicts the map."""
+        """Log a map and its histories if they are news.
+
+        A map that contradicts the state is evidence instead.
+        """
         sharding = self._own.sharding
         has_level = self._group.keyspace.feature_level >= SHARD_HISTORIES
         has_new_histories = has_level and sharding.with_histories(news.histories) != sharding

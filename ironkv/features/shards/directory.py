@@ -1,7 +1,11 @@
-"""Directory: sends messages to other shards, and knows which node leads each of them.
+"""Directory: delivers messages between shards, and knows which node leads each shard.
 
-Leaders are not part of the map, so that a failover does not need the first shard. Each leader sends
-heartbeats instead: to all nodes when it is elected, and then to a few at a time. A node that lacks them asks.
+The map lists the members of each shard, but not its leader. Otherwise every failover would need an entry in
+the log of the first shard, and would depend on that shard being available.
+
+Instead, each leader sends heartbeats. After its election it tells all nodes at once. From then on it sends
+one heartbeat a second to the leader of the first shard and to `FANOUT` other nodes in turn, so the traffic
+grows only linearly with the number of shards. A node that has not heard from a shard asks its members.
 """
 
 from __future__ import annotations
@@ -30,47 +34,53 @@ from ironkv.state.tables.shard_map import Shard, ShardMember
 
 HEARTBEAT_MS: Final = 1_000.0
 FANOUT: Final = 15
-"""Nodes that get a leader's heartbeat in one interval, apart from the leader of the first shard."""
+"""Number of nodes that get a leader's heartbeat in one interval, besides the leader of the first shard."""
 SILENT_ROUNDS: Final = 3
 """Missed heartbeats after which a shard counts as failed."""
 URGENT_MS: Final = 100.0
-"""Interval of the heartbeats for the first shard while a shard waits for its decision."""
+"""Interval of the heartbeats to the first shard while this shard waits for a decision from there."""
 
 B = TypeVar("B", bound=Body)
 
 
 class Heard(NamedTuple):
-    """Newest heartbeat of a shard."""
+    """The newest heartbeat of a shard, with its sender."""
 
     leader: ShardMember
     heartbeat: Heartbeat
     at_ms: float
-    """Time of the steady clock at its arrival."""
+    """Steady time at which the heartbeat arrived."""
 
 
 class Directory:
-    """Messages and heartbeats of this node."""
+    """This node's messages to and from other shards, and what it has learned from their heartbeats."""
 
     def __init__(self, own: OwnLog) -> None:
         self._own = own
         self._group = own.group
         self.links = ShardLinks(own.group.links)
         self.heard: dict[str, Heard] = {}
-        """Newest heartbeat by the name of the shard. This shard's own is there while this node leads."""
+        """Newest heartbeat of each shard, by name. The leader of the first shard also hears its own."""
         self.export_progress = ExtensionPoint[Callable[[], MoveProgress | None]](
             "Directory.export_progress", lambda: None
         )
         self._handlers: dict[type, list[Callable[[Envelope, Any], None]]] = {}
         self._turn = 0
-        """Position among all nodes of the next one that gets a heartbeat."""
-        self._due_ms = self._urgent_ms = self._ask_ms = 0.0
+        """Index into `other_nodes` of the next node whose turn it is to get a heartbeat."""
+        self._due_ms = 0.0
+        """Steady time of the next regular heartbeat."""
+        self._urgent_ms = 0.0
+        """Steady time of the next urgent heartbeat, if one is needed."""
+        self._ask_ms = 0.0
+        """Steady time at which missing heartbeats are requested next."""
         self._version = 0
-        """Version of the map at the last `_ask`."""
+        """Version of the map when missing heartbeats were last requested."""
         self.silent_ms = SILENT_ROUNDS * HEARTBEAT_MS
         """Time without a heartbeat after which a shard counts as failed. It grows with the cluster."""
         self._announced: tuple[object, ...] = ()
-        """What all nodes were last told, and `_reported` what the first shard was."""
+        """Term and members that this leader last announced to all nodes."""
         self._reported: tuple[object, ...] = ()
+        """Facts that this leader last reported to the first shard. A change is reported at once."""
         self.on(Heartbeat, self._on_heartbeat)
         self.on(HeartbeatRequest, lambda envelope, ask: self._send_heartbeat([envelope.node]))
 
@@ -81,9 +91,11 @@ class Directory:
         self._handlers.setdefault(kind, []).append(handler)
 
     def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
-        """Handle a message. `check_sender` gets the id and the host of the node that it names as its sender.
+        """Decode a message from another shard, and pass it to the handlers of its kind.
 
-        Raises WireError if the message is malformed, from another cluster, or not from that node.
+        `check_sender` is called with the id and the host that the message gives for its sender, and raises if
+        they do not match the connection. Raises WireError if the message is malformed or from another
+        cluster.
         """
         try:
             envelope = decode_envelope(data)
@@ -100,14 +112,17 @@ class Directory:
             return
         history = self._own.sharding.history_of(envelope.token)
         if history is not None and envelope.place < history.place:
-            if type(envelope.body) is not Objection:  # else its sender has stopped already
+            # The sender's shard has been restored since, and this node of the old shard has survived. Its
+            # messages describe data that no longer counts. Send it the proof, so that it stops serving. A
+            # node that sends an objection has stopped already.
+            if type(envelope.body) is not Objection:
                 self.send([envelope.node], Objection.of(history))
             return
         for handler in self._handlers.get(type(envelope.body), ()):
             handler(envelope, envelope.body)
 
     def ignore_all(self) -> None:
-        """Handle no further message, because this node has stopped serving."""
+        """Ignore all further messages. This is for a node that has stopped serving."""
         self._handlers.clear()
 
     def _may_send(self, envelope: Envelope) -> bool:
@@ -121,42 +136,57 @@ class Directory:
                 return self.is_from(envelope, self._own.sharding.map.shards[0].name)
 
     def is_from(self, envelope: Envelope, name: str) -> bool:
-        """Return whether a message comes from the shard that has this name in the map."""
+        """Return whether a message comes from the shard of this name in the map.
+
+        The token is compared as well, because an empty cluster may have taken the name of a lost shard.
+        """
         shard = self._own.sharding.map.by_name.get(name)
         return shard is not None and (shard.name, shard.token) == (envelope.shard, envelope.token)
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
+        """Remember the heartbeat, unless a leader of a later term has been heard recently."""
+        if not self.is_from(envelope, envelope.shard):
+            return
         known = self.fresh(envelope.shard)
-        if self.is_from(envelope, envelope.shard) and (
-            known is None or heartbeat.term >= known.heartbeat.term
-        ):
-            self.heard[envelope.shard] = Heard(envelope.node, heartbeat, self._group.scheduler.steady_ms())
-            if self._group.leading:
-                self._own.wake()
+        if known is not None and heartbeat.term < known.heartbeat.term:
+            return
+        self.heard[envelope.shard] = Heard(envelope.node, heartbeat, self._group.scheduler.steady_ms())
+        if self._group.leading:
+            self._own.wake()
 
     # -- the other shards
 
     def fresh(self, name: str) -> Heard | None:
-        """Return the newest heartbeat of a shard, unless it has been silent for too long."""
+        """Return the newest heartbeat of a shard, or None if there is none from the last `silent_ms`."""
         heard = self.heard.get(name)
-        is_fresh = heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self.silent_ms
-        return heard if is_fresh else None
+        if heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self.silent_ms:
+            return heard
+        return None
 
     def members(self, shard: Shard) -> tuple[ShardMember, ...]:
-        """Return the members of a shard. Its own word counts more than the map."""
+        """Return the members of a shard. A recent heartbeat is preferred to the map, which may lag behind."""
         if shard is self._own.sharding.own:
             return self._own.members()
-        heard = self.fresh(shard.name) if shard.members else self.heard.get(shard.name)
-        return shard.members if heard is None else heard.heartbeat.members
+        if shard.members:
+            heard = self.fresh(shard.name)
+        else:  # the shard has only just been added, and an old heartbeat is better than nothing
+            heard = self.heard.get(shard.name)
+        if heard is None:
+            return shard.members
+        return heard.heartbeat.members
 
     def leader(self, shard: Shard) -> ShardMember | None:
-        """Return the last known leader of a shard, or else any member. None if no member is known."""
+        """Return the last known leader of a shard, or else its first member. None if no member is known."""
         members = self.members(shard)
+        leader_id = None
         if shard is self._own.sharding.own:
-            name = self._group.redirects.last_leader
-        else:
-            name = heard.leader.id if (heard := self.heard.get(shard.name)) else None
-        return next((each for each in members if each.id == name), members[0] if members else None)
+            leader_id = self._group.redirects.last_leader
+        elif (heard := self.heard.get(shard.name)) is not None:
+            leader_id = heard.leader.id
+        for member in members:
+            if member.id == leader_id:
+                return member
+        return members[0] if members else None
 
     def other_nodes(self) -> list[ShardMember]:
         """Return the members of all other shards."""
@@ -204,23 +234,24 @@ class Directory:
             self.send(nodes, self.heartbeat())
 
     def heartbeat(self) -> Heartbeat:
-        """Return what this node reports of its shard."""
+        """Return a heartbeat that describes the current state of this shard."""
         group = self._group
         sharding = self._own.sharding
         members = self._own.members()
         me = group.settings.node.id
-        move = sharding.move
-        is_imported = sharding.imported is not None and sharding.imported.is_complete
+        imported_move = 0
+        if sharding.move is not None and sharding.imported is not None and sharding.imported.is_complete:
+            imported_move = sharding.move.id
         return Heartbeat(
-            group.driver.core.term,
-            sharding.map.version,
-            self._own.shared_digest(),
-            members,
-            tuple(each.id for each in members if each.id != me and not group.links.online(each.id)),
-            group.machine.applied,
-            move.id if move is not None and is_imported else 0,
-            self.export_progress.current(),
-            group.settings.http.port if group.settings.http.enabled else 0,
+            term=group.driver.core.term,
+            version=sharding.map.version,
+            shared=self._own.shared_digest(),
+            members=members,
+            offline=tuple(each.id for each in members if each.id != me and not group.links.online(each.id)),
+            applied=group.machine.applied,
+            imported=imported_move,
+            export=self.export_progress.current(),
+            http_port=group.settings.http.port if group.settings.http.enabled else 0,
             level=group.keyspace.feature_level,
             shared_index=sharding.shared_index,
             map_digest=sharding.map.digest,
@@ -235,51 +266,84 @@ class Directory:
         if now >= self._ask_ms or version != self._version:
             self._ask_ms = now + HEARTBEAT_MS
             self._version = version
-            self._ask()
+            self._adapt_to_map()
+            self._request_missing_heartbeats()
         if self._own.leads:
-            self._lead(now)
+            self._send_due_heartbeats(now)
 
-    def _ask(self) -> None:
+    def _adapt_to_map(self) -> None:
+        """Size the connections and the timeout for the number of nodes, and forget removed shards."""
         sharding = self._own.sharding
-        nodes = sum(len(shard.members) for shard in sharding.map.shards)
-        own = 0 if sharding.own is None else len(sharding.own.members)
-        self.links.expect(nodes - own, self._group.settings.limits.maxclients)
-        self.silent_ms = SILENT_ROUNDS * HEARTBEAT_MS * max(1, ceil(nodes / FANOUT))
+        all_nodes = sum(len(shard.members) for shard in sharding.map.shards)
+        own_nodes = 0 if sharding.own is None else len(sharding.own.members)
+        self.links.expect(all_nodes - own_nodes, self._group.settings.limits.maxclients)
+        # A leader reaches only `FANOUT` nodes in each interval, so in a large cluster a node hears from it
+        # less often. With a fixed timeout, healthy shards would count as failed.
+        intervals_per_round = max(1, ceil(all_nodes / FANOUT))
+        self.silent_ms = SILENT_ROUNDS * HEARTBEAT_MS * intervals_per_round
         self.heard = {name: heard for name, heard in self.heard.items() if name in sharding.map.by_name}
+
+    def _request_missing_heartbeats(self) -> None:
+        sharding = self._own.sharding
         for shard in sharding.map.shards:
             if shard is sharding.own:
                 continue
             if self.fresh(shard.name) is None:
                 self.send(self.members(shard), HeartbeatRequest())
             elif self._group.driver.core.leader is None:
-                # This shard may have been replaced, which a node learns only in answer to a message.
+                # This node has no leader, perhaps because its shard was replaced by a restore. It learns that
+                # only from the `Objection` with which other shards answer, so it has to send them something.
                 self.to_leader(shard, HeartbeatRequest())
 
-    def _lead(self, now: float) -> None:
+    def _send_due_heartbeats(self, now: float) -> None:
+        """Send this leader's heartbeat to the nodes that need it now.
+
+        The leader of the first shard gets every heartbeat that is sent. It gets one at once when a fact
+        changes that it acts on, because clients may be waiting for the end of a move.
+        """
         sharding = self._own.sharding
         heartbeat = self.heartbeat()
         first = sharding.map.shards[0]
-        announced = heartbeat.term, heartbeat.members, heartbeat.offline
-        leader = self.leader(first)
-        outcome = heartbeat.imported, heartbeat.export is not None and heartbeat.export.needs_restart
-        reported = leader, heartbeat.version, heartbeat.shared, heartbeat.shared_index, outcome
+        first_leader = self.leader(first)
+        needs_restart = heartbeat.export is not None and heartbeat.export.needs_restart
+        announced = (heartbeat.term, heartbeat.members, heartbeat.offline)
+        reported = (
+            first_leader,
+            heartbeat.version,
+            heartbeat.shared,
+            heartbeat.shared_index,
+            heartbeat.imported,
+            needs_restart,
+        )
+        has_news = reported != self._reported
+        is_due = now >= self._due_ms
+
         nodes: list[ShardMember] = []
         if announced != self._announced:
             nodes = self.other_nodes()
-        elif now >= self._due_ms and (others := self.other_nodes()):
-            start = self._turn % len(others)
-            nodes = (others[start:] + others[:start])[:FANOUT]
-            self._turn = start + FANOUT
-        if (
-            (sharding.is_undecided or sharding.own is None)
-            and now >= self._urgent_ms
-            and reported == self._reported
-        ):
-            nodes += self.members(first)  # its leader may have changed
-        if nodes or now >= self._due_ms or reported != self._reported:
-            self.send(dict.fromkeys(nodes if leader is None else [leader, *nodes]), heartbeat)
-            self._announced = announced
-            self._reported = reported
-            self._urgent_ms = now + URGENT_MS
-            if now >= self._due_ms:
-                self._due_ms = now + HEARTBEAT_MS
+        elif is_due:
+            nodes = self._next_in_turn()
+        waits_for_first_shard = sharding.is_undecided or sharding.own is None
+        if waits_for_first_shard and not has_news and now >= self._urgent_ms:
+            # The last report has had no effect. The first shard may have a new leader, so try all members.
+            nodes += self.members(first)
+        if not (nodes or is_due or has_news):
+            return
+
+        if first_leader is not None:
+            nodes.insert(0, first_leader)
+        self.send(dict.fromkeys(nodes), heartbeat)  # to each node once
+        self._announced = announced
+        self._reported = reported
+        self._urgent_ms = now + URGENT_MS
+        if is_due:
+            self._due_ms = now + HEARTBEAT_MS
+
+    def _next_in_turn(self) -> list[ShardMember]:
+        """Return the next `FANOUT` nodes of the other shards, round robin."""
+        others = self.other_nodes()
+        if not others:
+            return []
+        start = self._turn % len(others)
+        self._turn = start + FANOUT
+        return (others[start:] + others[:start])[:FANOUT]

@@ -1,16 +1,17 @@
-"""Distribution: the first shard brings its users, functions and encoding limits to the other shards.
+"""Distribution: the first shard copies its users, functions and encoding limits to the other shards.
 
-Each heartbeat has the digest of a shard's shared state. While that differs, the leaders repeat this exchange:
+These are the *shared state*. Every heartbeat carries the digest of its shard's shared state. As long as that
+differs from the first shard's digest, the two leaders repeat this round:
 
     first → other   Compare
-    other → first   Holdings: the digests of its users, and of each of its libraries
-    first → other   Share: the users if they differ, else about `PIECE_BYTES` of the libraries that it lacks
+    other → first   Holdings: a digest of the users, and one of each library
+    first → other   SharedUpdate: the users if they differ, else about `PIECE_BYTES` of missing libraries
 
-The users go first and alone, so that a revoked password never waits for a large library. A shard below
-`SHARED_IN_PIECES` knows only the last message, and gets the whole state in it.
+The users are sent first and alone, so that revoking a password never waits for a large library. A shard below
+feature level `SHARED_IN_PIECES` understands only the last message, and gets the whole state in it.
 
-Neither side needs to remember anything, so a lost message or a new leader only causes another exchange. For
-the same reason, a node that lacks memory just reports an obstacle.
+A round depends on nothing but the two states. So after a lost message, a change of leader or a lack of
+memory, the leaders simply run another round.
 """
 
 from __future__ import annotations
@@ -33,17 +34,20 @@ from ironkv.state.tables.shard_map import ShardMember
 log = logging.getLogger(__name__)
 
 PIECE_BYTES: Final = 1 << 20
-"""Bytes of libraries after which a `SharedUpdate` is full. A single library may be larger."""
+"""Bytes of libraries after which an update takes no further library. A single one may be larger."""
 SHARE_MAX: Final = 64 << 20
 """Maximum bytes of a `SharedUpdate`. Only a state of 0.3, which had no size limits, can come near it."""
 RESEND_MS: Final = 500.0
-"""Time after which an exchange without an effect begins again."""
+"""Time after which a round that has had no effect is repeated."""
 RESEND_BYTES_PER_MS: Final = 2_000
-"""A large `SharedUpdate` adds time at this rate, because its receiver may still be logging it."""
+"""A large update extends `RESEND_MS` at this rate, because its receiver may still be logging it."""
 BYTES_PER_MS: Final = 50_000
-"""Rate of all `SharedUpdate` messages together. Else a copy for each shard would be in memory at once."""
+"""Limit on the rate of all updates together.
+
+Without it, the first shard would hold a copy of the update for every other shard in its send buffers at once.
+"""
 BURST_MS: Final = 100.0
-"""Time whose bytes may be sent at once."""
+"""Allowance for bursts: the bytes of this much time at `BYTES_PER_MS` may be sent at once."""
 NO_MEMORY: Final = "this node has too little free memory"
 WOULD_OPEN: Final = (
     "the default user has no password there, and would lose its password here: "
@@ -52,22 +56,22 @@ WOULD_OPEN: Final = (
 
 
 class _Obstacle(Exception):
-    """Reason why a `SharedUpdate` is not sent or not logged."""
+    """An update cannot be sent or logged. The message is the reason, which INFO reports."""
 
 
 class _SyncRound(NamedTuple):
-    """Newest exchange with a shard."""
+    """The latest round with one shard."""
 
     digest: bytes
-    """Digest of the first shard's state when the exchange began."""
+    """Digest of the first shard's state when the round began."""
     cause: tuple[object, ...]
     """Leader, term and digest of the other shard at that time."""
     again_ms: float
-    """Time of the steady clock at which it is repeated, unless one of these has changed before."""
+    """Steady time at which the round is repeated. A change of `digest` or `cause` repeats it sooner."""
 
 
 class Distribution:
-    """Work of this node for the shared state, in the first shard or in another one."""
+    """Both sides of the distribution: the first shard sends updates, and the others log them."""
 
     def __init__(self, own: OwnLog, directory: Directory, admission: Admission, accounts: Accounts) -> None:
         self._own = own
@@ -80,17 +84,20 @@ class Distribution:
         self._digest = b""
         """Digest of the state that this node distributes; empty while it does not lead the first shard."""
         self._since_index = 0
-        """Applied index at which this node has first seen that state."""
-        self._exchanges: dict[str, _SyncRound] = {}
+        """Applied index at which this leader first saw that state."""
+        self._rounds: dict[str, _SyncRound] = {}
         self._wanted: dict[str, tuple[ShardMember, Holdings | None]] = {}
-        """Leader and holdings of each shard that waits for an update. Without holdings, it gets all."""
+        """Leader and holdings of each shard that waits for an update.
+
+        Without holdings, it gets everything.
+        """
         self._image: tuple[Holdings | None, bytes] | None = None
-        """Newest image, and the holdings for which it was made. Mostly, all shards need the same one."""
+        """The last encoded update, with the holdings that it was made for. Most shards need the same one."""
         self._sent_until_ms = 0.0
-        """Time of the steady clock until which the sent bytes use up `BYTES_PER_MS`."""
+        """Steady time until which the bytes sent so far use up the rate `BYTES_PER_MS`."""
         directory.on(Holdings, self._on_holdings)
         directory.on(Compare, self._on_compare)
-        directory.on(SharedUpdate, self._on_share)
+        directory.on(SharedUpdate, self._on_update)
 
     def _report(self, obstacle: str) -> None:
         if obstacle and obstacle != self.obstacle:
@@ -100,37 +107,42 @@ class Distribution:
     # -- at the first shard
 
     def lagging(self) -> list[str]:
-        """Return the shards that this leader hears, and that may not have its shared state yet."""
-        shards = self._own.sharding.map.shards[1:]
-        heard = ((shard.name, self._directory.fresh(shard.name)) for shard in shards)
-        return [
-            name for name, each in heard if each is not None and not self._has_state(name, each.heartbeat)
-        ]
+        """Return the names of the reachable shards that may not have the current shared state yet."""
+        names = []
+        for shard in self._own.sharding.map.shards[1:]:
+            heard = self._directory.fresh(shard.name)
+            if heard is not None and not self._has_state(shard.name, heard.heartbeat):
+                names.append(shard.name)
+        return names
 
     def _has_state(self, name: str, heartbeat: Heartbeat) -> bool:
-        """Return whether a shard has the state, and would ignore a late `SharedUpdate` with an earlier one.
+        """Return whether a shard has the current state, and would ignore a late update with an earlier one.
 
-        An equal digest is not enough. If a user is created and deleted, the shard may have missed both
-        changes, and the first one may still arrive. So it must log a `SharedUpdate` with a later index.
+        An equal digest is not enough. Suppose that a user is created and then deleted, and the shard has
+        missed both changes. Its digest is right, but the update that creates the user may still arrive, and
+        would bring the user back. So the shard must also have logged an update with a later index.
         """
         if heartbeat.shared != self._own.shared.digest:
             return False
         if heartbeat.level >= SHARED_IN_PIECES:
             return heartbeat.shared_index >= self._since_index
-        exchange = self._exchanges.get(name)  # a node of 0.3 does not report the index
-        return exchange is not None and exchange.digest == heartbeat.shared
+        # A node of 0.3 does not report the index. For it, a round for this state must at least have begun.
+        latest = self._rounds.get(name)
+        return latest is not None and latest.digest == heartbeat.shared
 
     def poll(self) -> None:
-        """Begin the exchanges that are due, and send what the other shards wait for."""
+        """Begin the rounds that are due, and send the updates that other shards wait for."""
         own = self._own
         if not own.leads:
             self.obstacle = ""
-        digest = own.shared.digest if own.leads and own.sharding.is_first else b""
-        if digest != self._digest:
+        digest = b""
+        if own.leads and own.sharding.is_first:
+            digest = own.shared.digest
+        if digest != self._digest:  # all rounds so far concern another state
             self._digest = digest
             self._since_index = self._group.machine.applied
             self._image = None
-            self._exchanges.clear()
+            self._rounds.clear()
             self._wanted.clear()
         if not digest:
             return
@@ -140,32 +152,35 @@ class Distribution:
             self._begin(name, now)
         while self._wanted and self._sent_until_ms <= now:
             name = next(iter(self._wanted))
-            self._send_share(name, *self._wanted.pop(name), now)
+            leader, holdings = self._wanted.pop(name)
+            self._send_update(name, leader, holdings, now)
         if not (lagging or self._wanted):
             self._image = None
             self.obstacle = ""
 
     def _begin(self, name: str, now: float) -> None:
-        """Begin an exchange with a shard, unless the previous one may still have an effect."""
+        """Begin a round with a shard, unless the previous one may still have an effect."""
         leader, heartbeat, _ = self._directory.heard[name]
         if self._own.sharding.has_had(heartbeat.version, heartbeat.map_digest) is False:
-            return  # this node was deposed, or its shard was set back to users that may be revoked
+            # The other shard has a map that this log never had. So this node has been deposed, or its shard
+            # was set back. Its users may be old, and sending them could restore revoked passwords.
+            return
         cause = leader, heartbeat.term, heartbeat.shared
-        previous = self._exchanges.get(name)
+        previous = self._rounds.get(name)
         if previous is not None and previous.cause == cause and now < previous.again_ms:
             return
-        self._exchanges[name] = _SyncRound(self._digest, cause, now + RESEND_MS)
+        self._rounds[name] = _SyncRound(self._digest, cause, now + RESEND_MS)
         if heartbeat.level >= SHARED_IN_PIECES:
             self._directory.send([leader], Compare())
         else:
             self._wanted[name] = leader, None
 
     def _on_holdings(self, envelope: Envelope, holdings: Holdings) -> None:
-        if envelope.shard in self._exchanges:
+        if envelope.shard in self._rounds:
             self._wanted[envelope.shard] = envelope.node, holdings
             self._own.wake()
 
-    def _send_share(self, name: str, leader: ShardMember, holdings: Holdings | None, now: float) -> None:
+    def _send_update(self, name: str, leader: ShardMember, holdings: Holdings | None, now: float) -> None:
         try:
             if self._image is None or self._image[0] != holdings:
                 self._image = holdings, self._encode(holdings)
@@ -176,10 +191,10 @@ class Distribution:
             return
         self._sent_until_ms = max(self._sent_until_ms, now - BURST_MS) + len(image) / BYTES_PER_MS
         again_ms = now + RESEND_MS + len(image) / RESEND_BYTES_PER_MS
-        self._exchanges[name] = self._exchanges[name]._replace(again_ms=again_ms)
+        self._rounds[name] = self._rounds[name]._replace(again_ms=again_ms)
 
     def _encode(self, holdings: Holdings | None) -> bytes:
-        """Return the next image for a shard with these holdings. Raises _Obstacle."""
+        """Return the image of the next update for a shard with these holdings. Raises _Obstacle."""
         state = self._own.shared
         with_users = holdings is None or holdings.users != state.users_digest
         size = sum(user.size for user in state.users) if with_users else 0
@@ -197,7 +212,7 @@ class Distribution:
         return state.encode_only(with_users=with_users, libraries=names)
 
     def _check_room(self, size: int) -> None:
-        """Raise _Obstacle unless this node can hold the copies of an image with so many bytes."""
+        """Raise _Obstacle unless this node has the memory to handle an image of `size` bytes."""
         if size > SHARE_MAX:
             raise _Obstacle(f"they take {size} bytes, above the limit of {SHARE_MAX}: delete some of them")
         if not self._admission.machine_holds(cost_of_size(size)):
@@ -210,7 +225,7 @@ class Distribution:
             state = self._own.shared
             self._directory.send([envelope.node], Holdings(state.users_digest, state.library_digests))
 
-    def _on_share(self, envelope: Envelope, share: SharedUpdate) -> None:
+    def _on_update(self, envelope: Envelope, share: SharedUpdate) -> None:
         own = self._own
         name = SharedUpdate, share.index
         if not own.leads or own.sharding.is_first or name in own.in_flight:
@@ -223,7 +238,10 @@ class Distribution:
             self._report(str(error) or NO_MEMORY)
 
     def _is_news(self, share: SharedUpdate) -> bool:
-        """Return whether a `SharedUpdate` changes the state or its index. Raises _Obstacle."""
+        """Return whether an update would change the state or its index.
+
+        Raises _Obstacle if it is unusable.
+        """
         present = self._own.shared
         index = self._own.sharding.shared_index
         if share.index < index:
@@ -231,12 +249,15 @@ class Distribution:
         self._check_room(len(share.image))
         try:
             state = present.after(share.image)
-        except (ValueError, TypeError, UnpackError) as error:  # in the log, it would stop all nodes
+        except (ValueError, TypeError, UnpackError) as error:
+            # Once in the log, an invalid image would stop every node of this shard when it is applied.
             raise _Obstacle(f"their image is not valid here ({type(error).__name__})") from error
+        # The first update replaces the users that this cluster had before it joined. That must not silently
+        # remove its password. Later updates are deliberate changes by an administrator.
         if index == 0 and self._would_open(state):
             raise _Obstacle(WOULD_OPEN)
         return share.index > index or state.digest != present.digest
 
     def _would_open(self, state: SharedState) -> bool:
-        """Return whether these users would let clients in without a password, which they need so far."""
+        """Return whether these users would admit clients without a password, although one is required now."""
         return not self._accounts.open and self._accounts.is_open_with(state.users)

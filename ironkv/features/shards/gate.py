@@ -1,5 +1,11 @@
 """Slot gate: lets a request pass only if this shard serves its keys, as Redis Cluster does.
 
+A request for another shard's slot gets MOVED. A request for a slot that is changing its owner waits, because
+nobody knows yet where to redirect it. The wait normally lasts milliseconds, and clients see no error.
+
+The gate checks a request on arrival, and the slot may be frozen before the request runs. So safety does not
+rest on the gate, but on `state.machine.shards.slot_fence` and `state.commands.slot_checks`.
+
 https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#redirection-and-resharding
 """
 
@@ -25,14 +31,17 @@ from ironkv.state.tables.shard_map import Move, bits_of, table_of
 from ironkv.state.tables.sharding import Sharding
 
 HOLD_MS: Final = 3_000.0
-"""Time for which requests wait for the end of a hand-over. After that they get TRYAGAIN."""
+"""Maximum time for which requests wait for the end of a hand-over.
+
+After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
+"""
 CROSS_SLOT: Final = CommandError("CROSSSLOT Keys in request don't hash to the same slot")
 NO_OWNER: Final = NotAvailable("CLUSTERDOWN Hash slot not served")
 NOT_IN_TRANSACTION: Final = CommandError("ERR Command not allowed inside a transaction in cluster mode")
 
 
 class SlotGate(Gate):
-    """Gate in front of all clients of a shard."""
+    """The gate that every client of a shard passes."""
 
     def __init__(self, clients: Clients, directory: Directory, transactions: Transactions) -> None:
         self._clients = clients
@@ -40,27 +49,33 @@ class SlotGate(Gate):
         self._transactions = transactions
         self._sharding: Sharding
         self.open = b""
-        """By slot: 1 if its requests pass."""
+        """One byte for each slot: 1 if requests for the slot may pass."""
         self._held: Move | None = None
-        """Move whose slots make requests wait."""
+        """The move whose slots are being handed over. Requests for these slots wait."""
         self._held_ms = 0.0
-        """Time of the steady clock at which `_held` has changed."""
+        """Steady time at which `_held` last changed."""
         self._refuses = False
+        """Whether the hand-over has lasted longer than `HOLD_MS`."""
         self._stopped: NotAvailable | None = None
-        """Reply of a node that has stopped serving (`histories`)."""
+        """The error for all clients once this node has stopped serving (see `histories`)."""
 
     def stop(self, reason: str) -> None:
-        """Refuse from now on all requests that use the data or the map."""
+        """Refuse all further requests that use the data or the map."""
         self._stopped = NotAvailable(f"CLUSTERDOWN this node has stopped serving: {reason}")
         self.open = bytes(SLOTS)
         self._held = None
         self._clients.release(self)
 
     def renew(self, sharding: Sharding, freezing: Move | None) -> None:
-        """Follow the state, and a freeze that is not applied yet."""
+        """Recompute the open slots from a new state. `freezing` is `Export.freezing`.
+
+        When a hand-over ends, the waiting requests pass the gate again, and either run or get MOVED.
+        """
         if self._stopped is not None:
             return
-        held = sharding.move if sharding.is_undecided or (freezing and freezing == sharding.move) else None
+        held = None
+        if sharding.is_undecided or (freezing is not None and freezing == sharding.move):
+            held = sharding.move
         self._sharding = sharding
         self.open = sharding.served
         if held is not None:
@@ -73,27 +88,28 @@ class SlotGate(Gate):
 
     @property
     def held_s(self) -> float:
-        """Seconds for which requests for moving slots have been held; 0 if none are."""
-        return (
-            0.0 if self._held is None else (self._clients.group.scheduler.steady_ms() - self._held_ms) / 1000
-        )
+        """Seconds for which the current hand-over has lasted; 0 if there is none."""
+        if self._held is None:
+            return 0.0
+        return (self._clients.group.scheduler.steady_ms() - self._held_ms) / 1000
 
     def poll(self) -> None:
-        """End the waiting of requests if the hand-over takes too long."""
+        """Answer the waiting requests with TRYAGAIN if the hand-over takes too long."""
         if self._held and not self._refuses and 1000 * self.held_s >= HOLD_MS:
             self._refuses = True
             self._clients.release(self)
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if command.has_one_key:
+            # Nearly every request takes this path. So the slot of a key without a hash tag is computed here,
+            # which saves the call of `slot_of`.
             key = args[1]
             if self.open[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF] and not client.db_index:
                 return command
         if self._stopped is not None:
             return self._verdict_when_stopped(self._stopped, command, args)
-        if (
-            client.db_index and command.route is not LOCAL
-        ):  # only a node that is not in redirect mode allows it
+        if client.db_index and command.route is not LOCAL:
+            # SELECT is refused in redirect mode, but this node may have been started without that mode.
             return CommandError(ONE_DATABASE)
         if command.for_all_shards:
             return command if client.state(TransactionQueue) is None else NOT_IN_TRANSACTION
@@ -102,8 +118,12 @@ class SlotGate(Gate):
         queue = client.state(TransactionQueue)
         if queue is None or queue.flawed:
             return command
+        # Each command was checked when it was queued. But together they may name several slots, and their
+        # slot may have moved since.
         verdict = self._verdict(command, (key for each in queue.commands for key in keys_of(*each)))
-        return partial(self._discard, verdict) if isinstance(verdict, ReplyError) else verdict
+        if isinstance(verdict, ReplyError):
+            return partial(self._discard, verdict)
+        return verdict
 
     def _verdict_when_stopped(self, error: NotAvailable, command: Command, args: Args) -> Verdict:
         if command.name == "EXEC":
@@ -113,18 +133,27 @@ class SlotGate(Gate):
         return command
 
     def _verdict(self, command: Command, keys: Iterable[bytes]) -> Command | ReplyError | None:
+        """Return the command if it may run on these keys, an error to refuse it, or None to let it wait."""
         slots = {*map(slot_of, keys)}
+        if not slots:
+            return command
         if len(slots) > 1:
             return CROSS_SLOT
-        if not slots or self.open[slot := slots.pop()]:
+        slot = slots.pop()
+        if self.open[slot]:
             return command
         if self._held is not None and any(first <= slot <= last for first, last in self._held.slots):
             return SLOT_IS_MOVING if self._refuses else None
         leader = self._directory.leader(self._sharding.map.owners[slot])
-        return NO_OWNER if leader is None else NotAvailable(f"MOVED {slot} {leader.host}:{leader.port}")
+        if leader is None:
+            return NO_OWNER
+        return NotAvailable(f"MOVED {slot} {leader.host}:{leader.port}")
 
     def _discard(self, error: ReplyError, client: Client, command: Command, args: Args) -> bool:
-        """Refuse EXEC without EXECABORT, so that clients follow the redirect. This is a `Step`."""
+        """Discard a transaction, and answer its EXEC with `error`. This is a `Step`.
+
+        An ordinary refusal of EXEC would be reported as EXECABORT, and clients would not follow the redirect.
+        """
         self._transactions.discard(client)
         command.usage.rejected += 1
         client.reply(error)
@@ -135,5 +164,5 @@ def needs_slots(command: Command, args: Args) -> bool:
     """Return whether a node that serves no slot must refuse a request."""
     if command.needs_slots or keys_of(command, args):
         return True
-    # Tools wait for a current state with DBSIZE.
+    # DBSIZE stays allowed, because the tools send it to wait until a node has a current state.
     return not (command.route is LOCAL or "admin" in command.flags or command.name == "DBSIZE")

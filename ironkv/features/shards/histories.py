@@ -1,18 +1,20 @@
-"""History check: a node stops serving once it has proof that the cluster has left its shard's log behind.
+"""History check: stops a node once there is proof that its shard's log is out of date as a whole.
 
-Raft cannot notice that all volumes of a shard were set back, or that the shard was replaced. Only the other
-shards can show it (docs/decisions/0042-histories.md). There are three kinds of evidence:
+Raft protects a shard against the loss of a minority of its nodes. It cannot notice that all volumes were set
+back to a disk snapshot, or that a restore has replaced the shard while old nodes still run. Such a shard
+would serve stale keys, or slots that it has given away. Only the other shards can reveal this
+(docs/decisions/0042-histories.md). There are three kinds of evidence:
 
     ShardHistory   The first shard has recorded a later history of this shard.
     ShownMap       This is the first shard, and another shard has a map that this log never had.
-    ShardMap       This map takes slots that this shard has not frozen, or gives some that it lacks.
+    ShardMap       A map takes slots that this shard has not frozen, or gives it slots without an import.
 
-A node that lags or was deposed sees the last two kinds, too. So the node first lets a majority confirm that
-its state is current, and then looks at the evidence again.
+A healthy node that merely lags, or has been deposed, sees the last two kinds as well. So the node first lets
+a majority confirm that its state is current, and then examines the evidence again.
 
-The stop is not an entry of the log, because an old node may have no majority. Each node keeps it in the file
-`stopped`, and passes the evidence on to the members of its shard, which judge it themselves. A stopped node
-still takes part in Raft and answers operators. It deletes no slots, and says nothing to other shards.
+The decision to stop is not logged, because the old nodes may have no majority. Each node writes it to the
+file `stopped`, and passes the evidence on to the other members, which judge it for themselves. A stopped node
+still takes part in Raft and answers operators. It deletes no keys, and sends nothing to other shards.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ class StopRecord(msgspec.Struct):
 
 
 class HistoryCheck:
-    """Judge of the evidence against this shard's history. `on_stop` is called once `reason` is set."""
+    """Examines evidence against this shard's log. `on_stop` is called once `reason` has been set."""
 
     def __init__(self, own: OwnLog, directory: Directory, on_stop: Callable[[], None]) -> None:
         self._own = own
@@ -76,10 +78,11 @@ class HistoryCheck:
             return StopRecord(f"its data directory has the file `{FILE}`, which cannot be read")
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
-        # A shard that was added in the lost part of the log is missing from this map, but not from its own.
-        if self._own.sharding.is_first and (
-            heartbeat.in_map or self._directory.is_from(envelope, envelope.shard)
-        ):
+        if not self._own.sharding.is_first:
+            return
+        # The sender need not be in the map here. If it was added in the part of this log that was lost, only
+        # its own map lists it.
+        if heartbeat.in_map or self._directory.is_from(envelope, envelope.shard):
             self.examine(ShownMap(envelope.shard, heartbeat.version, heartbeat.map_digest))
 
     def _on_objection(self, envelope: Envelope, objection: Objection) -> None:
@@ -94,7 +97,8 @@ class HistoryCheck:
             if is_current:  # else the evidence arrives again with the next heartbeat
                 self._stop_if_proven(evidence)
 
-        if isinstance(evidence, ShardHistory):  # all states of a history have the same place
+        if isinstance(evidence, ShardHistory):
+            # A log never changes its own place. So lag does not matter, and no confirmation is needed.
             self._stop_if_proven(evidence)
         elif not self._is_confirming and reason_to_stop(self._own.sharding, evidence):
             self._is_confirming = True
@@ -113,7 +117,7 @@ class HistoryCheck:
         )
 
     def poll(self) -> None:
-        """Save the stop, and pass its evidence on to the other members."""
+        """On a stopped node, write the file `stopped` and pass the evidence on to the other members."""
         now = self._group.scheduler.steady_ms()
         if self._record is None or now < self._repeat_at_ms:
             return
@@ -149,7 +153,7 @@ def reason_to_stop(sharding: Sharding, evidence: Evidence) -> str:
                 "never had, so the volumes of the first shard were set back"
             )
         case ShardMap() if slots := sharding.unexplained_slots(evidence):
-            first_slot = slots & -slots  # all of them may not fit into an error reply
+            first_slot = slots & -slots  # the lowest bit; a list of all slots could be too long for an error
             return (
                 f"the map gives slot {format_slots(first_slot)} to another owner, but the log of "
                 f"{sharding.name} has no hand-over of it, so volumes were set back"

@@ -1,7 +1,10 @@
 """Messages between the nodes of different shards.
 
-Any of them may be lost or late. All but `SharedRequest` and `PublishedMessages`, which are sent once,
-may be repeated.
+Any message may be lost or arrive late. `SharedRequest` and `PublishedMessages` are sent only once, because
+handling them twice would have an effect twice. All other messages may be repeated.
+
+A message is a MessagePack array: its numeric tag, and then its fields in order. Nodes of different versions
+talk to each other during an upgrade. So never change a tag, and add a field only at the end, with a default.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from ironkv.state.tables.sharding import ImportState, ShardHistory
 
 
 class MoveProgress(Struct, frozen=True, array_like=True):
-    """Progress of a move at its source."""
+    """The progress of a move, as its source reports it in heartbeats."""
 
     move: int
     copied: int
@@ -30,24 +33,25 @@ class MoveProgress(Struct, frozen=True, array_like=True):
     obstacle: str
     """Why the move does not advance; empty if it does."""
     needs_restart: bool = False
-    """Whether an attempt has failed after the freeze. Only the first shard can end the clients' wait."""
+    """Whether an attempt has failed after the freeze. The first shard must then restart the move."""
 
 
 class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
-    """Report of a leader on its shard."""
+    """A leader's periodic report on its shard. Each one is complete, so it does no harm to lose some."""
 
     term: int
     version: int
-    """Version of the map in its state."""
+    """Version of the map that the shard has recorded."""
     shared: bytes
-    """Digest of its shared state."""
+    """Digest of the shard's users, functions and encoding limits (`SharedState.digest`)."""
     members: tuple[ShardMember, ...]
     offline: tuple[str, ...]
     """Members that the leader cannot reach."""
     applied: int
     imported: int
-    """Id of the move whose import is complete, else 0."""
+    """Id of the move whose keys have all arrived at this shard, or 0. The first shard then finishes it."""
     export: MoveProgress | None
+    """Progress of the move whose source this shard is, if there is one."""
     http_port: int = 0
     """Port of the leader's console; 0 if it has none."""
     level: int = 0
@@ -55,11 +59,11 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     shared_index: int = 0
     """Index in the log of the first shard at which the shard last compared or copied the shared state."""
     map_digest: bytes = b""
-    """Digest of the map in its state. Nodes of 0.3 send none."""
+    """Digest of the map that the shard has recorded. Empty from nodes of 0.3."""
     in_map: bool = False
     """Whether that map lists the shard."""
     newest_place: int = 0
-    """Highest place among the histories in its state."""
+    """Highest `ShardHistory.place` that the shard has recorded. It shows whether a history is missing."""
 
 
 class HeartbeatRequest(Struct, tag=11, array_like=True):
@@ -67,12 +71,15 @@ class HeartbeatRequest(Struct, tag=11, array_like=True):
 
 
 class MapNews(Struct, tag=12, array_like=True):
-    """Map of the first shard, for a shard that has an older one."""
+    """The current map, which the first shard sends to a leader whose heartbeat shows an older one."""
 
     map: ShardMap
     histories: tuple[ShardHistory, ...] = ()
     follows: bytes = b""
-    """Digest of the receiver's map, which the first shard has found in its log; empty if it cannot tell."""
+    """Digest of the receiver's map, if the first shard has checked that its own log once had that map.
+
+    Empty if the first shard cannot tell.
+    """
 
 
 class ShownMap(Struct, frozen=True, array_like=True):
@@ -88,7 +95,11 @@ Evidence: TypeAlias = ShardHistory | ShownMap | ShardMap
 
 
 class Objection(Struct, tag=40, array_like=True):
-    """Evidence against the history of the receiver. One field is set, because arrays carry no type."""
+    """Evidence that the receiver's log is out of date as a whole.
+
+    Exactly one field is set. A single field of type `Evidence` would not do, because the three structs are
+    encoded as arrays without a tag.
+    """
 
     history: ShardHistory | None = None
     shown: ShownMap | None = None
@@ -108,22 +119,25 @@ class Objection(Struct, tag=40, array_like=True):
 
 
 class PartOffer(Struct, tag=13, array_like=True):
-    """Part for the target of a move, with the digest of the source's shared state."""
+    """A part of a move, from the leader of its source to the leader of its target."""
 
     part: Part | PartWithPiece
     shared: bytes
+    """Digest of the source's users, functions and encoding limits."""
     level: int = 0
     """Feature level that the part needs. Nodes of 0.3 send none."""
 
 
 class PartAck(Struct, tag=14, array_like=True):
-    """Answer of a target to an offer, once its log has decided."""
+    """The target's answer to a `PartOffer`. It is sent when the part has been applied, or is refused."""
 
     move: int
     imported: ImportState | None
+    """Progress of the import in the target's replicated state; None before the first part."""
     time_ms: int
     """Cluster time of the target."""
     obstacle: str
+    """Why the part was refused, or an empty string."""
     level: int = SHARDS
     """Feature level of the target. Nodes of 0.3 send none."""
     room: int | None = None
@@ -140,39 +154,41 @@ def needs_level(needed: int, level: int) -> str:
 
 
 class PublishedMessages(Struct, tag=15, array_like=True):
-    """(Channel, message) of PUBLISH commands."""
+    """The (channel, message) pairs of PUBLISH commands, for the subscribers at other shards."""
 
     messages: list[tuple[bytes, bytes]]
 
 
 class SharedRequest(Struct, tag=16, array_like=True):
-    """Command that changes the shared state, for the leader of the first shard."""
+    """A client's command that changes users, functions or encoding limits, for the first shard to run."""
 
     number: int
+    """Number by which the sender recognizes the response."""
     args: list[bytes]
     users: bytes = b""
     """Digest of the users with which the sender has checked the command. Nodes of 0.3 send none."""
     user: bytes | None = None
     """Name of the client's user. None for the console, which has its own token, and from nodes of 0.3."""
     passwords: tuple[bytes, ...] = ()
-    """For the default user: the hashes of the passwords that the sender accepts, also by its settings."""
+    """For the default user: hashes of the passwords that the sender accepts, including `requirepass`."""
 
 
 class SharedResponse(Struct, tag=17, array_like=True):
-    """Reply to a request in RESP2; None if the receiver does not lead."""
+    """The first shard's answer to a `SharedRequest`."""
 
     number: int
     reply: bytes | None
+    """The command's reply in RESP2, or None if the node that got the request does not lead."""
     is_stale: bool = False
     """Whether the request was refused because its sender has other users than the first shard."""
 
 
 class Compare(Struct, tag=30, array_like=True):
-    """Request of the first shard for `Holdings`. It needs `feature_level.SHARED_IN_PIECES`."""
+    """The first shard's request for a shard's `Holdings`. Needs `feature_level.SHARED_IN_PIECES`."""
 
 
 class Holdings(Struct, tag=31, array_like=True):
-    """Digests of a shard's users, and of each of its libraries."""
+    """Digests of a shard's users and of each of its libraries. They show the first shard what is missing."""
 
     users: bytes
     libraries: tuple[bytes, ...]
@@ -195,10 +211,10 @@ Body: TypeAlias = (
 
 
 class AcceptedSender(Enum):
-    """Nodes from which a kind of message is accepted."""
+    """The shards from which a kind of message is accepted."""
 
     ANY_SHARD = auto()
-    """Also a shard that is not in the map yet, or was removed from it."""
+    """Any shard of this cluster, even one that is not in the map yet or has been removed from it."""
     IN_MAP = auto()
     FIRST_SHARD = auto()
 
@@ -216,7 +232,7 @@ SENDERS: Final[dict[type, AcceptedSender]] = {
 
 
 class Envelope(Struct, array_like=True):
-    """Message with its sender."""
+    """A message together with the identity of its sender."""
 
     cluster: bytes
     """`ShardMap.id`."""
@@ -225,7 +241,7 @@ class Envelope(Struct, array_like=True):
     node: ShardMember
     body: Body
     place: int = 0
-    """Place of the history that the sender belongs to."""
+    """`ShardHistory.place` of the sender's log. Messages from a replaced log are dropped."""
 
 
 decode_envelope: Final = unpacker_of(Envelope)

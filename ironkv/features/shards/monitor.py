@@ -1,4 +1,4 @@
-"""Watch: what only operators need to know of a shard, such as shards that are silent or outside the map."""
+"""Shard monitor: tells operators about silent shards, shards outside the map, and the age of the map."""
 
 from __future__ import annotations
 
@@ -17,15 +17,18 @@ STRAY_MS: Final = 5_000.0
 
 
 class ShardMonitor:
-    """Observations of this node. Nothing is decided by them."""
+    """Observations for the node's log and for INFO. No decision of the cluster depends on them."""
 
     def __init__(self, own: OwnLog, directory: Directory) -> None:
         self._own = own
         self._directory = directory
         self._now_ms = own.group.scheduler.steady_ms
-        self._version, self._version_ms = 0, self._now_ms()
+        self._version = 0
+        self._version_ms = self._now_ms()
+        """Steady time at which this node first saw `_version` of the map."""
         self._strays: dict[str, tuple[ShardMember, float]] = {}
-        """Leader and steady time of the last heartbeat, by the name of a shard that is not in the map."""
+        """For each running shard outside the map: its leader, and the steady time of its last heartbeat.
+        """
         self._silent: set[str] = set()
         """Other shards whose heartbeats have stopped."""
         directory.on(Heartbeat, self._on_heartbeat)
@@ -34,7 +37,8 @@ class ShardMonitor:
         """Note when the map has changed."""
         sharding = self._own.sharding
         if sharding.map.version != self._version:
-            self._version, self._version_ms = sharding.map.version, self._now_ms()
+            self._version = sharding.map.version
+            self._version_ms = self._now_ms()
 
     def report_silence(self) -> None:
         """Log when another shard falls silent, and when it is heard again."""
@@ -43,7 +47,7 @@ class ShardMonitor:
         silent = {name for name in others if directory.fresh(name) is None}
         for name in sorted(silent - self._silent):
             log.warning("shard %s is silent: it has no leader, or cannot be reached", name)
-        for name in sorted(self._silent & others - silent):
+        for name in sorted((self._silent & others) - silent):
             log.info("shard %s is heard again", name)
         self._silent = silent
 
@@ -57,10 +61,14 @@ class ShardMonitor:
         return (self._now_ms() - self._version_ms) / 1000
 
     def strays(self) -> dict[str, ShardMember]:
-        """Return the leaders of running shards that are not in the map. They report to the first shard."""
+        """Return the leaders of running shards that are not in the map, by the name of the shard.
+
+        Such a shard was removed but not stopped, or has joined but was never added. Only the first shard
+        keeps track of them.
+        """
         since_ms = self._now_ms() - STRAY_MS
         known = self._own.sharding.map.by_name
-        self._strays = {
-            name: each for name, each in self._strays.items() if each[1] > since_ms and name not in known
-        }
+        for name, (_, heard_ms) in list(self._strays.items()):
+            if heard_ms <= since_ms or name in known:
+                del self._strays[name]
         return {name: leader for name, (leader, _) in self._strays.items()}

@@ -1,4 +1,4 @@
-"""Own log: this node's view of its own shard, and the way by which its leader logs a step."""
+"""Own log: this node's view of its own shard, and the way in which its leader logs a step."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from ironkv.state.tables.sharding import Sharding
 
 
 class OwnLog(ReplyReceiver):
-    """Log of this shard. `poll` lets all parts of the feature take their next steps."""
+    """The state and the log of this node's shard, as all parts of the feature use them.
+
+    `poll` is the function that lets every part take its next step. `wake` schedules a call of it.
+    """
 
     def __init__(self, group: Group, admission: Admission, poll: Callable[[], None]) -> None:
         super().__init__()
@@ -28,7 +31,7 @@ class OwnLog(ReplyReceiver):
         self._poll = poll
         self._is_awake = False
         self.in_flight: deque[Hashable] = deque()
-        """Names of the steps without an outcome, oldest first."""
+        """Names of the steps that are submitted but not applied yet, oldest first."""
         self._shared = SharedState.of(group.keyspace)
 
     @property
@@ -39,7 +42,11 @@ class OwnLog(ReplyReceiver):
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, and has applied the entries of all earlier leaders."""
+        """Whether this node leads and has applied the entries of all earlier leaders.
+
+        Winning the election is not enough. Until it has caught up, a new leader may not know of a freeze or a
+        part that its predecessor has committed.
+        """
         group = self.group
         return group.leading and group.is_serving and group.driver.applied_term == group.driver.core.term
 
@@ -52,7 +59,10 @@ class OwnLog(ReplyReceiver):
         )
 
     def member(self) -> ShardMember:
-        """Return this node, even if it is no longer a member."""
+        """Return this node as a member.
+
+        After its removal from the shard, the addresses come from its settings.
+        """
         settings = self.group.settings
         host = settings.server.host
         alone = ShardMember(settings.node.id, host, settings.server.port, host, settings.cluster.port)
@@ -60,7 +70,10 @@ class OwnLog(ReplyReceiver):
 
     @property
     def shared(self) -> SharedState:
-        """Users, functions and encoding limits. The object, with its digests, stays until they change."""
+        """The users, functions and encoding limits.
+
+        The object caches its digests, so it is kept until a change.
+        """
         if not self._shared.is_of(self.group.keyspace):
             self._shared = SharedState.of(self.group.keyspace)
         return self._shared
@@ -78,13 +91,18 @@ class OwnLog(ReplyReceiver):
         need: Need = Need.ROOM,
         size_max: int | None = None,
     ) -> NoRoom | None:
-        """Log a step as an entry of its own, unless one of this name is in flight or this node does not lead.
+        """Log a step as an entry of its own. Return the error if admission refuses it, else None.
 
-        Return the reason if `Admission.submit` refuses the step. The other arguments are for that method.
+        The parts ask for the same step at every poll until the state shows its effect. `name` identifies the
+        step, so that it is not logged again while it is in flight. The call also does nothing if this node
+        does not lead, or is handing over the leadership. The remaining arguments are those of
+        `Admission.submit`.
         """
         group = self.group
         if not self.leads or group.driver.transferring or name in self.in_flight:
             return None
+        # The slot fence checks all writes of an entry against the state at the entry's start. A write that
+        # shared an entry with a freeze would get past it. So close the batch before and after the step.
         group.proposals.close_batch()
         refusal = self._admission.submit(self, Effects([effect_of(step)]), cost, need=need, size_max=size_max)
         if refusal is None:
@@ -96,11 +114,12 @@ class OwnLog(ReplyReceiver):
         self.pending -= len(replies)
         for reply in replies:
             self.in_flight.popleft()
-            if not isinstance(reply, ReplyError):  # else the next try waits for the timer
+            # After a failure, leave the next try to the timer. Polling at once could become a busy loop.
+            if not isinstance(reply, ReplyError):
                 self.wake()
 
     def wake(self) -> None:
-        """Poll soon, between two entries."""
+        """Schedule a poll. It does not run at once, because the caller may be in the middle of an entry."""
         if not self._is_awake:
             self._is_awake = True
             self.group.scheduler.call_soon(self._awake)

@@ -1,7 +1,8 @@
 """Replica reads: keeps the followers of a shard about as current as the replicas of Redis Cluster.
 
-Cluster clients may spread their reads over the replicas, after READONLY. A follower normally learns of a
-commit with the next entry, so after a single write it would be behind until a timer tells it.
+After READONLY, cluster clients may spread their reads over the replicas. A follower normally learns of a
+commit from the leader's next message. After a single write, that is the next heartbeat, so a client would
+often fail to read what it has just written. The leader therefore sends an extra message for the commit.
 """
 
 from __future__ import annotations
@@ -12,11 +13,14 @@ from ironkv.replication.batch import Batch
 from ironkv.replication.group import Group
 
 BUSY_STREAK: Final = 16
-"""Number of entries in quick succession from which the leader saves this message."""
+"""Number of entries in quick succession after which the extra message is left out.
+
+Under steady load, the next entry carries the commit index soon enough.
+"""
 
 
 class ReplicaReads:
-    """Tells the followers of a commit before the client has its reply, unless writes keep coming."""
+    """Announces each commit to the followers before the client gets its reply, unless writes keep coming."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -26,7 +30,10 @@ class ReplicaReads:
         group.events.batch_applied.subscribe(self._on_applied)
 
     def _on_applied(self, batch: Batch, took_ns: int, has_failed: bool) -> None:
-        self._streak = self._streak + 1 if batch.began_ms < self._last_ms + self._pause_ms else 1
+        if batch.began_ms < self._last_ms + self._pause_ms:
+            self._streak += 1
+        else:
+            self._streak = 1
         self._last_ms = batch.began_ms
         if self._streak < BUSY_STREAK:
             self._group.driver.announce_commit()

@@ -1,4 +1,4 @@
-"""Shards: builds the parts once the cluster has become a shard, and ends the uses of lost slots."""
+"""Shards: the feature that builds the other parts once the cluster has become a shard, and polls them."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 
 
 class Neighbours(NamedTuple):
-    """Features that shards concern."""
+    """The other features that are affected when slots move or users change."""
 
     transactions: Transactions
     blocking: Blocking
@@ -55,7 +55,10 @@ class Neighbours(NamedTuple):
 
 
 class Shards(Feature):
-    """Shards of this node's cluster."""
+    """The entry point of the feature.
+
+    It exists on every node, and creates a `ShardNode` when one is needed.
+    """
 
     def __init__(self, server: Server, neighbours: Neighbours) -> None:
         super().__init__(server)
@@ -109,7 +112,7 @@ class Shards(Feature):
 
 
 class ShardNode:
-    """Parts of a node whose cluster is a shard."""
+    """All parts that a node runs while its cluster is a shard."""
 
     def __init__(self, server: Server, neighbours: Neighbours) -> None:
         self._group = server.group
@@ -134,8 +137,10 @@ class ShardNode:
             self.shared.poll,
             self.monitor.poll,
         ]
-        self._open = self._served = self._owned = b"\1" * SLOTS
-        """Open, served and owned slots at the last call of `_end_uses`."""
+        # The tables of slots as `_end_uses` last saw them, so that it can tell which slots were lost.
+        self._open = b"\1" * SLOTS
+        self._served = self._open
+        self._owned = self._open
         self._published: list[tuple[bytes, bytes]] = []
         neighbours.config.submit.provide(self.shared.submit)
         neighbours.stale_logins.add_doubt(Contact(own, directory).is_late)
@@ -154,7 +159,11 @@ class ShardNode:
             log.warning("this node belongs to a shard: set cluster.sharded = true before its next start")
 
     def follow(self) -> None:
-        """Follow a new state at once with the gate, and with all else between two entries."""
+        """React to a change of the sharding state.
+
+        The gate changes at once, so that no further request passes on the old state. The other parts wait for
+        the next poll, because this may be called in the middle of applying an entry.
+        """
         self.gate.renew(self.own.sharding, self.export.freezing)
         self.own.wake()
 
@@ -182,11 +191,17 @@ class ShardNode:
             self.monitor.report_silence()
 
     def _end_uses(self) -> None:
-        """End the watches, waits, caches and subscriptions for slots that this shard has stopped serving."""
+        """End what clients hold on slots that this shard has stopped serving.
+
+        Further writes to these keys happen at another shard, and this node will not see them. A WATCH would
+        miss a change, a blocked client would wait for ever, and a client-side cache would never be
+        invalidated.
+        """
         is_open = self.gate.open
         sharding = self.own.sharding
         neighbours = self._neighbours
-        # Requests in front of a freeze begin to wait, or are cached, after the gate has closed.
+        # This has to happen twice: when the gate closes, and again when the freeze is applied. Requests that
+        # passed the gate just before it closed may begin to block, or be cached, between the two.
         has_frozen = _has_fewer(self._served, sharding.served)
         if has_frozen or _has_fewer(self._open, is_open):
             neighbours.transactions.watches.invalidate(lambda key: not is_open[slot_of(key)])
@@ -222,5 +237,5 @@ class ShardNode:
 
 
 def _has_fewer(before: bytes, now: bytes) -> bool:
-    """Return whether a table of slots has lost one."""
+    """Return whether a slot is set in the table `before`, but not in `now`."""
     return before != now and bool(int.from_bytes(before) & ~int.from_bytes(now))

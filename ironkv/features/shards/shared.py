@@ -1,11 +1,13 @@
-"""Shared commands: users, functions and encoding limits are changed by the first shard, for all shards.
+"""Shared commands: the first shard changes users, functions and encoding limits on behalf of all shards.
 
-Any node takes such a command, checks the user's permissions, and sends it to the leader of the first shard.
-That node runs it, and replies once all shards that it can reach have recorded the new state.
+Any node accepts such a command, checks the user's permissions, and sends the command to the leader of the
+first shard. That leader runs it, and replies once every reachable shard has recorded the new state. So after
+the reply, a client can use the new user or function at any of them.
 
-The sender's check is not enough. A node that is cut off, or whose shard was removed, still accepts a revoked
-password, and with one such command a deleted user could create itself again on all shards. So the first shard
-refuses a sender that is not in the map or has other users, and then checks the user's permissions itself.
+The sender's check of permissions is not enough. A node that is cut off, or whose shard was removed, still
+accepts a revoked password. Through such a node, a deleted user could create itself again on all shards. So
+the first shard refuses a sender that is not in the map or has different users, and checks the permissions
+again.
 """
 
 from __future__ import annotations
@@ -37,15 +39,15 @@ from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.tables.users import DEFAULT_NAME, User
 
 SPREAD_MS: Final = 2_000.0
-"""Maximum time for which a reply waits for the other shards."""
+"""Maximum time for which a reply waits until the other shards have recorded the change."""
 CATCH_UP_MS: Final = 2_000.0
-"""Maximum time for which a refused request waits for its node to get the current users."""
+"""Maximum time for which a request is retried after the first shard has found this node's users stale."""
 RETRY_MS: Final = 200.0
-"""Interval at which such a request is sent again, unless its node gets other users sooner."""
+"""Interval of these retries. A request is also retried as soon as this node gets new users."""
 ANSWER_MS: Final = 6_000.0
-"""Time after which a command without an answer has an unknown outcome."""
+"""Time without an answer after which the client is told that the outcome is unknown."""
 REQUEST_MAX: Final = 16 << 20
-"""Maximum bytes of a command. A longer one could not pass `state.tables.size_limits`."""
+"""Maximum bytes of a command. `state.tables.size_limits` would refuse a longer one anyway."""
 
 NO_LEADER: Final = NotAvailable("TRYAGAIN the first shard, which holds users and functions, has no leader")
 NO_ANSWER: Final = "UNKNOWN the first shard has not answered: the change may or may not have happened"
@@ -59,20 +61,20 @@ TOO_LONG: Final = CommandError(f"ERR a change of users or functions may have {RE
 
 
 class _ForAllShards(ConsoleClient):
-    """Client with which the leader of the first shard runs a request."""
+    """The internal client through which the leader of the first shard runs a `SharedRequest`."""
 
     def __init__(
         self, server: Server, envelope: Envelope, user: bytes | None, done: Callable[[bytes, int], None]
     ) -> None:
         super().__init__(server, f"{envelope.node.host}:{envelope.node.port}", 0, done)
         self.acts_for = user
-        """`SharedRequest.user`."""
+        """Name of the user whose permissions apply (`SharedRequest.user`)."""
         self.user = user or DEFAULT_NAME  # for the audit log
 
 
 @dataclass(slots=True)
 class _Asked:
-    """Command of a client of this node that has no reply yet."""
+    """A client's command that was sent to the first shard and has no reply yet."""
 
     future: ReplyFuture
     request: SharedRequest
@@ -81,11 +83,11 @@ class _Asked:
     """The client's user when this node checked the command; None for an unchanged default user."""
     retry_until_ms: float
     retry_ms: float | None = None
-    """Time at which a refused request is sent again; None while its answer is due."""
+    """Steady time at which a refused request is sent again; None while an answer is expected."""
 
 
 class SharedCommands:
-    """Requests of this node's clients."""
+    """The sending side: passes the commands of this node's clients to the first shard."""
 
     def __init__(self, server: Server, own: OwnLog, directory: Directory, accounts: Accounts) -> None:
         self._server = server
@@ -105,18 +107,20 @@ class SharedCommands:
             return False
         if sum(map(len, args)) > REQUEST_MAX:
             client.reply(TOO_LONG)
-        elif (
-            error := self._server.admission.complaint(command, args)
-        ) is not None:  # it also hashes passwords
+            return True
+        # The check also replaces passwords by their hashes, so no password is sent to the other shard.
+        error = self._server.admission.complaint(command, args)
+        if error is not None:
             client.reply(error)
         else:
             client.wait_for(self.submit(client, args))
         return True
 
     def _run_here(self, here: Step, client: _ForAllShards, command: Command, args: Args) -> bool:
-        """Run a request at the first shard, if its user may send it now.
+        """Run a request at the first shard, if its user has the permission now.
 
-        A request that waits behind a change of users (`server.writes.UserChanges`) passes here again.
+        A request may have to wait behind a change of users (`server.writes.UserChanges`). It then passes here
+        again, and is checked against the new users.
         """
         if client.acts_for is not None:
             permissions = permissions_of(self._accounts.user(client.acts_for) or User(client.acts_for))
@@ -128,8 +132,10 @@ class SharedCommands:
     def submit(self, client: Client, args: Args) -> ReplyFuture:
         """Send a valid command to the first shard, and return its future reply."""
         name = None if isinstance(client, ConsoleClient) else client.user
-        default = self._accounts.user(DEFAULT_NAME) if name == DEFAULT_NAME else None
-        request = SharedRequest(0, args, user=name, passwords=default.passwords if default else ())
+        passwords: tuple[bytes, ...] = ()
+        if name == DEFAULT_NAME and (default := self._accounts.user(DEFAULT_NAME)) is not None:
+            passwords = default.passwords
+        request = SharedRequest(0, args, user=name, passwords=passwords)
         future = ReplyFuture()
         future.waits = False
         asked = _Asked(future, request, self._user_of(request), self._scheduler.steady_ms() + CATCH_UP_MS)
@@ -141,7 +147,11 @@ class SharedCommands:
         return None if request.user is None else self._own.group.keyspace.users.get(request.user)
 
     def _send(self, asked: _Asked) -> None:
-        """Send a request under a new number, so that a late refusal cannot start a second attempt."""
+        """Send a request under a new number.
+
+        With the old number, a late duplicate of an earlier refusal would cause a retry while this request is
+        still running, and the command could run twice.
+        """
         self._asked.pop(asked.request.number, None)
         self._number += 1
         asked.request = replace(asked.request, number=self._number, users=self._own.shared.users_digest)
@@ -153,14 +163,21 @@ class SharedCommands:
         asked = self._asked.get(response.number)
         if asked is None:
             return
-        if response.is_stale:  # nothing has happened, and a healthy node is only a moment behind
+        if response.is_stale:
+            # The command has not run. A healthy node gets the current users within moments, so try again.
             asked.retry_ms = self._scheduler.steady_ms() + RETRY_MS
             self._own.wake()
+        elif response.reply is None:
+            self._resolve(response.number, NO_LEADER)
         else:
-            self._resolve(response.number, NO_LEADER if response.reply is None else _decoded(response.reply))
+            self._resolve(response.number, _decoded(response.reply))
 
     def poll(self) -> None:
-        """Send refused requests again, unless their users have changed since this node checked them."""
+        """Retry the requests that were refused as stale.
+
+        If the client's own user has changed meanwhile, the check of its permissions no longer holds. The
+        client then gets TRYAGAIN instead.
+        """
         now = self._scheduler.steady_ms()
         for number, asked in [*self._asked.items()]:
             if asked.retry_ms is None:
@@ -175,19 +192,20 @@ class SharedCommands:
 
     def _resolve(self, number: int, reply: Reply) -> None:
         if (asked := self._asked.pop(number, None)) is not None:
-            asked.request = replace(asked.request, args=[])  # its timer would keep a library for `ANSWER_MS`
+            # The timer of `_give_up` still refers to the request. Do not let it keep a large library alive.
+            asked.request = replace(asked.request, args=[])
             asked.future.resolve(reply)
 
 
 class _Unsent(NamedTuple):
-    """Reply that waits for the other shards."""
+    """A reply that is held back until the other shards have the change, or until `until_ms`."""
 
     send: Callable[[], None]
     until_ms: float
 
 
 class FirstShardCommands:
-    """Requests that this node runs as leader of the first shard."""
+    """The receiving side: runs the commands of all shards, if this node leads the first shard."""
 
     def __init__(
         self,
@@ -205,7 +223,7 @@ class FirstShardCommands:
         self._scheduler = server.group.scheduler
         self._unsent: list[_Unsent] = []
         self._loaded: set[tuple[str, bytes]] = set()
-        """Name of a shard, and text of a library that its clients have loaded under this leader."""
+        """(Shard name, library text) of each library that a shard's clients have loaded under this leader."""
         server.group.events.role_changed.subscribe(self._loaded.clear)
         directory.on(SharedRequest, self._on_request)
 
@@ -228,7 +246,10 @@ class FirstShardCommands:
             _ForAllShards(self._server, envelope, request.user, done).run(request.args)
 
     def _is_member(self, envelope: Envelope) -> bool:
-        """Return whether the sender belongs to its shard. A node may not know that it was removed."""
+        """Return whether the sender is still a member of its shard.
+
+        A removed node may not know that it was.
+        """
         shard = self._own.sharding.map.by_name[envelope.shard]
         return any(member.id == envelope.node.id for member in self._directory.members(shard))
 
@@ -236,16 +257,18 @@ class FirstShardCommands:
         """Return whether the sender has checked the command with the users that this node has."""
         if request.users:
             return request.users == self._own.shared.users_digest
-        heard = self._directory.fresh(envelope.shard)  # for a node of 0.3, only its leader can tell
+        # A node of 0.3 sends no digest. Trust it if its leader is current and in contact with it.
+        heard = self._directory.fresh(envelope.shard)
         if heard is None or envelope.node.id in heard.heartbeat.offline:
             return False
         return heard.heartbeat.shared == self._own.shared.digest
 
     def _asks_for_same_password(self, request: SharedRequest) -> bool:
-        """Return whether the sender's settings protect the default user as those of this node do.
+        """Return whether the sender protects the default user with a password that is also valid here.
 
-        Equal users do not show this: `server.requirepass` is no part of them. During a rotation, two nodes
-        have one password in common.
+        Equal users do not prove this, because `server.requirepass` is a setting of each node. Without the
+        check, a node without a password would let anybody change the users of all shards. One common password
+        is enough, so that passwords can be rotated node by node.
         """
         default = self._accounts.user(DEFAULT_NAME)
         if request.user != DEFAULT_NAME or default is None or not default.passwords:
@@ -259,13 +282,18 @@ class FirstShardCommands:
         self._own.wake()
 
     def _second_load(self, shard: str, args: Args, reply: bytes) -> bytes | None:
-        """Return the error of Redis if a shard's clients have just loaded the same library a second time.
+        """Return Redis's error if the clients of one shard have loaded the same library twice, else None.
 
-        The handler accepts that, because it cannot tell it from the copy that a client sends to each shard.
+        A cluster client sends FUNCTION LOAD to every shard, and all these copies end up here. So the handler
+        accepts a library that it already has. Only a second copy from the same shard is a true repetition,
+        which Redis refuses unless it has the option REPLACE.
         """
         texts = {library.text for library in self._server.group.keyspace.libraries}
         self._loaded -= {each for each in self._loaded if each[1] not in texts}
-        if find(args).name != "FUNCTION|LOAD" or not isinstance(name := _decoded(reply), bytes):
+        if find(args).name != "FUNCTION|LOAD":
+            return None
+        name = _decoded(reply)
+        if not isinstance(name, bytes):  # the command has failed
             return None
         if (shard, args[-1]) in self._loaded and not parse_load(args):
             return library_exists(name).wire
@@ -273,7 +301,7 @@ class FirstShardCommands:
         return None
 
     def poll(self) -> None:
-        """Send the replies that no shard delays any longer."""
+        """Send the held replies once all reachable shards have the change, or `SPREAD_MS` has passed."""
         if self._unsent:
             is_spread = not self._distribution.lagging()
             now = self._scheduler.steady_ms()
@@ -289,7 +317,7 @@ def _is_shared(args: Args) -> bool:
 
 
 def _decoded(wire: bytes) -> Reply:
-    """Return the reply of a shared command, which is never a collection."""
+    """Decode the RESP2 reply of a shared command, which is never a collection."""
     line, _, rest = wire[1:].partition(b"\r\n")
     match wire[:1]:
         case b"+":

@@ -1,4 +1,4 @@
-"""Status of shards: SHARDS STATUS and MAP, the fields of INFO, and the shards as CLUSTER describes them."""
+"""Status of shards: SHARDS STATUS, MAP and SIZES, the fields of INFO, and the views that CLUSTER shows."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 from ironkv.errors import CommandError
 from ironkv.features.admin.host_info import machine_id
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
-from ironkv.features.shards.messages import Heartbeat
+from ironkv.features.shards.messages import Heartbeat, MoveProgress
 from ironkv.features.shards.shards import ShardNode, Shards
 from ironkv.message_pack import pack_fast
 from ironkv.resp.replies import Reply
@@ -29,7 +29,7 @@ from ironkv.state.tables.shard_map import (
 
 
 class ShardStatus(Feature):
-    """What this node knows of all shards. The leader of the first shard knows the newest."""
+    """Reports what this node knows about all shards. The leader of the first shard has the freshest news."""
 
     def __init__(self, server: Server, shards: Shards) -> None:
         super().__init__(server)
@@ -42,20 +42,34 @@ class ShardStatus(Feature):
         return self._shards.node
 
     def views(self) -> list[ShardView]:
-        """Return all shards in the order of the map. A cluster without shards is one that owns all slots."""
+        """Return all shards in the order of the map, followed by this one if the map does not list it.
+
+        A cluster without shards appears as a single shard that owns all slots.
+        """
         own = own_view(self.group)
         if self._shards.node is None:
-            return [own._replace(slots=()) if self._shards.unjoined.refuses else own]
+            if self._shards.unjoined.refuses:
+                own = own._replace(slots=())
+            return [own]
         sharding = self._node.own.sharding
         own = own._replace(slots=() if sharding.own is None else sharding.own.slots)
         views = [own if shard is sharding.own else self._view(shard) for shard in sharding.map.shards]
-        return views if sharding.own is not None else [*views, own]
+        if sharding.own is None:
+            views.append(own)
+        return views
 
     def _view(self, shard: Shard) -> ShardView:
+        """Return the view of another shard, from the map and from the shard's last heartbeat."""
         directory = self._node.directory
         leader = directory.leader(shard)
         heard = directory.heard.get(shard.name)
-        offline = () if heard is None else heard.heartbeat.offline
+        offline: tuple[str, ...] = ()
+        term = 0
+        applied = 0
+        if heard is not None:
+            offline = heard.heartbeat.offline
+            term = heard.heartbeat.term
+            applied = heard.heartbeat.applied
         peers = [
             Peer(
                 each.id,
@@ -67,13 +81,12 @@ class ShardStatus(Feature):
                 is_master=each == leader,
                 votes=True,
                 online=each.id not in offline,
-                offset=heard.heartbeat.applied if heard is not None and each == leader else 0,
+                offset=applied if each == leader else 0,
                 lag_ms=0,
             )
             for each in directory.members(shard)
         ]
         peers.sort(key=lambda peer: not peer.is_master)
-        term = 0 if heard is None else heard.heartbeat.term
         return ShardView(shard.name, shard.slots, term, peers, directory.fresh(shard.name) is not None)
 
     def _heartbeat(self, name: str) -> Heartbeat | None:
@@ -81,16 +94,20 @@ class ShardStatus(Feature):
         node = self._node
         if name == node.own.sharding.name:
             return node.directory.heartbeat()
-        return heard.heartbeat if (heard := node.directory.heard.get(name)) else None
+        heard = node.directory.heard.get(name)
+        return None if heard is None else heard.heartbeat
 
     @serves("SHARDS|MAP")
     def shards_map(self, client: Client, args: Args) -> Reply:
-        """Return the map for SHARDS JOIN."""
+        """Return the encoded map, in the form that SHARDS JOIN takes."""
         return pack_fast(self._node.own.sharding.map)
 
     @serves("SHARDS|SIZES")
     def shards_sizes(self, client: Client, args: Args) -> Reply:
-        """Return the estimated bytes of each slot: SHARDS SIZES slots. A plan needs them before INIT."""
+        """Return the estimated bytes of each of these slots: SHARDS SIZES slots.
+
+        This also works without shards, because the tools plan the first moves before SHARDS INIT.
+        """
         slots = slots_in(parse_ranges(args[2].decode("latin-1")))
         if len(slots) > MOVE_SLOTS:
             raise CommandError(f"ERR SHARDS SIZES takes at most {MOVE_SLOTS} slots")
@@ -123,7 +140,7 @@ class ShardStatus(Feature):
                 b"host": peer.host.encode(),
                 b"port": peer.port,
                 b"role": b"leader" if peer.is_master and view.is_up else b"follower",
-                b"online": int(peer.online or peer.is_me),
+                b"online": int(peer.is_reachable),
             }
             for peer in view.peers
         ]
@@ -138,24 +155,30 @@ class ShardStatus(Feature):
         }
 
     def _move(self, move: Move) -> Reply:
+        """Describe a move, with the progress from the last heartbeat of its source."""
         heartbeat = self._heartbeat(move.source)
         progress = None if heartbeat is None else heartbeat.export
-        if progress is not None and progress.move != move.id:
-            progress = None
-        state = b"copying" if self._node.own.sharding.map.running.get(move.source) == move else b"waiting"
+        if progress is None or progress.move != move.id:
+            progress = MoveProgress(move.id, copied=0, keys=0, is_frozen=False, obstacle="")
+        if progress.is_frozen:
+            state = b"frozen"
+        elif self._node.own.sharding.map.running.get(move.source) == move:
+            state = b"copying"
+        else:
+            state = b"waiting"
         return {
             b"id": move.id,
             b"source": move.source.encode(),
             b"target": move.target.encode(),
             b"slots": format_ranges(move.slots).encode(),
-            b"state": b"frozen" if progress is not None and progress.is_frozen else state,
-            b"copied": 0 if progress is None else progress.copied,
-            b"keys": 0 if progress is None else progress.keys,
-            b"obstacle": b"" if progress is None else progress.obstacle.encode(),
+            b"state": state,
+            b"copied": progress.copied,
+            b"keys": progress.keys,
+            b"obstacle": progress.obstacle.encode(),
         }
 
     def stats(self) -> dict[str, Any] | None:
-        """Return SHARDS STATUS as text, with this shard's figures, for the HTTP port. None without shards."""
+        """Return SHARDS STATUS and this shard's own figures for the HTTP port, or None without shards."""
         if self._shards.node is None or self.group.loading:
             return None
         status = self._status()

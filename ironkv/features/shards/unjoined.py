@@ -1,7 +1,9 @@
-"""Unjoined: with `cluster.sharded`, an empty cluster serves no slot until it is a shard.
+"""Unjoined: with `cluster.sharded`, an empty cluster serves no slot until it has become a shard.
 
-A new node of Redis Cluster does the same. If all nodes of a shard lose their disks, they found an empty
-cluster at the addresses to which clients are sent. Only their settings remember that it must not answer.
+If all nodes of a shard lose their disks, they found a new, empty cluster at the same addresses. Clients still
+send the shard's keys there. Without this gate they would read nil for existing keys, and write to a cluster
+that no other shard knows. Only the setting survives the loss of the disks. A new node of Redis Cluster
+refuses keys in the same way.
 """
 
 from __future__ import annotations
@@ -22,9 +24,10 @@ LOOK_S: Final = 1.0
 
 
 class Unjoined(Gate):
-    """Gate in front of all clients, from the start of a node until its state is a shard's or has a key.
+    """A gate for all clients, from the start of the node until its cluster is a shard or has a key.
 
-    So a cluster that is in use can get the setting before it becomes the first shard.
+    The exception for keys lets an operator set `cluster.sharded` on a cluster that is in use, before making
+    it the first shard.
     """
 
     def __init__(self, clients: Clients) -> None:
@@ -37,14 +40,14 @@ class Unjoined(Gate):
 
     @property
     def refuses(self) -> bool:
-        """Whether this node serves no slot."""
+        """Whether this gate currently refuses requests for keys."""
         keyspace = self._group.keyspace
         return (
             self in self._clients.gates and keyspace.sharding is None and not any(map(len, keyspace.used()))
         )
 
     def follow(self) -> None:
-        """Remove this gate for good once it is not needed."""
+        """Remove the gate once it is no longer needed. Until then, let the leader log one warning."""
         if not self.refuses:
             self._clients.open_gate(self)
         elif self._group.leading and self._group.driver.settled and not self._has_reported:

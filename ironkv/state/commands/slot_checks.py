@@ -1,4 +1,8 @@
-"""Slot checks: the errors of a shard for keys that it does not serve, and for what Redis Cluster lacks."""
+"""Slot checks: a shard's errors for keys that it does not serve, and for commands that Redis Cluster lacks.
+
+The slot gate checks a request when it arrives. These checks are for whatever runs later, when the slot may
+have been frozen: a write that is applied, a deferred read, or a command of a script.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,11 @@ SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another sha
 
 
 def refusal_of_slot(sharding: Sharding, slot: int) -> NotAvailable:
-    """Return the error for a slot that is not served. It depends only on the state, which has no leaders."""
+    """Return MOVED or TRYAGAIN for a slot that this shard does not serve.
+
+    Every replica must compute the same reply, and the replicated state does not know the leaders of other
+    shards. So MOVED names the owner's first member, which redirects the client again if it does not lead.
+    """
     members = sharding.map.owners[slot].members
     if sharding.undecided[slot] or not members:
         return SLOT_IS_MOVING
@@ -32,12 +40,16 @@ def refusal_of_request(sharding: Sharding, command: Command, args: Args) -> NotA
 
 
 def refuse_with_shards(db: Database, what: str) -> None:
-    """Raise CommandError in a shard, which has only database 0."""
+    """Raise CommandError if this cluster is a shard. `what` names a command or option for other databases."""
     if db.keyspace.sharding is not None:
         raise CommandError(f"ERR {what} is not allowed in cluster mode")
 
 
 def refuse_during_move(db: Database) -> None:
-    """Raise CommandError if slots move from or to this shard. The move would miss a change of all keys."""
+    """Raise CommandError if slots are moving from or to this shard.
+
+    This is for commands such as FLUSHALL, which change keys without naming them. At the source, the move
+    would not notice the change, and the keys would reappear at the target. At the target, they would be lost.
+    """
     if db.keyspace.sharding is not None and db.keyspace.sharding.move is not None:
         raise CommandError("TRYAGAIN slots of this shard are moving: wait for the moves, or cancel them")

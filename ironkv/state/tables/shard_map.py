@@ -1,15 +1,19 @@
 """Shard map: the shards of a cluster, their slots and members, and the moves under way.
 
-The log of the first shard decides about the map. The other shards record the versions that they learn. A map
-never changes: each change returns a new one with a higher version.
+The log of the first shard decides about the map, and the other shards record the versions that reach them. A
+`ShardMap` is immutable: each change returns a new one with a higher version.
 
-A set of slots is stored as ranges. For calculations it is an integer in which bit n stands for slot n.
+A set of slots has three forms:
+
+    ranges   (first, last) pairs, for storage and messages
+    bits     an integer in which bit n stands for slot n, for unions and differences
+    table    one byte for each slot, for the lookup in each request
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property, lru_cache
 from hashlib import blake2b
 from typing import Annotated, Final, TypeAlias
@@ -27,23 +31,28 @@ Ranges: TypeAlias = tuple[tuple[Slot, Slot], ...]
 
 ALL_SLOTS: Final[Ranges] = ((0, SLOTS - 1),)
 MOVE_SLOTS: Final = 512
-"""Maximum slots of one move. A new leader of its source copies them again. Changing it needs a level."""
+"""Maximum slots of one move. Changing it needs a new feature level.
+
+A new leader of the source copies the running move from the beginning, so this bounds the work that is lost.
+"""
 SHARDS_MAX: Final = 1_000
 MAP_DIGEST_BYTES: Final = 8
 
 _RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+_INVALID_SLOTS: Final = f"ERR slots must be numbers from 0 to {SLOTS - 1}, such as 0-99,200"
 _DIGIT_TO_BYTE: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 def bits_of(ranges: Iterable[tuple[int, int]]) -> int:
-    """Return the integer for these ranges."""
+    """Return the slots of these ranges as a bit set."""
     bits = 0
     for first, last in ranges:
-        bits |= (2 << last) - (1 << first) if first <= last else 0
+        if first <= last:
+            bits |= (1 << (last + 1)) - (1 << first)
     return bits
 
 
-@lru_cache(maxsize=8)  # each part of a move makes a new state with the same tables
+@lru_cache(maxsize=8)  # each part of a move creates a new `Sharding`, which needs the same tables again
 def table_of(bits: int) -> bytes:
     """Return a byte for each slot: 1 if it is in the set, else 0."""
     return f"{bits:0{SLOTS}b}".encode()[::-1].translate(_DIGIT_TO_BYTE)
@@ -70,9 +79,12 @@ def parse_ranges(text: str) -> Ranges:
     ranges = []
     for part in text.split(","):
         found = _RANGE.fullmatch(part)
-        first, last = (int(found[1]), int(found[2] or found[1])) if found else (1, 0)
+        if found is None:
+            raise CommandError(_INVALID_SLOTS)
+        first = int(found[1])
+        last = int(found[2] or found[1])
         if not first <= last < SLOTS:
-            raise CommandError(f"ERR slots must be numbers from 0 to {SLOTS - 1}, such as 0-99,200")
+            raise CommandError(_INVALID_SLOTS)
         ranges.append((first, last))
     return ranges_of(bits_of(ranges))
 
@@ -85,6 +97,16 @@ def format_ranges(ranges: Ranges, separator: str = ",") -> str:
 def format_slots(bits: int) -> str:
     """Return a set of slots in the form that `parse_ranges` reads."""
     return format_ranges(ranges_of(bits))
+
+
+def _divided(bits: int) -> Iterator[Ranges]:
+    """Yield a set of slots in ascending portions of at most `MOVE_SLOTS`."""
+    if not bits:
+        return
+    slots = slots_in(ranges_of(bits))
+    for start in range(0, len(slots), MOVE_SLOTS):
+        portion = slots[start : start + MOVE_SLOTS]
+        yield ranges_of(bits & bits_of([(portion[0], portion[-1])]))
 
 
 class ShardMember(Struct, frozen=True, array_like=True):
@@ -101,15 +123,19 @@ class Shard(Struct, frozen=True, array_like=True):
     """One Raft group, and the slots that it owns."""
 
     name: str
-    """Its `cluster.name`."""
+    """The `cluster.name` of its nodes."""
     token: bytes
-    """Random bytes from its own log. An empty cluster that takes its name does not pass for it."""
+    """Random bytes that the shard keeps in its own log.
+
+    If the shard loses all its disks, the empty cluster that takes its name lacks the token, and cannot pass
+    for it.
+    """
     slots: Ranges = ()
     members: tuple[ShardMember, ...] = ()
 
 
 class Move(Struct, frozen=True, array_like=True):
-    """Slots that are to change their owner together. No id is used twice."""
+    """A set of slots that changes its owner in one step. No id is ever used twice."""
 
     id: int
     source: str
@@ -121,7 +147,7 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
     """Map of a sharded cluster. Each slot has one owner, and is part of one move at most."""
 
     id: bytes
-    """Token of the first shard."""
+    """Identity of the sharded cluster: the token of the first shard."""
     shards: tuple[Shard, ...]
     """Shards in the order in which they were added."""
     moves: tuple[Move, ...] = ()
@@ -149,9 +175,11 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def running(self) -> dict[str, Move]:
-        """Move in which each shard takes part now, by the name of the shard.
+        """The running move of each shard that has one, by the name of the shard.
 
-        A move runs once no earlier one names its source or its target. So it keeps running until it ends.
+        A shard takes part in one move at a time. A move runs once no earlier move in the list involves its
+        source or its target. New moves are only appended, so none can displace a move that is already
+        running.
         """
         running: dict[str, Move] = {}
         named: set[str] = set()
@@ -196,7 +224,10 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         return self._next((each for each in self.shards if each is not shard), self.moves)
 
     def rejoined(self, name: str, token: bytes) -> ShardMap:
-        """Return the version with which a shard begins a new history. Raises CommandError."""
+        """Return the next version of the map, with which a shard begins a new history. Raises CommandError.
+
+        Only the version changes. It becomes the `place` of the history.
+        """
         if self.shard(name).token != token:
             raise CommandError(f"ERR another shard is named {name}")
         if token == self.id:
@@ -213,39 +244,48 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         return self._next(shards, self.moves)
 
     def planned(self, wanted: Sequence[tuple[str, Ranges]]) -> ShardMap:
-        """Return the map with moves that bring these slots to these shards. Raises CommandError."""
+        """Return the map with further moves. `wanted` holds (name of the target, slots).
+
+        Slots that their target already owns are skipped. The others are divided by source, and into moves of
+        at most `MOVE_SLOTS`. Raises CommandError if a target is unknown or a slot is already moving.
+        """
         moves = list(self.moves)
         moving = bits_of(each for move in self.moves for each in move.slots)
-        number = self.last_move
-        for name, ranges in wanted:
-            bits = bits_of(ranges) & ~bits_of(self.shard(name).slots)
+        move_id = self.last_move
+        for target, ranges in wanted:
+            missing = bits_of(ranges) & ~bits_of(self.shard(target).slots)
             if busy := bits_of(ranges) & moving:
                 raise CommandError(f"ERR slot {ranges_of(busy)[0][0]} is moving already")
-            moving |= bits
+            moving |= missing
             for source in self.shards:
-                slots = slots_in(ranges_of(own)) if (own := bits & bits_of(source.slots)) else []
-                for start in range(0, len(slots), MOVE_SLOTS):
-                    some = slots[start : start + MOVE_SLOTS]
-                    number += 1
-                    moves.append(
-                        Move(number, source.name, name, ranges_of(own & bits_of([(some[0], some[-1])])))
-                    )
-        return self._next(self.shards, moves) if number > self.last_move else self
+                for slots in _divided(missing & bits_of(source.slots)):
+                    move_id += 1
+                    moves.append(Move(move_id, source.name, target, slots))
+        if move_id == self.last_move:
+            return self
+        return self._next(self.shards, moves)
 
     def cancelled(self, ids: Sequence[int]) -> ShardMap:
-        """Return the map without these moves, or without any if `ids` is empty."""
+        """Return the map without the moves that have these ids. An empty `ids` cancels all moves."""
         moves = [move for move in self.moves if ids and move.id not in ids]
         return self._next(self.shards, moves) if len(moves) < len(self.moves) else self
 
     def restarted(self, move_id: int) -> ShardMap:
-        """Return the map in which a move has a new id. Both shards take it for cancelled, and begin again."""
+        """Return the map in which a move has a new id.
+
+        To its source and target, this looks like a cancellation and a new move. So the slots thaw, and the
+        copy begins again.
+        """
         if all(move.id != move_id for move in self.moves):
             return self
         moves = (replace(move, id=self.last_move + 1) if move.id == move_id else move for move in self.moves)
         return self._next(self.shards, moves)
 
     def finished(self, move_id: int) -> ShardMap:
-        """Return the map in which the target of a move owns its slots. Nothing else changes an owner."""
+        """Return the map in which the target of a move owns its slots.
+
+        This is the only change of an owner.
+        """
         move = next((each for each in self.moves if each.id == move_id), None)
         if move is None:  # it was cancelled, or has finished already
             return self

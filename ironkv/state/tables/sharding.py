@@ -1,14 +1,16 @@
-"""Sharding: what the state of one shard holds beside its keys. It follows from the shard's own log alone.
+"""Sharding: the replicated state that makes a cluster a shard. It follows from the shard's own log alone.
 
-A slot is in one of these states here:
+From the point of view of one shard, each slot is in one of five states:
 
-    served      The shard owns it, and runs commands for it.
-    frozen      The shard owns it as far as it knows, but the target of a move may have taken it over.
-    importing   Its keys arrive from another shard, and no command sees them.
-    imported    All keys have arrived. The first shard may have made this shard the owner.
-    foreign     Keys in it are left over from a move, and are deleted in portions.
+    served      The shard owns the slot, and runs commands for it.
+    frozen      The shard is giving the slot away. The target may already have become the owner.
+    importing   The slot's keys are arriving from another shard. No command sees them.
+    imported    All keys have arrived. This shard may already have become the owner.
+    foreign     Another shard owns the slot. Any keys in it are left over, and are deleted step by step.
 
-Requests for frozen and imported slots wait. Only a newer map ends these two states, never a timeout.
+Frozen and imported slots are *undecided*, and requests for them wait. Only a newer map from the first shard
+ends these two states. A timeout must never do so: the shard cannot know how the first shard has decided, and
+a wrong guess would give the slot two owners.
 """
 
 from __future__ import annotations
@@ -33,41 +35,50 @@ from ironkv.state.tables.shard_map import (
 )
 
 PAST_MAPS: Final = 8_192
-"""Number of earlier maps whose digests the first shard keeps. Changing it needs a level."""
+"""Number of earlier maps whose digests the first shard keeps. Changing it needs a new feature level."""
 
 Attempt: TypeAlias = tuple[int, int]
-"""One try to copy the slots of a move: (term of the source's leader, number within that term)."""
+"""One try to copy the slots of a move: (term of the source's leader, number). A higher one is newer."""
 
 IMPORT_SHARE: Final = 0.75
-"""Share of a target's memory for keys up to which it imports. The rest stays for its own clients."""
+"""Fraction of a target's memory for keys that imports may fill. The rest is kept for its own clients."""
 
 
 def import_limit(maxmemory: int, empty: int) -> int:
-    """Return the bytes in use at which imports wait. A process without keys uses `empty` bytes."""
+    """Return the memory usage in bytes at which imports stop. `empty` is the usage of a node without keys."""
     return empty + int(IMPORT_SHARE * (maxmemory - empty))
 
 
 class ImportState(Struct, frozen=True, array_like=True):
-    """Progress of the running move at its target."""
+    """The progress of the running move, in the state of its target."""
 
     attempt: Attempt
     parts: int = 0
-    """Number of applied parts. While it is 0, keys in these slots are left over."""
+    """Number of parts applied in this attempt. While it is 0, any keys in the slots count as left over."""
     is_complete: bool = False
 
 
 class ShardHistory(Struct, frozen=True, array_like=True):
-    """Log of a shard that has begun with a restore or a rejoin. A shard's original log has no such record."""
+    """The record that a shard's log has begun anew, with a restore or a rejoin.
+
+    A shard's original log has no such record. See docs/decisions/0042-histories.md.
+    """
 
     token: bytes
     """Token of the shard."""
     id: int
-    """Random number. It is also the cluster id of its nodes, and so names its folder in an archive."""
+    """Random number.
+
+    It is also the Raft cluster id of the new nodes, and names their folder in an archive.
+    """
     place: int
-    """Version of the map with which it has begun. Only the first shard gives out versions, so two histories
-    have different places even if they begin with the same backup."""
+    """Position among the histories of the shard: the version of the map with which this one began.
+
+    Only the first shard gives out versions. So two histories have different places even if both were restored
+    from the same backup.
+    """
     began_ms: int
-    """Time of that version, by the clock of the first shard."""
+    """Time at which that version was made, by the clock of the first shard."""
 
     @property
     def name(self) -> str:
@@ -76,7 +87,10 @@ class ShardHistory(Struct, frozen=True, array_like=True):
 
 
 class Sharding(Struct, frozen=True, array_like=True, dict=True):
-    """Place of a shard in its cluster. Every change creates a new object."""
+    """A shard's identity, its copy of the map, and its part in the running move.
+
+    The object is immutable, and every change creates a new one. So the tables of slots can be cached.
+    """
 
     name: str
     token: bytes
@@ -87,15 +101,21 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     imported: ImportState | None = None
     """Progress of `move` if this shard is its target, and a part has arrived."""
     shared_index: int = 0
-    """Index in the log of the first shard from which users, functions and encoding limits were copied."""
+    """Index in the first shard's log as of which this shard has the users, functions and encoding limits."""
     histories: tuple[ShardHistory, ...] = ()
     """Newest history of each shard that was restored, including this one."""
     past_maps: bytes = b""
-    """At the first shard: the digests of the versions before `map`, joined, oldest first."""
+    """Only at the first shard: the concatenated digests of the maps before `map`, oldest first."""
 
     def packed(self) -> bytes:
-        """Return the form for snapshots. Without the last two fields, it is that of feature level 3."""
-        return pack_fast(self if self.histories or self.past_maps else astuple(self)[:-2])
+        """Return the encoding for snapshots.
+
+        The last two fields came with feature level 4. They are left out while they are empty, so that the
+        bytes and the digest are the same as on a node of level 3.
+        """
+        if self.histories or self.past_maps:
+            return pack_fast(self)
+        return pack_fast(astuple(self)[:-2])
 
     @cached_property
     def own(self) -> Shard | None:
@@ -105,11 +125,12 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def is_first(self) -> bool:
+        """Whether this is the first shard, whose log decides about the map."""
         return self.token == self.map.id
 
     @property
     def move(self) -> Move | None:
-        """Running move in which this shard takes part."""
+        """The running move whose source or target this shard is, if any."""
         return None if self.own is None else self.map.running.get(self.name)
 
     @property
@@ -119,28 +140,36 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def owned(self) -> bytes:
-        """By slot: 1 if it is served or frozen. Commands that list or count keys see only these."""
+        """One byte for each slot: 1 if it is served or frozen.
+
+        Commands that list or count keys see only these.
+        """
         return table_of(self.owned_bits)
 
     @cached_property
     def served(self) -> bytes:
-        """By slot: 1 if it is served."""
-        return table_of(self.owned_bits & ~self._moving_bits) if self.is_frozen else self.owned
+        """One byte for each slot: 1 if it is served."""
+        if self.is_frozen:
+            return table_of(self.owned_bits & ~self._moving_bits)
+        return self.owned
 
     @cached_property
     def undecided(self) -> bytes:
-        """By slot: 1 if it is frozen or imported."""
+        """One byte for each slot: 1 if it is frozen or imported."""
         return table_of(self._moving_bits if self.is_undecided else 0)
 
     @cached_property
     def foreign(self) -> Ranges:
-        """Slots whose keys are left over."""
-        arriving = self._moving_bits if self.imported is not None and self.imported.parts else 0
-        return ranges_of((1 << SLOTS) - 1 & ~self.owned_bits & ~arriving)
+        """The slots that are neither owned nor arriving. The sweep deletes any keys in them."""
+        arriving = 0
+        if self.imported is not None and self.imported.parts:
+            arriving = self._moving_bits
+        every_slot = (1 << SLOTS) - 1
+        return ranges_of(every_slot & ~self.owned_bits & ~arriving)
 
     @property
     def owned_bits(self) -> int:
-        """Slots that are served or frozen, as a set."""
+        """The slots that are served or frozen, as a bit set."""
         return 0 if self.own is None else bits_of(self.own.slots)
 
     @property
@@ -165,7 +194,11 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return max((each.place for each in self.histories), default=0)
 
     def with_histories(self, histories: tuple[ShardHistory, ...]) -> Sharding:
-        """Return the state with the later history of each other shard. A log never changes its own."""
+        """Return the state with these histories merged in. For each shard, the higher place wins.
+
+        This shard's own history is never replaced. Otherwise the log of a replaced shard could adopt the
+        place of its successor, and pass for it.
+        """
         newest = {each.token: each for each in self.histories}
         for each in histories:
             known = newest.get(each.token)
@@ -174,7 +207,12 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return replace(self, histories=tuple(sorted(newest.values(), key=lambda each: each.place)))
 
     def has_had(self, version: int, digest: bytes) -> bool | None:
-        """Return whether the first shard's log has had a map up to this state; None if it cannot tell."""
+        """At the first shard, return whether its log has ever had the map with this version and digest.
+
+        False means that another shard knows a map which this state does not: this node lags, or its shard was
+        set back. None means unknown, because the version is older than `past_maps` or a node of 0.3 has sent
+        no digest.
+        """
         age = self.map.version - version
         if age < 0:
             return False
@@ -185,22 +223,28 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return digests[start : start + MAP_DIGEST_BYTES] == digest
 
     def with_past_map(self, past: ShardMap) -> Sharding:
-        """Return the state of the first shard that remembers the version before its map."""
+        """Return the state with the digest of `past` appended to `past_maps`."""
         return replace(self, past_maps=(self.past_maps + past.digest)[-PAST_MAPS * MAP_DIGEST_BYTES :])
 
     def unexplained_slots(self, newer: ShardMap) -> int:
-        """Return the slots that a map takes although they are not frozen, or gives without their keys.
+        """Return, as a bit set, the slots that `newer` takes without a freeze or gives without an import.
 
-        A move ends only after the freeze and the import were committed, and a shard begins its next move only
-        after it has learned of that end. So there are no such slots, unless a log was set back.
+        Normally there are none. A move ends only after its freeze and its import were committed, and a shard
+        begins its next move only after it has learned of that end. So any such slot proves that a log was set
+        back. Recording the map would then delete keys that were never copied, or serve a slot without its
+        keys.
         """
         changed = self.owned_bits ^ self.with_map(newer).owned_bits
-        return changed & ~self._moving_bits if self.is_undecided else changed
+        if self.is_undecided:
+            changed &= ~self._moving_bits
+        return changed
 
     def with_map(self, newer: ShardMap) -> Sharding:
-        """Return the state after a map was recorded. A map that is not newer changes nothing.
+        """Return the state after recording a map. A map that is not newer changes nothing.
 
-        Versions may be skipped. If the running move is gone, the owner of its slots tells how it has ended.
+        A shard may skip versions, so it never sees whether its move was finished or cancelled. It need not:
+        once the move is gone from the map, the freeze and the import end, and the map says who owns the
+        slots.
         """
         if newer.id != self.map.id or newer.version <= self.map.version:
             return self

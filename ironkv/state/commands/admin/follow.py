@@ -1,14 +1,15 @@
-"""IRONKV FOLLOW: the cluster follows a Redis server, to take over its data. Redis has REPLICAOF for this.
+"""IRONKV FOLLOW: the cluster follows a Redis server to take over its data, as REPLICAOF does in Redis.
 
-The leader connects to the source (`ironkv.features.migration`) and logs what it receives as effects:
+The leader connects to the source (`ironkv.features.migration`), and logs what it receives as effects:
 
     ["SOURCE", kind, guard, value, …]
 
-`guard` ties an effect to the state that the leader has seen: the number of the migration, or the token of the
-current transfer. Parts of the stream also name the offset at which they begin. An effect that does not fit
-changes nothing. So nothing is applied twice or out of order, whichever leader logged it.
+An effect may reach the log late, for example after the migration was ended and another one begun. So the
+`guard` names what the effect belongs to: the number of the migration, or the token of the transfer. Keys and
+commands also name the position at which they begin. An effect that does not match the state changes nothing.
+So nothing is applied twice or out of order, whichever leader has logged it.
 
-During a migration, only the source writes (`read_only`). See docs/decisions/0027-migration.md.
+During a migration, only the source may write (`read_only`). See docs/decisions/0027-migration.md.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _HOST_MAX: Final = 255
 
 
 class EffectKind(IntEnum):
-    """Kinds of effects that the leader logs for the source."""
+    """The kinds of SOURCE effects. Each one lists its guard, followed by its values."""
 
     BEGIN = 0
     """[number, token]: delete all keys, because a transfer begins."""
@@ -64,7 +65,7 @@ class EffectKind(IntEnum):
 
 
 class Following(NamedTuple):
-    """Arguments of an IRONKV FOLLOW. The host is empty to end a migration."""
+    """The parsed arguments of IRONKV FOLLOW. An empty host stands for NO ONE."""
 
     host: str = ""
     port: int = 0
@@ -142,10 +143,15 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
         return OK
     if current is None:
         _check_empty(keyspace)
-        keyspace.clear()  # expired keys would come back when the time is set back
-    # After a failed migration, the leftover keys belong to it.
+        # Expired keys may still be stored. They would come back to life when the time is set back below.
+        keyspace.clear()
+    # The phase CONNECTING makes `_begin` check again that the cluster is empty. After a failed migration that
+    # check must be skipped: the keys are those of the failed migration, and may be deleted.
     phase = Phase.CONNECTING if current is None else Phase.TRANSFER
     keyspace.migration = Migration(keyspace.applied_index, host, port, user, password, is_sealed, tls, phase)
+    # Only the source may expire keys, and it sends a DEL for each. If a key expired here first, a later
+    # command of the stream, such as PERSIST, would not find it. So the time stands still until the migration
+    # ends.
     keyspace.stamp_ms = NO_EXPIRY_MS
     return OK
 
@@ -186,12 +192,20 @@ def _clear(keyspace: Keyspace) -> None:
 
 
 def has_own_libraries(keyspace: Keyspace) -> bool:
-    """Return False for a further shard, which has the functions of the first one and ignores the source's."""
+    """Return whether this cluster decides about its own function libraries.
+
+    Shards other than the first do not. They get their libraries from the first shard, and ignore the
+    source's.
+    """
     return keyspace.sharding is None or keyspace.sharding.is_first
 
 
 def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | None]:
-    """Return a function that finds the handler of a logged command, or one that refuses a client's write."""
+    """Return the lookup of handlers that applies during a migration. It refuses the writes of clients.
+
+    This happens at apply and not only on arrival, because a write may already be in flight when the migration
+    begins.
+    """
 
     def find(name: bytes) -> Handler | None:
         command = TABLE.get(name)
@@ -202,7 +216,7 @@ def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | 
 
 
 def _refuse(db: Database, args: Args, now_ms: int) -> Reply:
-    """Return the error as a reply: the command is valid, so `check_failed` must not look at it."""
+    """Return READONLY as the reply. If it were raised, `check_failed` would examine a valid command."""
     return CommandError(READ_ONLY)
 
 
@@ -210,15 +224,16 @@ def _refuse(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [SOURCE, kind, guard, value, …] if it fits the state."""
+    """Apply [SOURCE, kind, guard, value, …] if its guard matches the running migration."""
     _, kind, guard, *values = item
     keyspace = db.keyspace
     current = keyspace.migration
     if current is None or current.phase is Phase.STOPPED:
         return OK
-    if guard == (
-        current.number if kind in (EffectKind.BEGIN, EffectKind.STOP, EffectKind.RESEAL) else current.token
-    ):
+    expected: int | bytes = current.token
+    if kind in (EffectKind.BEGIN, EffectKind.STOP, EffectKind.RESEAL):  # these belong to no transfer
+        expected = current.number
+    if guard == expected:
         try:
             _APPLY[kind](keyspace, current, now_ms, *values)
         except Corrupt as error:
@@ -227,6 +242,7 @@ def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def _begin(keyspace: Keyspace, current: Migration, now_ms: int, token: bytes) -> None:
+    """Begin a transfer: delete all keys, and accept only effects with the new token from now on."""
     if current.phase is Phase.CONNECTING:
         try:
             _check_empty(keyspace)  # a write may have been logged together with the IRONKV FOLLOW
@@ -240,6 +256,7 @@ def _begin(keyspace: Keyspace, current: Migration, now_ms: int, token: bytes) ->
 
 
 def _add_keys(keyspace: Keyspace, current: Migration, now_ms: int, count: int, parts: list[Any]) -> None:
+    """Store a part of the transfer, if exactly `count` keys have been stored before it."""
     if current.phase is not Phase.TRANSFER or count != current.keys:
         return
     for index, records in zip(parts[::2], parts[1::2], strict=True):
@@ -266,6 +283,7 @@ def _complete(
     libraries: list[Any],
     database: int = 0,
 ) -> None:
+    """End the transfer if all its keys have arrived, and expect the stream from `offset` on."""
     if current.phase is not Phase.TRANSFER or count != current.keys:
         return
     for each in libraries:
@@ -278,6 +296,7 @@ def _complete(
 def _run(
     keyspace: Keyspace, current: Migration, now_ms: int, begin: int, end: int, database: int, items: list[Any]
 ) -> None:
+    """Apply a part of the stream, if it begins exactly where the previous part has ended."""
     if current.phase is not Phase.FOLLOWING or begin != current.offset:
         return
     db = keyspace.database(current.database)
@@ -291,7 +310,9 @@ def _run(
             source_commands.apply(db, each, now_ms)
         except (Fault, MemoryError, RecursionError):
             raise
-        except Exception as error:  # the same on every replica, because code and state are
+        except Exception as error:
+            # Every replica has the same code and state, and fails in the same way. So they can all stop the
+            # migration here. Letting the exception through would fail all nodes instead.
             if not isinstance(error, CommandError):
                 log.exception("%r of the migration failed", each[0])
             name = each[0].decode("utf-8", "replace")
@@ -302,12 +323,18 @@ def _run(
 
 
 def _stops_at_foreign(db: Database, current: Migration, keys: Iterable[bytes]) -> bool:
-    """Stop the migration of a shard at a key that it does not own. No command would ever see that key."""
+    """Stop the migration and return True if this shard does not own one of the keys.
+
+    No command would ever see such a key, so the migration would seem to succeed while it loses data.
+    """
     for key in keys:
         if db.index or not db.owned[slot_of(key)]:
             name = key[:64].decode("utf-8", "replace")
-            why = f"of slot {slot_of(key)}, which this shard does not own. Has the source moved that slot?"
-            why = f"of database {db.index}, and shards have only database 0" if db.index else why
+            if db.index:
+                why = f"of database {db.index}, and shards have only database 0"
+            else:
+                slot = slot_of(key)
+                why = f"of slot {slot}, which this shard does not own. Has the source moved that slot?"
             _stop(db.keyspace, current, 0, f"the source has sent the key {name!r} {why}".encode())
             return True
     return False
@@ -338,7 +365,7 @@ _APPLY: Final[dict[int, Callable[..., None]]] = {
 
 
 def _effects_within(item: list[Any]) -> list[Any]:
-    """Return the effects within an effect of the source, for tools that show the log as Redis commands."""
+    """Return the commands that a SOURCE effect amounts to, for tools that show the log as Redis commands."""
     _, kind, _, *values = item
     if kind == EffectKind.BEGIN:
         return [[b"FLUSHALL"]]

@@ -1,7 +1,9 @@
 """Writes as Redis and Valkey send them to a replica, and as their append-only files hold them.
 
-Most are what a client may send. This module has the others, for both the migration and the import.
-`normalized` checks a command once, before it is logged, and `apply` carries out the result on every replica.
+Most of these writes are what a client may send, but some are not. The source rewrites commands before it
+passes them on, and the result may have options that IronKV would refuse from a client. This module handles
+those cases, for both the migration and the import of files. `normalized` checks a command once, before it is
+logged, and `apply` runs the result on every replica.
 
 The source has already turned relative times into deadlines, random choices into their results, and scripts
 into their writes. It also sends a DEL or HDEL for whatever expires, so nothing may expire here meanwhile.
@@ -32,9 +34,12 @@ class SourceForm(NamedTuple):
     """How a command of the source differs from that of a client."""
 
     rewrite: Callable[[Args], Args] | None = None
-    """Returns checked arguments with the effect of those that the row has rejected. Raises CommandError."""
+    """Called if the command's check rejects the arguments.
+
+    Returns equivalent ones, or raises CommandError.
+    """
     handler: Handler | None = None
-    """Takes the place of the row's handler."""
+    """A handler to use instead of the one in the command table."""
 
 
 def is_write(command: Command) -> bool:
@@ -53,7 +58,10 @@ def loads_library(command: Command) -> bool:
 
 
 def normalized(command: Command, args: Args) -> Args:
-    """Return a command that `is_write` or `loads_library` as it is logged. Raises CommandError."""
+    """Check a command of the source, and return the form in which it is logged. Raises CommandError.
+
+    The command must be one for which `is_write` or `loads_library` is true.
+    """
     args[0] = command.wire_name
     try:
         if command.check is not None and len(args) != command.unchecked_size:
@@ -69,7 +77,10 @@ def normalized(command: Command, args: Args) -> Args:
 def apply(db: Database, item: Args, now_ms: int) -> None:
     """Apply a result of `normalized`, or an effect. Raises CommandError, or Fault for an unknown name."""
     form = _FORMS.get(item[0])
-    ((form and form.handler) or effects.handler_of(item))(db, item, now_ms)
+    if form is not None and form.handler is not None:
+        form.handler(db, item, now_ms)
+    else:
+        effects.handler_of(item)(db, item, now_ms)
 
 
 def change_libraries(context: Context, db: Database, args: Args, now_ms: int) -> None:
@@ -92,17 +103,28 @@ def _checked(args: Args) -> Args:
 
 
 def _set(args: Args) -> Args:
-    """Remove a condition without a value: the source removes each word GET, also from `IFEQ GET`."""
-    return _checked(args[:-1] if len(args) > 3 and args[-1].upper() in (b"IFEQ", b"IFNE") else args)
+    """Drop a trailing IFEQ or IFNE that has lost its value.
+
+    The source removes the option GET by deleting every such word, even if it is the value in `IFEQ GET`. The
+    condition has held, or the command would not be in the stream.
+    """
+    if len(args) > 3 and args[-1].upper() in (b"IFEQ", b"IFNE"):
+        args = args[:-1]
+    return _checked(args)
 
 
 def _msetex(args: Args) -> Args:
+    """Drop repeated options behind the pairs of keys and values."""
     end = 2 + 2 * max(0, integer(args[1]))
     return _checked([*args[:end], *_each_once(args[end:])])
 
 
 def _each_once(options: Args) -> Args:
-    """Return options without repetitions. Of several times, only the last counts and is a deadline."""
+    """Return the options without repetitions.
+
+    Of several expiry options, only the last is kept. That is the one which the source has turned into a
+    deadline.
+    """
     flags: dict[bytes, None] = {}
     expiry: Args = []
     words = iter(options)
@@ -115,9 +137,10 @@ def _each_once(options: Args) -> Args:
 
 
 def _store_count(db: Database, args: Args, now_ms: int) -> Reply:
-    """Apply PFCOUNT key, which the source sends if it has stored the count in the string.
+    """Apply `PFCOUNT key`, which the source sends when it has cached the count inside the HyperLogLog.
 
-    Later commands may depend on these bytes, such as SET IFEQ and BITOP.
+    IronKV's own PFCOUNT is a pure read. Here the cached count must be stored as well, because later commands
+    such as SET IFEQ and BITOP may depend on the exact bytes.
     """
     count = TABLE[b"PFCOUNT"].handler(db, args, now_ms)
     if len(args) == 2 and (value := db.string(args[1])) is not None:
@@ -131,12 +154,18 @@ def _store_count(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _georadiusbymember(args: Args) -> Args:
-    """Replace an invalid radius. The source ignores it if the key is missing, and deletes the destination."""
+    """Replace an invalid radius by a valid one.
+
+    If the key is missing, the source does not look at the radius. It only deletes the destination.
+    """
     return _checked([*args[:3], b"0", b"m", *args[5:]])
 
 
 def _exact_trim(args: Args) -> Args:
-    """Remove the LIMIT of XADD and XTRIM. The source replaces `~` by the exact result, but keeps LIMIT."""
+    """Remove LIMIT from an XADD or XTRIM that trims exactly.
+
+    The source replaces an approximate trim (`~`) by its exact result, but keeps LIMIT, which requires `~`.
+    """
     options = parse_trimming(args, adding=args[0] == b"XADD")
     cut = options.cut
     rest = args[options.end :]
@@ -164,13 +193,14 @@ def _split_at_fields(args: Args) -> tuple[Args, Args]:
 
 
 def _in_range(deadline_ms: bytes) -> bytes:
-    """Return a deadline, or the latest one that a field can have: only Valkey goes beyond the year 4199."""
+    """Clamp a deadline to the latest one that a field can have. Only Valkey goes beyond the year 4199."""
     return b"%d" % min(integer(deadline_ms), DEADLINE_MAX)
 
 
 def _hsetex(args: Args) -> Args:
     """Accept the repeated options and the late deadlines of Valkey."""
-    if args[1].upper() == b"FIELDS" and args[2].isdigit():  # Valkey takes this word for key and keyword
+    if args[1].upper() == b"FIELDS" and args[2].isdigit():
+        # Valkey lets a key named FIELDS double as the keyword. Repeat the word, so that both are present.
         return _checked([*args[:2], *args[1:]])
     options, fields = _split_at_fields(args)
     options = _each_once(options)
@@ -180,18 +210,24 @@ def _hsetex(args: Args) -> Args:
 
 
 def _hpexpireat(args: Args) -> Args:
-    """Accept the late deadlines of Valkey, and its several conditions. GT implies XX, but LT does not."""
+    """Accept Valkey's late deadlines, and its combinations of conditions.
+
+    `XX GT` means the same as GT, because a field without a deadline never passes GT. `XX LT` differs from LT,
+    so both words are kept, and `_expire_fields` handles them.
+    """
     options, fields = _split_at_fields(args)
     head = [*args[:2], _in_range(args[2])]
     conditions = _each_once(options[1:])
     if sorted(conditions) == [b"LT", b"XX"]:
         _checked([*head, b"LT", *fields])
         return [*head, b"XX", b"LT", *fields]
-    return _checked([*head, *([b"GT"] if b"GT" in conditions else conditions), *fields])
+    if b"GT" in conditions:
+        conditions = [b"GT"]
+    return _checked([*head, *conditions, *fields])
 
 
 def _expire_fields(db: Database, args: Args, now_ms: int) -> Reply:
-    """Apply HPEXPIREAT, also with XX LT: then only to the fields that have a deadline."""
+    """Apply HPEXPIREAT. With Valkey's `XX LT`, apply LT to those fields that have a deadline."""
     if args[3:5] == [b"XX", b"LT"]:
         hash_ = find_hash(db, args[1])
         fields = [field for field in args[7:] if hash_ is not None and hash_.deadline(field) is not None]
@@ -205,7 +241,10 @@ def _expire_fields(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _restore(db: Database, args: Args, now_ms: int) -> Reply:
-    """Apply RESTORE, also if its deadline has passed at this node. The source may have changed it since."""
+    """Apply RESTORE even if its deadline has passed by this node's clock.
+
+    A later command of the source may have extended or removed the deadline, and needs the key to exist.
+    """
     is_absolute = any(word.upper() == b"ABSTTL" for word in args[4:])
     args = [*args[:3], payload.with_deadlines_in_range(args[3]), *args[4:]]
     return TABLE[b"RESTORE"].handler(db, args, NO_EXPIRY_MS if is_absolute else now_ms)

@@ -1,4 +1,7 @@
-"""Membership requests: the checks of RAFT ADD, PROMOTE, REMOVE and TRANSFER, which the leader repeats."""
+"""Checks of the membership requests RAFT ADD, PROMOTE, REMOVE and TRANSFER.
+
+The node that receives such a request checks it, and the leader checks it again after it was passed on.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,16 @@ NAME: Final = rb"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 HOST_MAX: Final = 255
 REQUESTS: Final = {b"ADD": (5, 6), b"PROMOTE": (2, 2), b"REMOVE": (2, 2), b"TRANSFER": (1, 3)}
 """Membership requests, with their minimum and maximum number of words."""
+_UNKNOWN_REQUEST: Final = "ERR this version does not know this membership request"
 
 
 def check_request(words: Args) -> None:
     """Check a membership request of a client or of another node. Raises CommandError."""
-    minimum, maximum = REQUESTS.get(words[0] if words else b"", (0, -1))
+    if not words or words[0] not in REQUESTS:
+        raise CommandError(_UNKNOWN_REQUEST)
+    minimum, maximum = REQUESTS[words[0]]
     if not minimum <= len(words) <= maximum:
-        raise CommandError("ERR this version does not know this membership request")
+        raise CommandError(_UNKNOWN_REQUEST)
     if words[0] == b"ADD":
         _check_address(words[1:])
         if words[5:] and words[5].upper() != b"STANDBY":
@@ -38,7 +44,10 @@ def _check_address(words: Args) -> None:
 
 
 def _may_be_host(host: bytes) -> bool:
-    """Return whether a host can be looked up. All nodes look it up, and clients get it."""
+    """Return whether these bytes are usable as a host name or address.
+
+    The host goes into the log. From there every node passes it to the resolver, and shows it to clients.
+    """
     try:
         text = host.decode()
         text.encode("idna")

@@ -1,7 +1,7 @@
-"""SHARDS: the writes that make a cluster a shard, and that change the map. `ironkv shards` sends them.
+"""SHARDS: the writes that turn a cluster into a shard, and that change the map. `ironkv shards` sends them.
 
-Each is the last item of its entry, so one map holds for all other items of an entry
-(`state.machine.shards.slot_fence`).
+Each of these writes is the last item of its entry. So all other writes of an entry see the same map, and
+`state.machine.shards.slot_fence` needs to check the entry only once.
 """
 
 from __future__ import annotations
@@ -63,6 +63,7 @@ declare("SHARDS|ACCESS", 2, "admin noscript stale")
 def _write(
     name: str, arity: int, traits: str = "+audits_arguments", level: int = SHARDS
 ) -> Callable[[Handler], Handler]:
+    """Return the decorator that declares a subcommand of SHARDS as a write."""
     flags = f"admin noscript no_multi +ends_entry +audited {traits}"
     return command(f"SHARDS|{name}", arity, Route.WRITE, flags, level=level)
 
@@ -92,7 +93,7 @@ def _check_unsharded(keyspace: Keyspace) -> None:
 
 
 def _first_shard(keyspace: Keyspace) -> Sharding:
-    """Return the state of the first shard. Raises CommandError at any other."""
+    """Return the sharding state if this is the first shard. Raises CommandError otherwise."""
     sharding = keyspace.sharding
     if sharding is None:
         raise CommandError(NOT_SHARDED)
@@ -102,9 +103,11 @@ def _first_shard(keyspace: Keyspace) -> Sharding:
 
 
 def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
-    """Record a map if it is newer, and if this log has handed over each slot that it gains or loses.
+    """Record a map if it is newer than the present one. Every change of the map passes through here.
 
-    Every change of the map passes through here, at the first shard and at the others.
+    From feature level `SHARD_HISTORIES` on, the map is ignored if it takes a slot that this shard has not
+    frozen, or gives one that this shard has not imported. That happens only after a log was set back, and the
+    sweep would then delete what may be the only copy of some keys.
     """
     before = keyspace.sharding
     assert before is not None
@@ -167,7 +170,8 @@ def shards_remove(db: Database, args: Args, now_ms: int) -> Reply:
 def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
     """Begin a new history of a shard: SHARDS REJOIN name token id.
 
-    Return the map and the histories, with which the shard begins. A repetition changes nothing.
+    Return the encoded map and histories, which the tool writes into the shard's new data directories. A
+    second call with the same id changes nothing, so the tool can safely retry.
     """
     keyspace = db.keyspace
     sharding = _first_shard(keyspace)
@@ -186,7 +190,7 @@ def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
 
 @_write("MOVE", -4)
 def shards_move(db: Database, args: Args, now_ms: int) -> Reply:
-    """Add moves, all or none, and return their ids: SHARDS MOVE name slots [name slots ...]."""
+    """Plan moves and return their ids: SHARDS MOVE name slots [name slots ...]. An error plans none."""
     sharding = _first_shard(db.keyspace)
     if len(args) % 2:
         raise SyntaxFault

@@ -1,17 +1,22 @@
-"""Shards: the rules by which the log of a shard changes its slots (docs/decisions/0036-shards.md).
+"""Shards: the rules by which a shard's log changes its slots (docs/decisions/0036-shards.md).
 
-A shard is a Raft group that owns some slots. Everything here depends only on a shard's state and on its
-entries, so every replica, a replay and the offline tools agree. `features.shards` decides what to log.
+A shard is a Raft group that owns some of the hash slots. The code here depends only on a shard's state and on
+its log entries, so every replica, a replay and the offline tools reach the same result. `features.shards`
+decides what to log, and nothing that it logs late or twice can break these two guarantees:
 
-Guarantees: at most one shard serves a slot, and a shard begins to serve it only with all of its keys.
+- At most one shard serves a slot at any time.
+- A shard begins to serve a slot only when it has all keys of that slot.
 
-    source                     target                     first shard
-                                                          SHARDS MOVE: the map lists the move
-    parts, then changed keys → PART, PART, …
-    FREEZE
-    the last changed keys    → PART, which completes it → FINISH: the map names the new owner
-    MAP: answers MOVED         MAP: serves              ←
-    SWEEP, SWEEP, …
+A move consists of these entries in three logs. docs/internals/shards.md explains each of them.
+
+    source                       target                       first shard
+                                                              SHARDS MOVE: the map lists the move
+    Learn                        Learn                      ←
+    (all keys, then changes)   → Part, Part, …
+    Freeze
+    (the last changed keys)    → the last Part              → Finish: the map names the new owner
+    Learn: answers MOVED         Learn: serves the slots    ←
+    Sweep, Sweep, …
 
 Read `state.tables.shard_map` and `state.tables.sharding` first, then `state.commands.cluster.shards`,
 `effects`, `parts`, `pieces` and `slot_fence`.

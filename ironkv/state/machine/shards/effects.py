@@ -1,7 +1,10 @@
-"""Effects of sharding: what the leader of a shard logs by itself, as ["SHARD", encoded step].
+"""Steps of sharding: what the leader of a shard logs on its own initiative, as ["SHARD", encoded step].
 
-A leader may repeat a step, or log it late. So each step names the state that it expects, and otherwise
-changes nothing. A step is the only item of its entry (`slot_fence`).
+A leader may log a step twice, or after the step has become obsolete, for example when the move was cancelled
+meanwhile. So each step names the state that it expects, and changes nothing in any other state.
+
+A step is always the only item of its entry, which `slot_fence` relies on. The numeric tags and the order of
+the fields are part of the log's format (docs/internals/data-format.md).
 """
 
 from __future__ import annotations
@@ -32,64 +35,79 @@ SHARD: Final = b"SHARD"
 
 
 class Learn(Struct, tag=0, array_like=True):
-    """Step that records a map of the first shard, and the histories that it had with this map."""
+    """Record a map that the first shard has sent, and the histories that came with it."""
 
     map: ShardMap
     histories: tuple[ShardHistory, ...] = ()
 
 
 class SharedUpdate(Struct, tag=1, array_like=True):
-    """Step that records the shared state, or a piece of it, as the first shard had it at an index."""
+    """Record users, functions and encoding limits of the first shard, as of `index` in that shard's log.
+
+    `image` may hold only some of them (see `shared_state`). This step is also the message that carries it.
+    """
 
     index: int
     image: bytes
 
 
 class SetMembers(Struct, tag=2, array_like=True):
-    """Step of the first shard that records the members of a shard."""
+    """At the first shard: record the current members of a shard in the map."""
 
     shard: str
     members: tuple[ShardMember, ...]
 
 
 class Part(Struct, tag=3, array_like=True):
-    """Step of a target that stores keys. Part 0 of an attempt has none, and waits for empty slots."""
+    """At the target of a move: store some of its keys.
+
+    Part 0 is the *opening* of an attempt. It has no keys, and counts as applied only once the slots are
+    empty.
+    """
 
     move: int
     attempt: Attempt
     number: int
     records: list[parts.Record]
     frozen_at_ms: int = 0
-    """Time of the source's state if its slots are frozen, else 0."""
+    """Cluster time of the source if its slots were frozen when it made this part, else 0."""
     is_last: bool = False
+    """Whether this part completes the import. Only a part of frozen slots can be the last."""
 
 
 class PartWithPiece(Part, tag=9):
-    """Part that also stores a piece of a large value. It needs `feature_level.MOVES_IN_PIECES`."""
+    """A part that also stores a piece of a large value. Needs `feature_level.MOVES_IN_PIECES`."""
 
     piece: pieces.Piece | None = None
 
 
 class Freeze(Struct, tag=4, array_like=True):
-    """Step of a source that ends all use of the moving slots."""
+    """At the source of a move: stop serving the slots, so that their keys no longer change."""
 
     move: int
 
 
 class Finish(Struct, tag=5, array_like=True):
-    """Step of the first shard that changes the owner, once the target has reported a complete import."""
+    """At the first shard: make the target the owner, after it has reported a complete import."""
 
     move: int
 
 
 class RestartMove(Struct, tag=10, array_like=True):
-    """Step of the first shard that thaws the slots of a move. It needs `feature_level.RESTARTED_MOVES`."""
+    """At the first shard: give a move a new id, which thaws its slots.
+
+    Needs `feature_level.RESTARTED_MOVES`.
+    """
 
     move: int
 
 
 class Sweep(Struct, tag=6, array_like=True):
-    """Step that deletes keys of the slots that are foreign when it is applied."""
+    """Delete up to `maximum` leftover keys.
+
+    The step names no slots. It deletes from those that are foreign when it is applied, so a late sweep cannot
+    delete keys that the next move has brought.
+    """
 
     maximum: int
 
@@ -150,18 +168,26 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def _import(db: Database, sharding: Sharding, part: Part) -> None:
-    """Apply a part if it is the next one of the newest attempt."""
+    """Apply a part if it is the next one of the newest attempt. Ignore any other part."""
     keyspace = db.keyspace
     state = sharding.imported
     assert sharding.move is not None
-    if keyspace.migration is not None or (state is not None and state.is_complete):
+    if keyspace.migration is not None:
+        return
+    if state is not None and state.is_complete:
+        # The first shard may already have made this shard the owner. A new leader of the source does not know
+        # that, and opens a new attempt. Following it would delete the keys that are about to be served.
         return
     if part.number == 0 and (state is None or part.attempt > state.attempt):
         state = ImportState(part.attempt)
     if state is None or (part.attempt, part.number) != (state.attempt, state.parts):
         return
+    # An attempt begins only in empty slots. Keys of an earlier attempt or move may have been deleted at the
+    # source since, and would come back to life. While `parts` is 0, the sweep removes such keys, and the
+    # source keeps offering the opening.
     if state.parts or not has_keys(keyspace, sharding.move.slots):
-        # A key that a client of the source has seen expire must not come back here.
+        # This shard's clock may be behind the source's. Catch up with the time of the freeze, or a key that a
+        # client has seen expire at the source would be readable again here.
         keyspace.advance(part.frozen_at_ms)
         if _store(db, part):
             state = ImportState(state.attempt, state.parts + 1, part.is_last)
@@ -171,9 +197,11 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
 
 
 def _store(db: Database, part: Part) -> bool:
-    """Store the keys of a part. Return False if it is not valid, which every replica finds equally.
+    """Store the keys of a part. Return False if the part is invalid.
 
-    The part was made by another shard. If it stopped this node, it would stop all others and each restart.
+    A part comes from another shard. If an invalid one could stop this node, it would stop every replica, and
+    again after each restart. All replicas find the same fault in it, so they can safely agree to discard the
+    attempt instead.
     """
     piece = part.piece if isinstance(part, PartWithPiece) else None
     try:
@@ -181,29 +209,32 @@ def _store(db: Database, part: Part) -> bool:
         if piece is not None:
             pieces.store(db, piece)
     except (MemoryError, RecursionError):
-        raise  # other replicas may have succeeded
+        raise  # these depend on the node: other replicas may succeed, so continuing would diverge
     except Exception as error:
         log.error(
             "move %d: part %d is not valid, so the copy is discarded: %r", part.move, part.number, error
         )
         if piece is not None:
-            db.remove(piece.key)  # it may be changed only in part, and a snapshot could fail on that
+            db.remove(piece.key)  # the value may be half changed, and a snapshot could fail to encode it
         return False
     return True
 
 
 def attempt_after(attempt: Attempt) -> Attempt:
-    """Return the attempt by which a target discards this one. The source's next one is at least as high."""
+    """Return the attempt that a target opens in order to discard `attempt`.
+
+    The source's own next attempt has at least this number, so the target will not take it for an old one.
+    """
     return attempt[0], attempt[1] + 1
 
 
 def has_keys(keyspace: Keyspace, slots: Ranges) -> bool:
-    """Return whether these slots hold keys, or fragments that wait for one."""
+    """Return whether these slots hold any keys, or fragments of a large value."""
     return any(any(db.values[first : last + 1]) for db in keyspace.used() for first, last in slots)
 
 
 def leftover_slots(keyspace: Keyspace, sharding: Sharding) -> Iterator[tuple[Database, int]]:
-    """Yield the foreign slots that still have keys, or fragments that wait for one."""
+    """Yield (database, slot) for each foreign slot that still holds keys or fragments."""
     for db in keyspace.used():
         for first, last in sharding.foreign:
             if any(values := db.values[first : last + 1]):
@@ -214,7 +245,8 @@ def _sweep(keyspace: Keyspace, sharding: Sharding, maximum: int) -> None:
     for db, slot in leftover_slots(keyspace, sharding):
         keys = [*islice(reversed(db.values[slot]), maximum)]
         db.remove_all(keys)
-        if not (maximum := maximum - len(keys)):
+        maximum -= len(keys)
+        if maximum == 0:
             return
 
 

@@ -1,8 +1,11 @@
-"""Fence: a write for a slot that the shard does not serve is refused when its entry is applied.
+"""Slot fence: refuses a write for a slot that the shard does not serve, when the write is applied.
 
-The gate of `features.shards` keeps most such writes out of the log. But a new leader admits writes before it
-has applied all earlier entries, so only this check is exact. Effects need none: a script is checked on its
-draft, which shows the state in front of its entry.
+The gate in `features.shards` keeps most such writes out of the log, but not all. A new leader admits writes
+before it has applied the entries of its predecessor, and one of those may be a freeze. A write behind the
+freeze could miss the last part of the move. It would be acknowledged, and then lost with the source's keys.
+
+The effects of scripts are not checked here. A script is checked while it runs on its draft, which shows the
+state just before the script's entry.
 """
 
 from __future__ import annotations
@@ -23,7 +26,11 @@ from ironkv.state.tables.sharding import Sharding
 
 
 def serves_all(sharding: Sharding, writes: Iterable[Any]) -> bool:
-    """Return whether no write of an entry is refused. They are given as the log holds them."""
+    """Return whether all writes of an entry may be applied. `writes` are in the form of the log.
+
+    This is the usual case, and the entry is then applied with the ordinary handlers. One check at the start
+    of the entry is enough, because whatever changes the served slots is the last item of its entry.
+    """
     served = sharding.served
     for write in writes:
         if type(write) is list:
@@ -33,26 +40,32 @@ def serves_all(sharding: Sharding, writes: Iterable[Any]) -> bool:
                     return False
             elif refusal(sharding, write) is not None:
                 return False
-        elif write:  # the index of another database
+        elif write:  # an integer selects a database, and a shard has only database 0
             return False
     return True
 
 
 def fenced(find_handler: Callable[[bytes], Handler | None]) -> Callable[[bytes], Handler]:
-    """Return a function that finds handlers as `find_handler` does, but these check their write first."""
+    """Wrap `find_handler`, so that each handler first checks the slots of its write.
+
+    This slower way is used only for an entry that has failed `serves_all`.
+    """
 
     def handler(db: Database, write: Args, now_ms: int) -> Reply:
         assert db.keyspace.sharding is not None
         if db.index and write[0] != EFFECTS:
             return CommandError(ONE_DATABASE)
         error = refusal(db.keyspace.sharding, write)
-        return error or (find_handler(write[0]) or logged_handler(write))(db, write, now_ms)
+        if error is not None:
+            return error
+        unfenced = find_handler(write[0]) or logged_handler(write)
+        return unfenced(db, write, now_ms)
 
     return lambda name: handler
 
 
 def refusal(sharding: Sharding, write: list[Any]) -> ReplyError | None:
-    """Return the reply to a write or a transaction that must not be applied, or None."""
+    """Return the error for a write or a transaction that must not be applied, or None if it may be."""
     parts = write[2] if write[0] == EXEC else [write]
     if any(type(part) is int and part for part in parts):
         return CommandError(ONE_DATABASE)
