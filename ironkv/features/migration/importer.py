@@ -306,7 +306,7 @@ class RedisImporter(Feature, ReplyReceiver):
             cost = Cost(0, received.memory, 3 * received.size)
         writes = None
         if received.kind is EffectKind.COMMANDS and state is not None:
-            # `state.database` is out of date while earlier parts are in flight. That does no harm: only
+            # The database is out of date while earlier parts are in flight. That does no harm: only
             # estimates that depend on the state use it, and these wait until those parts are applied.
             writes = PartWrites(received.values[3], state.database)
             if writes.depend_on_state and self.pending:

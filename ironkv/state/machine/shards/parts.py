@@ -1,10 +1,12 @@
 """Parts: the keys of moving slots on their way from the source to the target.
 
-The source first copies every key, and then each key that was written meanwhile. A copy is the key's whole
-value in the form of a snapshot, so it does not depend on the command, the time or the random choices that
-made it. An expiry is not sent, because the target has the deadline.
+The source first copies every key, and then each key that was written in the meantime. A copy is the key's
+whole value, encoded as in a snapshot. Replaying the commands instead would need the source's clock and its
+random choices, such as the member that SPOP has removed. Expirations are not sent, because the target has the
+deadlines and expires the keys by itself.
 
-A large value takes many parts (`pieces`). If it is written meanwhile, its copy stops, and begins again later.
+A large value is spread over many parts (see `pieces`). If a client writes to it during that time, the copy is
+abandoned, and later begins again from the start.
 """
 
 from __future__ import annotations
@@ -29,8 +31,9 @@ from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value
 
 PART_KEYS: Final = 400
+"""Number of keys at which a part is closed."""
 PART_BYTES: Final = 256 << 10
-"""Keys and bytes at which a part is closed."""
+"""Bytes at which a part is closed. Both limits bound the time for which a part stalls the two shards."""
 
 
 class Record(Struct, array_like=True):
@@ -38,17 +41,17 @@ class Record(Struct, array_like=True):
 
     slot: Slot
     replaced: list[bytes]
-    """Keys whose earlier copies are deleted first. Those that the image lacks no longer exist."""
+    """Keys whose earlier copies the target deletes first. One that is not in `image` no longer exists."""
     image: list[bytes]
-    """Values without deadlines (`state.keyspace.slot_codec`)."""
+    """The keys and their values, without deadlines, as `state.keyspace.slot_codec` encodes them."""
     deadlines: list[tuple[bytes, int]]
 
 
 def store(db: Database, records: Iterable[Record]) -> None:
-    """Store the keys of a part. Those that have expired here are dropped."""
+    """Store the keys of a part at the target. A key whose deadline has already passed here is dropped."""
     for record in records:
         if not db.write_seen[record.slot]:
-            db.touch(record.slot)
+            db.touch(record.slot)  # a running snapshot must capture the slot before it changes
         for key in record.replaced:
             db.remove(key)
             pieces.drop_fragments(db, key)
@@ -58,7 +61,7 @@ def store(db: Database, records: Iterable[Record]) -> None:
 
 
 def whole_slots(db: Database, slots: Ranges) -> Iterator[Record]:
-    """Yield one record for each of these slots that has keys, however large it is."""
+    """Yield one record for each of these slots that has keys, without a limit on its size."""
     for slot in slots_in(slots):
         if values := db.values[slot]:
             yield _record(db, slot, values, [])
@@ -76,37 +79,53 @@ def size_of(records: Iterable[Record]) -> int:
 
 
 class Copies(NamedTuple):
-    """Contents of one part."""
+    """The contents of one part."""
 
     records: list[Record]
     piece: Piece | None
-    """Piece that is stored after the records."""
+    """A piece of a large value, which is stored after the records."""
     level: int
-    """Feature level that the target needs for them."""
+    """Feature level that the target needs in order to store these contents."""
 
 
 class Backlog:
-    """Keys of the moving slots whose present value the target does not have yet."""
+    """The keys of the moving slots whose current value the target does not have yet.
+
+    The first pass goes through the slots in order. It *opens* a slot by listing its keys, and then takes them
+    from that list. From then on, each write to the slot puts its key into `changed`, which covers new and
+    deleted keys as well. Writes to a slot that is not open yet need no record, since the first pass will see
+    their result.
+
+    The backlog holds only names. A value is read when its key is taken, so a key that is written a thousand
+    times between two parts is copied once.
+    """
 
     def __init__(self, db: Database, slots: Ranges) -> None:
         self._db = db
         self._unopened = slots_in(slots)[::-1]
-        """Slots whose keys were not listed yet, the next one last."""
+        """Slots whose keys have not been listed yet, in reverse order."""
         self._is_open = bytearray(SLOTS)
         self._listed: tuple[int, list[bytes]] = 0, []
-        """Slot that is being copied, and its remaining keys."""
+        """The slot that the first pass is copying, and its remaining keys in reverse order."""
         self._large: tuple[bytes, Iterator[Piece]] | None = None
         """Key of the large value that is being copied, and its remaining pieces."""
         self.changed: dict[bytes, None] = {}
-        """Keys that were written after their slot was opened, oldest first."""
-        self.copied = self.copied_again = 0
-        """Number of keys that were taken for the first time, and after a change."""
-        self.large_copied = self.large_copied_again = 0
-        """Number of those with large values."""
+        """Keys that were written after their slot was opened, oldest first.
+
+        The dict serves as an ordered set.
+        """
+        self.copied = 0
+        """Number of keys that the first pass has taken."""
+        self.copied_again = 0
+        """Number of keys that were taken from `changed`."""
+        self.large_copied = 0
+        """Number of large values whose copy the first pass has begun."""
+        self.large_copied_again = 0
+        """Number of large values whose copy was begun after a change."""
 
     @property
     def has_copied_all(self) -> bool:
-        """Whether only `changed` is left."""
+        """Whether the first pass is over and no large value is half sent, so that only `changed` remains."""
         return not (self._unopened or self._listed[1] or self._large)
 
     def has_large_changes(self) -> bool:
@@ -122,7 +141,7 @@ class Backlog:
         return size * len(self.changed) // max(len(sample), 1)
 
     def note_writes(self, keys: Iterable[bytes]) -> None:
-        """Note keys that an applied entry may have changed. They may be of any slot."""
+        """Note the keys that an applied entry may have changed. Keys of other slots are ignored."""
         is_open = self._is_open
         changed = self.changed
         for key in keys:
@@ -132,9 +151,10 @@ class Backlog:
             self._large = None  # its further pieces would not fit the earlier ones
 
     def take(self) -> Copies:
-        """Remove some keys, and return their present values. Call it only between two entries.
+        """Remove the keys for the next part from the backlog, and return their current values.
 
-        After an exception, keys may be missing from the backlog, so it must not be used any more.
+        Call this only between two entries, when `note_writes` has seen every applied write. After an
+        exception, keys may have been removed without being sent, so the backlog must not be used again.
         """
         if self._large is not None:
             return Copies([], self._next_piece(), MOVES_IN_PIECES)
@@ -142,14 +162,16 @@ class Backlog:
         keys = size = 0
         level = SHARDS
         is_first_copy = not self.has_copied_all
-        for slot, some in self._first_copies() if is_first_copy else self._changes():
+        portions = self._first_copies() if is_first_copy else self._changes()
+        for slot, some in portions:
             values = self._db.values[slot]
             found = {key: values[key] for key in some if key in values}
             level = max([level, *(type_of(each).level for each in found.values() if type(each) is not bytes)])
             if pieces.is_large(found.get(some[0], b"")):
                 records.append(self._begin_large(slot, some[0], is_first_copy=is_first_copy))
                 return Copies(records, self._next_piece(), max(level, MOVES_IN_PIECES))
-            records.append(_record(self._db, slot, found, [] if is_first_copy else some))
+            replaced = [] if is_first_copy else some
+            records.append(_record(self._db, slot, found, replaced))
             keys += len(some)
             size += size_of(records[-1:])
             if keys >= PART_KEYS or size >= PART_BYTES:
@@ -175,7 +197,7 @@ class Backlog:
         return piece
 
     def _first_copies(self) -> Iterator[tuple[int, list[bytes]]]:
-        """Yield slots with some of their keys. A key with a large value comes alone."""
+        """Remove and yield the next (slot, keys) of the first pass. A key with a large value comes alone."""
         while not self.has_copied_all:
             slot, keys = self._listed
             if keys:
@@ -186,9 +208,11 @@ class Backlog:
                 yield slot, some
             else:
                 slot = self._unopened.pop()
-                self._is_open[slot], self._listed = 1, (slot, [*reversed(self._db.values[slot])])
+                self._is_open[slot] = 1
+                self._listed = (slot, [*reversed(self._db.values[slot])])
 
     def _changes(self) -> Iterator[tuple[int, list[bytes]]]:
+        """Remove and yield the oldest changed keys, one at a time, as (slot, [key])."""
         for key in [*islice(self.changed, PART_KEYS)]:
             del self.changed[key]
             self.copied_again += 1

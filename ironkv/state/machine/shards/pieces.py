@@ -1,12 +1,16 @@
 """Pieces: how a value that is too large for one part moves to another shard.
 
-The target stores each piece at once, so a half-arrived value is an ordinary, shorter value of its type. No
-command sees it, because its slot is still importing. Snapshots, digests and the sweep need no special case,
-and no step has to build the whole value. Keeping the pieces until the last one would need twice the memory,
-and sorting the members of a large sorted set in one step takes a second.
+The obvious way would be to collect the pieces at the target, and to build the value when the last one
+arrives. That needs twice the memory, and one long step: sorting the members of a large sorted set takes a
+second.
 
-A long string is no element before it is complete. So its *fragments* go ahead, and are joined to a string
-under the same key in `FRAGMENTS_DB`. The piece that names it takes it from there.
+So the target adds each piece to the value at once. A value that has half arrived is an ordinary, shorter
+value of its type, and snapshots, digests and the sweep need no special case for it. No command sees it,
+because its slot is still importing.
+
+A single string may be larger than a piece, and half of a set's member cannot be added to the set. Such a
+string is sent ahead in *fragments*, which the target joins under the same key in `FRAGMENTS_DB`. The piece
+that contains the string has a gap in its place, and the target fills the gap from there.
 """
 
 from __future__ import annotations
@@ -30,7 +34,11 @@ from ironkv.state.types.values import Value
 PIECE_BYTES: Final = 256 << 10
 """Bytes at which a piece is closed, and above which a value moves in pieces."""
 ITEM_BYTES: Final = 24
-"""Bytes that an item counts as in addition to its own, so that a piece also bounds the work of storing it."""
+"""Bytes that are added to the size of each item.
+
+Storing an item takes time even if it is tiny. Without this, a piece of very short items would stall the
+target.
+"""
 BATCH_ELEMENTS: Final = 128
 """Elements that are taken from a structure at once."""
 FRAGMENTS_DB: Final = 1
@@ -48,10 +56,14 @@ class Piece(Struct, array_like=True):
     """MessagePack array of the items of whole elements. Those of `long_items` are nil."""
     fragment: bytes = b""
     long_items: list[tuple[int, int]] = []
-    """(Position in `items`, bytes) of each string that consists of fragments, in their order."""
+    """(Position in `items`, length in bytes) of each string that was sent ahead in fragments, in order."""
     is_last: bool = False
     deadline_ms: int | None = None
-    """Deadline of the key. Only the last piece has it, so that no purge deletes a half-arrived value."""
+    """Deadline of the key. Only the last piece carries it.
+
+    Otherwise the first half of the value could expire at the target, and the second half would create it
+    anew.
+    """
 
 
 # -- at the source
@@ -174,10 +186,11 @@ def _extend(db: Database, key: bytes, kind: bytes, encoding: bytes, items: list[
 
 
 def _add_fragment(waiting: Database, key: bytes, fragment: bytes) -> None:
-    """Append a fragment to those that have arrived.
+    """Append a fragment to those that have arrived for a key.
 
-    `+` would copy all of them each time, and a list of them would need twice the memory when it is joined.
-    BytesIO resizes a string in place if nothing else refers to it, and copies it if a snapshot still does.
+    Joining with `+` would copy all earlier fragments each time, and a list of fragments would need twice the
+    memory when it is joined. BytesIO grows the string in place if nothing else refers to it, and copies it
+    only if a running snapshot still does.
     """
     slot = slot_of(key)
     if not waiting.write_seen[slot]:

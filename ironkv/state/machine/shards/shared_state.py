@@ -1,10 +1,12 @@
-"""Shared state: the users, functions and encoding limits, which all shards take from the first one.
+"""Shared state: the users, functions and encoding limits, which all shards copy from the first one.
+
+It travels, and is logged, as an *image*:
 
     image = msgpack([[user, …], [library, …], [[encoding limit, value], …]])
 
-From `feature_level.SHARED_IN_PIECES` on, an image may leave out what its receiver has. It has nil in place of
-the list of users, and a bare name in place of a library. So a change of one user does not send and log all
-libraries again, and libraries of any total size arrive in pieces.
+From `feature_level.SHARED_IN_PIECES` on, an image may leave out what its receiver already has: nil stands for
+the unchanged users, and a bare name for an unchanged library. Otherwise every change of a password would send
+and log all libraries again, and their total size would be limited by the size of one entry.
 """
 
 from __future__ import annotations
@@ -99,9 +101,10 @@ class SharedState:
             yield user.image
 
     def after(self, image: bytes) -> SharedState:
-        """Return the state that an image makes of this one. Raises ValueError, TypeError or UnpackError.
+        """Return the state that results from applying an image to this one.
 
-        A library that the image only names stays as it is here, or stays absent until a later image has it.
+        A library that the image only names is kept if it is present here. If it is not, it stays absent until
+        a later image brings it. Raises ValueError, TypeError or UnpackError if the image is invalid.
         """
         users, listed, limits = unpack(image)
         present = {library.name: library for library in self.libraries}
