@@ -27,6 +27,7 @@ _MODULES: Final = {
     "ironkv.state.commands": True,
     "ironkv.state.commands.scripting": False,  # it changes the context of a script, and enters Lua
     "ironkv.state.types.bits": True,
+    "ironkv.state.types.definitions": True,
     "ironkv.state.types.geohash": True,
     "ironkv.state.types.hyperloglog": True,
     "ironkv.state.types.portable_math": True,

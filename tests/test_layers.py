@@ -16,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "ironkv"
 
-STATE = {"state.expiry", "state.keyspace", "state.slots", "state.tables", "state.types"}
+STATE = {"state.expiry", "state.integers", "state.keyspace", "state.slots", "state.tables", "state.types"}
 """The data of the replicated state, without the commands that change it."""
 
 MAY_IMPORT: dict[str, set[str]] = {
@@ -33,8 +33,13 @@ MAY_IMPORT: dict[str, set[str]] = {
     "config": {"errors", "exit_status", "resp", "system.cgroups", "system.tls"},
     "state.slots": set(),
     "state.expiry": set(),
+    "state.integers": set(),
     "state.tables": {"errors", "message_pack", "state.slots"},
-    "state.types": {"errors", "interruption", "message_pack", "resp.doubles", "state.expiry", "state.tables"},
+    "state.rdb.formats": {"errors", "state.integers"},
+    "state.types": {
+        "errors", "interruption", "message_pack", "resp.doubles", "resp.keyspace_events", "state.expiry",
+        "state.integers", "state.rdb.formats", "state.tables",
+    },
     "state.keyspace": {*STATE, "errors", "interruption", "message_pack"},
     "state.rdb": {*STATE, "errors"},
     "state.lua": {"errors", "message_pack", "resp.doubles", "resp.replies"},

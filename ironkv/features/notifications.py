@@ -8,11 +8,12 @@ https://redis.io/docs/latest/develop/use/keyspace-notifications/
 from __future__ import annotations
 
 from ironkv.features.pubsub.pubsub import PubSub
-from ironkv.resp.keyspace_events import ALL, CLASS_OF
+from ironkv.resp.keyspace_events import ALL
 from ironkv.resp.positions import EVENTS
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.value_types import CLASS_OF
 
 
 class Notifications(Feature):

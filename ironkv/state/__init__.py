@@ -13,6 +13,6 @@ Reading order
     lua        the sandbox of EVAL and FCALL
     rdb        the file format of Redis, and DUMP payloads
 
-Two modules serve several of these parts: `slots` maps a key to its hash slot, and `expiry` orders keys and
-fields by their deadlines.
+Three modules serve several of these parts: `slots` maps a key to its hash slot, `expiry` orders keys and
+fields by their deadlines, and `integers` recognizes the strings that Redis stores as numbers.
 """

@@ -25,7 +25,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.rdb import payload
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
 

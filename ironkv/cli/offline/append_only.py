@@ -21,8 +21,8 @@ from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import Args, find
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import append_only, file
-from ironkv.state.rdb.corrupt import Corrupt, Truncated
-from ironkv.state.rdb.reader import ByteSource
+from ironkv.state.rdb.formats.corrupt import Corrupt, Truncated
+from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.tables import feature_level
 
 _HEAD_BYTES: Final = 4096

@@ -262,9 +262,8 @@ def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
     for key in keys:
         where = f"  db{key.database}  {key.type} ({key.encoding})"
         out.print(styled(shown(key.name), where, "bold"), soft_wrap=True)
-        unit = "bytes" if type(key.value) is bytes else "elements"
         expires = f", expires {_time(key.deadline_ms)}" if key.deadline_ms else ""
-        out.print(f"{key.elements:,} {unit}{expires}")
+        out.print(f"{key.elements:,} {key.unit}{expires}")
         _value(key_listing.plain(key.value), 0 if options.full else VALUE_SHOWN)
         for field, deadline_ms in _field_deadlines(key).get("field_deadlines_ms", {}).items():
             print(f"  {field} expires {_time(deadline_ms)}")
@@ -272,7 +271,7 @@ def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
 
 def _field_deadlines(key: Key) -> dict[str, dict[str, int]]:
     """Return the deadlines of a hash's fields as an entry for JSON, or nothing if there are none."""
-    found = key.value.deadlines_by_field() if key.type == "hash" else {}
+    found = key.field_deadlines
     return {"field_deadlines_ms": {shown(field): at for field, at in found.items()}} if found else {}
 
 

@@ -21,7 +21,7 @@ from ironkv.cli.output import Report
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.rdb.file import RdbKey
-from ironkv.state.rdb.values import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
+from ironkv.state.rdb.formats.numbers import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
 
 
 def items(keyspace: Keyspace) -> Iterator[RdbKey]:

@@ -11,19 +11,10 @@ from typing import Any
 from ironkv.cli.output import quoted
 from ironkv.resp.doubles import format_float
 from ironkv.state.commands.patterns import matcher
-from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import payload
-from ironkv.state.types.hashes import Hash
-from ironkv.state.types.lists import List
-from ironkv.state.types.sets import Set
-from ironkv.state.types.stream_blocks import ID_MAX
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value, encoding, type_name
-from ironkv.state.types.zsets import SortedSet
-
-BATCH = 100
-"""Maximum elements in one command of `commands`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,8 +36,18 @@ class Key:
 
     @property
     def elements(self) -> int:
-        """Number of elements of a collection, or bytes of a string."""
-        return len(self.value)
+        """Length of the value, in `unit`."""
+        return type_of(self.value).length(self.value)
+
+    @property
+    def unit(self) -> str:
+        """What `elements` counts: `elements` for a collection, `bytes` for a string."""
+        return type_of(self.value).length_unit
+
+    @property
+    def field_deadlines(self) -> dict[bytes, int]:
+        """Deadlines in ms of those fields of a hash that have one."""
+        return type_of(self.value).field_deadlines(self.value)
 
     @property
     def bytes(self) -> int:
@@ -78,17 +79,10 @@ def keys(keyspace: Keyspace, database: int | None = None, pattern: bytes = b"*")
 
 def plain(value: Value) -> Any:
     """Return the value for JSON: bytes, list or dict. `output.as_json` quotes the bytes."""
-    if type(value) is bytes:
-        return value
-    if isinstance(value, Hash):
-        return {_text(field): item for field, item in value.pairs().items()}
-    if isinstance(value, SortedSet):
-        return {_text(member): _number(score) for member, score in value.scored(0, len(value))}
-    if isinstance(value, List):
-        return list(value)
-    if isinstance(value, Set):
-        return value.members()
-    return {id_text(id_).decode(): words for id_, words in value.entries.between(0, ID_MAX)}
+    listed = type_of(value).listed(value)
+    if not isinstance(listed, dict):
+        return listed
+    return {_text(name): _number(item) if type(item) is float else item for name, item in listed.items()}
 
 
 def _text(name: bytes) -> str:
@@ -109,33 +103,10 @@ def commands(key: Key) -> Iterator[list[bytes]]:
 
     Streams need Redis 7.0, and deadlines of hash fields Redis 7.4.
     """
-    name = key.name
-    value = key.value
-    kind = type_of(key.value)
-    if type(value) is bytes:
-        yield [b"SET", name, value]
-    elif kind.add_command is not None:
-        yield from _batches(kind.add_command, name, list(kind.arguments(value)), kind.items_each * BATCH)
-        if isinstance(value, Hash):
-            yield from field_deadlines(name, value)
+    rebuilding = type_of(key.value).export_commands(key.name, key.value)
+    if rebuilding is None:
+        yield [b"RESTORE", key.name, b"0", payload.dump(key.value), b"REPLACE"]
     else:
-        # No command can restore the state of a stream's consumers.
-        yield [b"RESTORE", name, b"0", payload.dump(value), b"REPLACE"]
+        yield from rebuilding
     if key.deadline_ms is not None:
-        yield [b"PEXPIREAT", name, b"%d" % key.deadline_ms]
-
-
-def field_deadlines(name: bytes, value: Hash) -> Iterator[list[bytes]]:
-    """Yield commands that set the deadlines of a hash's fields."""
-    by_deadline: dict[int, list[bytes]] = {}
-    for field, deadline_ms in value.deadlines_by_field().items():
-        by_deadline.setdefault(deadline_ms, []).append(field)
-    for deadline_ms, fields in sorted(by_deadline.items()):
-        for at in range(0, len(fields), BATCH):
-            batch = fields[at : at + BATCH]
-            yield [b"HPEXPIREAT", name, b"%d" % deadline_ms, b"FIELDS", b"%d" % len(batch), *batch]
-
-
-def _batches(command: bytes, name: bytes, parts: list[bytes], maximum: int) -> Iterator[list[bytes]]:
-    for at in range(0, len(parts), maximum):
-        yield [command, name, *parts[at : at + maximum]]
+        yield [b"PEXPIREAT", key.name, b"%d" % key.deadline_ms]

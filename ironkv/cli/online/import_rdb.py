@@ -28,7 +28,7 @@ from ironkv.cli.output import Report
 from ironkv.errors import CommandError
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
-from ironkv.state.rdb.corrupt import Corrupt, Unsupported
+from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
 
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""

@@ -19,15 +19,12 @@ from ironkv.admin.client.cluster_client import Attempts, ClusterClient
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
-from ironkv.cli.offline.key_listing import field_deadlines
 from ironkv.state.rdb import file, payload
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.values import VERSION_72
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.numbers import VERSION_72
 from ironkv.state.slots import slot_of
-from ironkv.state.types.hashes import Hash
-from ironkv.state.types.sets import Set
 from ironkv.state.types.value_types import type_of
-from ironkv.state.types.values import Value, type_name
+from ironkv.state.types.values import Value
 
 BATCH_KEYS: Final = 500
 BATCH_BYTES: Final = 1 << 20
@@ -116,7 +113,7 @@ class Import:
             self.flush()
             self._db = item.db
         whole = payload.dump(item.value, VERSION_72)
-        if len(whole) > WHOLE_MAX and type_name(item.value) != b"stream":
+        if len(whole) > WHOLE_MAX and parts(item.key, item.value) is not None:
             self.flush()
             self._add_in_parts(item)
             return
@@ -205,7 +202,9 @@ class Import:
         end = [[b"RENAME" if self._replace else b"RENAMENX", name, item.key]]
         if item.deadline_ms is not None:
             end.insert(0, [b"PEXPIREAT", name, b"%d" % item.deadline_ms])
-        for command in chain([[b"DEL", name]], parts(name, item.value), end):
+        building = parts(name, item.value)
+        assert building is not None
+        for command in chain([[b"DEL", name]], building, end):
             reply = _run_once(self._cluster, item.db, command, attempts)
             if isinstance(reply, ErrorReply):
                 raise Refused(f"key {item.key!r} in database {item.db}: {reply}")
@@ -222,60 +221,16 @@ def _is_same(item: file.RdbKey, held: object, deadline: object) -> bool:
     """Return whether a key's DUMP and PEXPIRETIME show the value and the deadline of the file."""
     if not isinstance(held, bytes) or deadline != (-1 if item.deadline_ms is None else item.deadline_ms):
         return False
-    ours = payload.dump(item.value)
-    if held == ours:
+    if held == payload.dump(item.value):
         return True
     try:
         value = payload.load(held)
     except Corrupt:
         return False
-    if isinstance(value, Hash) and isinstance(item.value, Hash):
-        same_deadlines = value.deadlines_by_field() == item.value.deadlines_by_field()
-        return same_deadlines and value.pairs() == item.value.pairs()
-    if isinstance(value, Set) and isinstance(item.value, Set):
-        return set(value) == set(item.value)
-    return payload.dump(value) == ours
+    value_type = type_of(value)
+    return value_type is type_of(item.value) and value_type.are_equal(value, item.value)
 
 
-def parts(key: bytes, value: Value) -> Iterator[Command]:
-    """Yield commands that build a large value in parts. Streams are not supported."""
-    if type(value) is bytes:
-        for at in range(0, len(value), PART_BYTES):
-            yield [b"APPEND", key, value[at : at + PART_BYTES]]
-        return
-    name = type_of(value).add_command
-    assert name is not None
-    pieces = Hash.pieces(value, PART_ITEMS) if isinstance(value, Hash) else value.pieces(PART_ITEMS)
-    words = (word for piece in pieces for word in piece)
-    command = [name, key]
-    size = 0
-    for group in _groups(words, value.type_name):
-        command += group
-        size += sum(map(len, group))
-        if size >= PART_BYTES or len(command) > PART_ITEMS:
-            yield command
-            command = [name, key]
-            size = 0
-    if len(command) > 2:
-        yield command
-    if isinstance(value, Hash):
-        yield from field_deadlines(key, value)
-
-
-def _groups(words: Iterable[bytes | float], kind: bytes) -> Iterator[list[bytes]]:
-    """Yield the arguments that must stay in one command.
-
-    These are an element, a field with its value, or a score with its member.
-    """
-    if kind in (b"list", b"set"):
-        for word in words:
-            assert isinstance(word, bytes)
-            yield [word]
-        return
-    pairs = iter(words)
-    for first, second in zip(pairs, pairs, strict=True):
-        if kind == b"zset":
-            first, second = repr(second).encode(), first
-        assert isinstance(first, bytes)
-        assert isinstance(second, bytes)
-        yield [first, second]
+def parts(key: bytes, value: Value) -> Iterator[list[bytes]] | None:
+    """Return commands that build a large value in parts, or None if its type needs a single RESTORE."""
+    return type_of(value).import_commands(key, value, PART_ITEMS, PART_BYTES)

@@ -26,8 +26,9 @@ from ironkv.cli import output
 from ironkv.cli.online.import_target import run_batch
 from ironkv.cli.online.source_fence import SourceFence, raised
 from ironkv.state.keyspace.keyspace import DATABASES
-from ironkv.state.rdb import payload, streams
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.streams import Stream
 
 MARK: Final = b"ironkv:migration"
@@ -189,7 +190,7 @@ class Copy:
 
 def _has_groups(dumped: bytes) -> bool:
     """Return whether a payload is a stream with consumer groups."""
-    if dumped[0] not in streams.KINDS:
+    if dumped[0] not in stream_rdb.KINDS:
         return False
     with contextlib.suppress(Corrupt):  # RESTORE reports it
         value = payload.load(dumped)

@@ -25,7 +25,7 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
-from ironkv.state.rdb.values import FORMATS, VERSION_FIELDS
+from ironkv.state.rdb.formats.numbers import FORMATS, VERSION_FIELDS
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore, open_record
 
 log = logging.getLogger(__name__)

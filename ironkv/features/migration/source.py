@@ -29,9 +29,9 @@ from ironkv.state.commands.admin.memory import KEY_BYTES, SAMPLES, footprint
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import file, payload
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import CHUNK
-from ironkv.state.rdb.values import VERSION_MAX
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.numbers import VERSION_MAX
+from ironkv.state.rdb.formats.reader import CHUNK
 from ironkv.state.tables.migration import Migration, Phase
 
 log = logging.getLogger(__name__)

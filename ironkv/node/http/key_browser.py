@@ -15,6 +15,7 @@ from msgspec import Meta, Struct
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.node.http.json_api import DatabaseIndex
 from ironkv.node.http.replies import Decoded, TruncatedString, Value
+from ironkv.state.types.definitions.value_type import ConsoleForm, Paging
 from ironkv.state.types.value_types import VALUE_TYPES
 
 T = TypeVar("T")
@@ -32,8 +33,6 @@ SCANS_MAX: Final = 50
 """Maximum number of scans for one page of matching elements."""
 AT_ONCE: Final = 8
 """Keys whose commands run together. Each command counts as a client while it runs."""
-LENGTHS: Final = {name.decode(): each.length_command for name, each in VALUE_TYPES.items()}
-SCANS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
 
 RunCommand = Callable[[list[bytes]], Awaitable[Decoded]]
 """Function that runs a command in the database of the request."""
@@ -157,32 +156,58 @@ async def describe(run: RunCommand, asked: ValueRequest) -> dict[str, object]:
     """Return the properties of a key and one page of its value. Raises NoSuchKey, ErrorReply."""
     key = asked.key
     kind, ttl_ms = await _type_and_ttl(run, key)
-    if kind not in LENGTHS:
+    value_type = VALUE_TYPES.get(kind.encode())
+    if value_type is None:
         raise NoSuchKey
-    samples = 5 if kind == "stream" else PAGE_ROWS  # a sample of a stream is a block of entries
-    length, memory, encoding = await asyncio.gather(
-        call(run, int, LENGTHS[kind], key),
-        call(run, int, b"MEMORY", b"USAGE", key, b"SAMPLES", b"%d" % samples),
+    form = value_type.console
+    if asked.reverse is None:
+        asked.reverse = form.paging is Paging.IDS
+    memory, encoding = await asyncio.gather(
+        call(run, int, b"MEMORY", b"USAGE", key, b"SAMPLES", b"%d" % form.memory_samples),
         call(run, bytes, b"OBJECT", b"ENCODING", key),
     )
-    if asked.reverse is None:
-        asked.reverse = kind == "stream"
-    count = min(max(PAGE_BYTES * length // max(memory, 1), 1), PAGE_ROWS)
-    if kind == "string":
-        page = await _string_page(run, asked, length)
-        count = PAGE_BYTES
-    elif kind == "stream":
-        page = await _stream_page(run, asked, count)
-    elif kind == "list" or (kind == "zset" and not asked.match):
-        page = await _range_page(run, asked, kind, length, count)
-    else:
-        page = await _scan_page(run, asked, kind, count)
+    page, page_size, length = await _page(run, asked, form, memory)
     return {
         "type": kind, "ttl_ms": ttl_ms, "length": length, "memory": memory, "encoding": encoding.decode(),
-        "page": page, "page_size": count, "reverse": asked.reverse,
-        "field_ttls_ms": await _field_ttls(run, key, page.rows) if kind == "hash" else [],
-        "groups": await _groups(run, key) if kind == "stream" else [],
+        "page": page, "page_size": page_size, "reverse": asked.reverse,
+        "field_ttls_ms": await _field_ttls(run, key, page.rows) if form.has_field_ttls else [],
+        "groups": await _groups(run, key) if form.has_groups else [],
     }  # fmt: skip
+
+
+async def _page(
+    run: RunCommand, asked: ValueRequest, form: ConsoleForm, memory: int
+) -> tuple[Page, int, int]:
+    """Return one page of a value, the rows or bytes that a full page has, and the length of the value."""
+    if form.paging is Paging.NONE:
+        return await _only_page(run, asked, form)
+    assert form.length is not None
+    length = await call(run, int, form.length, asked.key)
+    if form.paging is Paging.BYTES:
+        return await _string_page(run, asked, form, length), PAGE_BYTES, length
+    count = min(max(PAGE_BYTES * length // max(memory, 1), 1), PAGE_ROWS)
+    if form.paging is Paging.IDS:
+        page = await _stream_page(run, asked, form, count)
+    elif form.paging is Paging.CURSOR or (asked.match and form.scan is not None):
+        page = await _scan_page(run, asked, form, count)
+    else:
+        page = await _range_page(run, asked, form, length, count)
+    return page, count, length
+
+
+async def _only_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm) -> tuple[Page, int, int]:
+    """Return what `_page` returns, for a value that can only be read as one text."""
+    text = (await run([form.read, asked.key])).value
+    if isinstance(text, TruncatedString):
+        return Page([[text]], None, complete=False), len(text.data), text.size
+    whole = _as(bytes, text)
+    return Page([[whole]], None), len(whole), len(whole)
+
+
+def _read_command(asked: ValueRequest, form: ConsoleForm) -> bytes:
+    if asked.reverse and form.read_reversed is not None:
+        return form.read_reversed
+    return form.read
 
 
 def _offset(asked: ValueRequest, length: int, count: int) -> int:
@@ -191,37 +216,36 @@ def _offset(asked: ValueRequest, length: int, count: int) -> int:
     return offset if offset < length else max(length - 1, 0) // count * count
 
 
-async def _string_page(run: RunCommand, asked: ValueRequest, length: int) -> Page:
+async def _string_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm, length: int) -> Page:
     start = _offset(asked, length, PAGE_BYTES)
     # One more byte shows whether the string continues. Its length may have changed meanwhile.
-    data = await call(run, bytes, b"GETRANGE", asked.key, b"%d" % start, b"%d" % (start + PAGE_BYTES))
+    data = await call(run, bytes, form.read, asked.key, b"%d" % start, b"%d" % (start + PAGE_BYTES))
     return Page([[data[:PAGE_BYTES]]], str(start + PAGE_BYTES) if len(data) > PAGE_BYTES else None, start)
 
 
-async def _range_page(run: RunCommand, asked: ValueRequest, kind: str, length: int, count: int) -> Page:
+async def _range_page(
+    run: RunCommand, asked: ValueRequest, form: ConsoleForm, length: int, count: int
+) -> Page:
     start = _offset(asked, length, count)
     bounds = [asked.key, b"%d" % start, b"%d" % (start + count - 1)]
-    if kind == "list":
-        rows = _grouped((await run([b"LRANGE", *bounds])).value, 1)
-    else:
-        name = b"ZREVRANGE" if asked.reverse else b"ZRANGE"
-        rows = _grouped((await run([name, *bounds, b"WITHSCORES"])).value, 2)
+    reply = await run([_read_command(asked, form), *bounds, *form.options])
+    rows = _grouped(reply.value, form.cells)
     if len(rows) > 1 and _is_partial(rows[-1], len(rows[0])):
         rows.pop()  # it begins the next page, where it may fit
     end = start + len(rows)
     return Page(rows, str(end) if rows and end < length else None, start)
 
 
-async def _scan_page(run: RunCommand, asked: ValueRequest, kind: str, count: int) -> Page:
+async def _scan_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm, count: int) -> Page:
     cursor = asked.at.encode() or b"0"
     matching = [b"MATCH", asked.match] if asked.match else []
     rows: list[Row] = []
     for scans in range(SCANS_MAX):
         step = count if rows or not scans else 8 * count  # matches are rare
-        reply, fitted = await _fitting(run, step, SCANS[kind], asked.key, cursor, *matching)
+        reply, fitted = await _fitting(run, step, form.scan or form.read, asked.key, cursor, *matching)
         following, found = _items(reply.value)
         cursor = _as(bytes, following)
-        rows += _grouped(found, 1 if kind == "set" else 2)
+        rows += _grouped(found, form.cells)
         if cursor == b"0" or fitted < step or len(rows) >= count or _size(rows) > PAGE_BYTES // 2:
             break
     # A cursor of 0 from a cut reply may hide the rest of a compact collection.
@@ -229,8 +253,9 @@ async def _scan_page(run: RunCommand, asked: ValueRequest, kind: str, count: int
     return Page(rows[:ROWS_MAX], None if cursor == b"0" else cursor.decode(), complete=complete)
 
 
-async def _stream_page(run: RunCommand, asked: ValueRequest, count: int) -> Page:
-    name, first, last = (b"XREVRANGE", b"+", b"-") if asked.reverse else (b"XRANGE", b"-", b"+")
+async def _stream_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm, count: int) -> Page:
+    name = _read_command(asked, form)
+    first, last = (b"+", b"-") if asked.reverse else (b"-", b"+")
     start = b"(" + asked.at.encode() if asked.at else first
     # One more entry shows whether the stream continues.
     reply, fitted = await _fitting(run, count + 1, name, asked.key, start, last)

@@ -31,6 +31,8 @@ from ironkv.resp.replies import Reply
 from ironkv.state import slots
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.traits import Traits
+from ironkv.state.types.definitions.value_type import ValueType
+from ironkv.state.types.value_types import VALUE_TYPES
 
 if TYPE_CHECKING:
     from ironkv.state.commands.costs.model import Estimate, Grows
@@ -116,12 +118,15 @@ READ: Final = Route.READ
 WRITE: Final = Route.WRITE
 """The members again, because reading `Route.READ` takes ten times as long."""
 
-CATEGORIES: Final = (
+_CORE_CATEGORIES: Final = (
     "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
     "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
     "scripting",
 )  # fmt: skip
-"""ACL categories in the order of ACL CAT and COMMAND INFO."""
+CATEGORIES: Final = tuple(
+    dict.fromkeys([*_CORE_CATEGORIES, *(each.category for each in VALUE_TYPES.values())])
+)
+"""ACL categories in the order of ACL CAT and COMMAND INFO. Those that further value types add come last."""
 
 NO_KEYS: Final = (0, 0, 0)
 ONE_KEY: Final = (1, 1, 1)
@@ -282,7 +287,10 @@ class Command(Traits):
         """WRITE: returns what it may add to its keys. None if that is at most its arguments."""
         self.grown_keys = slice(None)
         """WRITE: those of its keys that may grow."""
-        self.key_bytes = 200 if "string" in self.acl_categories else 2_500 if "@stream" in words else 900
+        self.key_bytes = next(
+            (each.key_bytes for each in VALUE_TYPES.values() if each.category in self.acl_categories),
+            ValueType.key_bytes,
+        )
         """WRITE: memory in bytes of a key that it creates, without the arguments."""
         self.noop_check: NoopCheck | None = None
         """WRITE: finds no-op writes (`server.writes`)."""

@@ -59,7 +59,14 @@ from ironkv.state.tables.sharding import Sharding
 from ironkv.state.tables.size_limits import ENTRY_BYTES, EVALUATED_SCRIPTS_BYTES, LOADED_SCRIPTS_BYTES
 from ironkv.state.tables.users import User
 from ironkv.state.types.field_expiry import NEVER, Deadlines, ExpiringHash, LiveFields
-from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX, PackedValue, packed, shared_copy
+from ironkv.state.types.packing import (
+    IMMUTABLE,
+    PACKED_AT_ONCE,
+    UNPACKED_MAX,
+    PackedValue,
+    packed,
+    shared_copy,
+)
 from ironkv.state.types.random_access import random_index
 from ironkv.state.types.values import Value, type_name
 
@@ -314,7 +321,7 @@ class Database:
                 self.publish_event(b"new", key)
             else:
                 self.publish_overwrite(key, values[key], value)
-        if type(value) is not bytes:
+        if type(value) not in IMMUTABLE:
             value = self.list_fields(key, value)
             self.keyspace.pack_later(self.index, key)
         values[key] = value

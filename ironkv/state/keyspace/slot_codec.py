@@ -17,7 +17,7 @@ and no random numbers. The state outside the slots has an image of its own (`enc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b, sha1
 from io import BytesIO
 from itertools import compress, groupby
@@ -35,9 +35,8 @@ from ironkv.state.tables.sessions import Sessions
 from ironkv.state.tables.sharding import Sharding
 from ironkv.state.tables.users import User
 from ironkv.state.types.field_expiry import ExpiringHash
-from ironkv.state.types.packing import PackedValue, from_encoded
-from ironkv.state.types.streams import Stream
-from ironkv.state.types.value_types import STRUCTURES, VALUE_TYPES, stored_name
+from ironkv.state.types.packing import IMMUTABLE, PackedValue, from_encoded
+from ironkv.state.types.value_types import TYPES_BY_STORED_NAME, VALUE_TYPES, stored_name, type_of
 from ironkv.state.types.values import Structure, Value
 
 PART_BYTES: Final = 256 << 10
@@ -53,7 +52,6 @@ GROUPS: Final = SLOTS // GROUP_SLOTS
 
 _WHOLE, _BEGIN, _PIECE = range(3)
 _LONGEST: Final = 2**32 - 1
-_IMMUTABLE: Final = {bytes, PackedValue}
 
 Values = dict[bytes, Value]
 Deadlines = dict[bytes, int] | None
@@ -90,9 +88,9 @@ def encode_detached(values: Values, deadlines: Deadlines) -> Iterator[bytes]:
     would need as much memory again as the value.
     """
     values = values.copy()
-    if not set(map(type, values.values())) <= _IMMUTABLE:
+    if not set(map(type, values.values())) <= IMMUTABLE:
         for key, value in values.items():
-            if type(value) not in _IMMUTABLE:
+            if type(value) not in IMMUTABLE:
                 values[key] = _Detached(value)
     return encode_slot(values, None if deadlines is None else deadlines.copy())
 
@@ -106,11 +104,7 @@ class _Detached:
         self.type_name = stored_name(value)
         self._encoding: bytes = value.encoding()
         self._length = len(value)
-        self._pieces: Callable[[], Iterator[Iterable[Any]]]
-        if type(value) is Stream:
-            self._pieces = value.pieces_now(PIECE_ITEMS)
-        else:
-            self._pieces = list(value.pieces(PIECE_ITEMS)).__iter__
+        self._pieces = type_of(value).frozen_pieces(value, PIECE_ITEMS)
 
     def __len__(self) -> int:
         return self._length
@@ -267,9 +261,9 @@ def _decoded(kind: bytes, encoding: bytes, items: Packed) -> Structure:
 
 
 def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:
-    if kind not in STRUCTURES:
+    if kind not in TYPES_BY_STORED_NAME:
         raise Fault(f"a value is of type {kind!r}, which this version does not know: upgrade this node")
-    return STRUCTURES[kind].from_pieces(encoding, items)
+    return TYPES_BY_STORED_NAME[kind].structures[kind].from_pieces(encoding, items)
 
 
 class _Unfinished:
@@ -305,7 +299,7 @@ class _Unfinished:
         if self._structure is None:
             self._structure = _rebuilt(self._kind, self._encoding, items)
         elif items:
-            self._structure.extend(items)
+            self._structure = TYPES_BY_STORED_NAME[self._kind].extended(self._structure, items)
 
     def item(self) -> tuple[bytes, Value, int | None]:
         """Return the key, its value and its deadline."""

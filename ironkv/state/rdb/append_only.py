@@ -11,8 +11,8 @@ import shlex
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.state.rdb.corrupt import Corrupt, Truncated
-from ironkv.state.rdb.reader import ByteSource
+from ironkv.state.rdb.formats.corrupt import Corrupt, Truncated
+from ironkv.state.rdb.formats.reader import ByteSource
 
 _LINE_MAX: Final = 1024
 _ARGUMENTS_MAX: Final = 1 << 25

@@ -18,20 +18,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
-from ironkv.state.rdb.checksum import crc64
-from ironkv.state.rdb.corrupt import Corrupt, Empty, Unsupported
+from ironkv.state.rdb.formats.checksum import crc64
+from ironkv.state.rdb.formats.corrupt import Corrupt, Empty, Unsupported
+from ironkv.state.rdb.formats.modules import ModuleId, skip_module_data
+from ironkv.state.rdb.formats.numbers import VERSION, VERSION_VALKEY
+from ironkv.state.rdb.formats.reader import CHUNK, ByteSource
+from ironkv.state.rdb.formats.writer import INT64, length, string
 from ironkv.state.rdb.payload import KEY_METADATA, LIBRARY, LIBRARY_BEFORE_7
-from ironkv.state.rdb.reader import CHUNK, ByteSource
-from ironkv.state.rdb.values import VERSION, VERSION_VALKEY, encode, module_name
+from ironkv.state.rdb.values import encode
 from ironkv.state.rdb.versions import (
     READABLE,
     ValueReader,
     is_readable,
     is_type,
     skip_key_metadata,
-    skip_module_data,
 )
-from ironkv.state.rdb.writer import INT64, length, string
 from ironkv.state.types.values import Value
 
 if TYPE_CHECKING:
@@ -197,7 +198,7 @@ class RdbReader:
         raise Corrupt("functions in the format of Redis 7.0 release candidates are not supported")
 
     def _module(self) -> None:
-        self.modules.append(module_name(self._source.length()))
+        self.modules.append(ModuleId.from_number(self._source.length()).name)
         skip_module_data(self._source)
 
     def _slot(self) -> None:

@@ -12,12 +12,13 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ironkv.state.rdb.checksum import crc64
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import ByteSource
-from ironkv.state.rdb.values import HASH_VALKEY, VERSION, encode, version_for
+from ironkv.state.rdb.formats.checksum import crc64
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.numbers import HASH_VALKEY, VERSION
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.formats.writer import string
+from ironkv.state.rdb.values import encode, version_for
 from ironkv.state.rdb.versions import ValueReader, is_readable, skip_key_metadata
-from ironkv.state.rdb.writer import string
 from ironkv.state.types.values import Value
 
 LIBRARY: Final = 0xF5
@@ -63,13 +64,14 @@ def with_deadlines_in_range(payload: bytes) -> bytes:
     return payload
 
 
-def load(payload: bytes, *, clamps: bool = False) -> Value:
+def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> Value:
     """Return the value of a payload, which `is_whole` must have checked. Raises Corrupt.
 
-    For `clamps`, see `values.hash_of_valkey`.
+    Code that applies an entry must pass the cluster's feature level (see `values.find_decoder`). For
+    `clamps`, see `hash_type.hash_of_valkey`.
     """
     source = ByteSource(payload[:-_FOOTER])
-    values = ValueReader(_version_of(payload), clamps=clamps)
+    values = ValueReader(_version_of(payload), clamps=clamps, level=level)
     kind = source.byte()
     if kind == KEY_METADATA and not values.is_valkey:
         skip_key_metadata(source)

@@ -14,19 +14,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.state.rdb import listpack
-from ironkv.state.rdb.corrupt import Corrupt, Unsupported
-from ironkv.state.rdb.reader import ByteSource
-from ironkv.state.rdb.values import (
-    DECODERS,
-    HASH_VALKEY,
-    MODULE_2,
-    VERSION_VALKEY,
-    decode,
-    hash_from,
-    hash_of_valkey,
-    module_name,
-)
+from ironkv.state.rdb.formats import listpack
+from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
+from ironkv.state.rdb.formats.modules import ModuleId, skip_module_data
+from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_1, MODULE_2, VERSION_VALKEY
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.values import decode, find_decoder
+from ironkv.state.types.definitions.hash_type import hash_from, hash_of_valkey
+from ironkv.state.types.value_types import TYPES_BY_RDB_ID
 from ironkv.state.types.values import Value
 
 REDIS_MAX: Final = 15
@@ -49,16 +44,20 @@ def is_readable(version: int) -> bool:
 
 def is_type(code: int) -> bool:
     """Return whether a code in a file is the type of a key, perhaps an unknown one."""
-    return code in DECODERS or _COMMON_MAX < code <= _TYPE_MAX
+    return code in TYPES_BY_RDB_ID or code in (MODULE_1, MODULE_2) or _COMMON_MAX < code <= _TYPE_MAX
 
 
 class ValueReader:
     """Reads the values of one file or payload."""
 
-    def __init__(self, version: int, *, clamps: bool = False) -> None:
-        """Prepare for data of this RDB version. For `clamps`, see `values.hash_of_valkey`."""
+    def __init__(self, version: int, *, clamps: bool = False, level: int | None = None) -> None:
+        """Prepare for data of this RDB version.
+
+        For `clamps`, see `hash_type.hash_of_valkey`. For the feature level, see `values.find_decoder`.
+        """
         self.is_valkey = version >= VERSION_VALKEY
         self._clamps = clamps
+        self._level = level
         self._templates: dict[int, list[bytes]] = {}
         """Field names by number of the template."""
 
@@ -66,15 +65,10 @@ class ValueReader:
         """Read a value of type `kind`. Raises Empty, Unsupported, Corrupt."""
         if self.is_valkey and kind == HASH_VALKEY:
             return hash_of_valkey(source, clamps=self._clamps)
+        if kind == MODULE_2:
+            return self._read_module_value(source)
         if kind <= _COMMON_MAX:
-            if kind == MODULE_2:
-                name = module_name(source.length())
-                try:
-                    skip_module_data(source)
-                except Corrupt as error:
-                    raise type(error)(f"a value of the module {name}: {error}") from None
-                raise Unsupported(f"a value of the module {name}")
-            return decode(kind, source)
+            return decode(kind, source, self._level)
         if self.is_valkey:
             raise Corrupt(f"{kind} is not a value type of Valkey 9.0 or 9.1")
         if kind in _PRE_RELEASE:
@@ -84,7 +78,19 @@ class ValueReader:
             raise Unsupported("an array")
         if _TEMPLATE_LISTPACK <= kind <= _TEMPLATE_ARRAY_REF:
             return self._read_templated_hash(kind, source)
-        return decode(kind, source)
+        return decode(kind, source, self._level)
+
+    def _read_module_value(self, source: ByteSource) -> Value:
+        """Read a value of a module's type. If IronKV lacks the type, skip the value and raise Unsupported."""
+        module = ModuleId.from_number(source.length())
+        decoder = find_decoder(module, self._level)
+        if decoder is not None:
+            return decoder.read(source)
+        try:
+            skip_module_data(source)
+        except Corrupt as error:
+            raise type(error)(f"a value of the module {module.name}: {error}") from None
+        raise Unsupported(f"a value of the module {module.name}")
 
     def read_template(self, source: ByteSource) -> None:
         """Read a template, which later hashes refer to."""
@@ -92,16 +98,23 @@ class ValueReader:
         self._templates[number] = [source.string() for _ in range(source.length())]
 
     def _read_templated_hash(self, kind: int, source: ByteSource) -> Value:
-        if kind == _TEMPLATE_ARRAY_REF:
-            fields = self._template(source.length())
-        elif kind != _TEMPLATE_LISTPACK_REF:
+        """Read a hash in one of four forms.
+
+        The field names are either given or referred to by the number of a template. The values are either
+        separate strings, or a listpack that begins with the number of the template.
+        """
+        if kind == _TEMPLATE_ARRAY:
             fields = _read_fields(source)
-        if kind in (_TEMPLATE_ARRAY, _TEMPLATE_ARRAY_REF):
             values = [source.string() for _ in fields]
+        elif kind == _TEMPLATE_ARRAY_REF:
+            fields = self._template(source.length())
+            values = [source.string() for _ in fields]
+        elif kind == _TEMPLATE_LISTPACK:
+            fields = _read_fields(source)
+            values = listpack.read(source.string())[1:]
         else:
             number, *values = listpack.read(source.string()) or [b""]
-            if kind == _TEMPLATE_LISTPACK_REF:
-                fields = self._template(int(number) if number.isdigit() else -1)
+            fields = self._template(int(number) if number.isdigit() else -1)
         if len(fields) != len(values):
             raise Corrupt("a hash does not have as many values as its template has fields")
         return hash_from([word for pair in zip(fields, values, strict=True) for word in pair])
@@ -120,19 +133,6 @@ def _read_fields(source: ByteSource) -> list[bytes]:
     if form == 1:
         return [source.string() for _ in range(source.length())]
     raise Corrupt(f"{form} is not a format of field names")
-
-
-def skip_module_data(source: ByteSource) -> None:
-    """Skip data of a module: values, each after a code for its type, up to a 0."""
-    while kind := source.length():
-        if kind in (1, 2):
-            source.length()
-        elif kind in (3, 4):
-            source.take(4 if kind == 3 else 8)
-        elif kind == 5:
-            source.string()
-        else:
-            raise Corrupt(f"{kind} is not an opcode of module data")
 
 
 def skip_key_metadata(source: ByteSource) -> None:

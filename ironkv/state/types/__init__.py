@@ -1,11 +1,13 @@
-"""The types of values: data structures without commands.
+"""The types of values: data structures without commands, and all that other code must know about each type.
 
 Reading order
-    values, value_types   what every type offers, and the table of types
-    hashes, lists, sets, zsets, streams   the collections
+    values                what a value offers: `bytes` for a string, a `Structure` for any other type
+    value_types           the table of types, through which all generic code handles values
+    definitions           the entries of that table: memory, RDB, import, export, listings and the console
+    hashes, lists, sets, zsets, streams   the structures
     field_expiry          hashes whose fields have deadlines
     packing               small collections as strings of bytes, while they are not in use
     overlay               cheap copies of large collections, for drafts
     bits, hyperloglog, geohash   computations on strings and on scores
-    recent                caches of parsed arguments, which an emptied node clears
+    recent                caches of parsed arguments, which a node clears when it returns memory
 """

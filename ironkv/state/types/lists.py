@@ -20,10 +20,10 @@ from itertools import chain, islice
 from typing import ClassVar, Final, Self
 
 from ironkv.interruption import interruptible
+from ironkv.state.integers import is_int64
 from ironkv.state.tables import encoding_limits
 from ironkv.state.types.fenwick_tree import FenwickTree
 from ironkv.state.types.overlay import layered_blocks
-from ironkv.state.types.values import is_int64
 
 BLOCK: Final = 512
 """Elements of a block that was filled from one end."""

@@ -23,9 +23,8 @@ from functools import lru_cache
 from typing import Any, ClassVar, Final, NamedTuple
 
 from ironkv.message_pack import Packed, pack_fast, unpack_trusted
-from ironkv.state.types.hashes import Hash
-from ironkv.state.types.lists import List
-from ironkv.state.types.sets import INTSET, Set
+from ironkv.state.types.sets import INTSET
+from ironkv.state.types.value_types import VALUE_TYPES
 from ironkv.state.types.values import Structure, Value
 from ironkv.state.types.zsets import SortedSet
 
@@ -53,22 +52,17 @@ class _PackedForm(NamedTuple):
     """Items of one element."""
 
 
-_FORMS: Final = [
-    _PackedForm(number, *each)
-    for number, each in enumerate(
-        (
-            (Hash, b"listpack", 2),
-            (Hash, b"hashtable", 2),
-            (Set, INTSET, 1),
-            (Set, b"listpack", 1),
-            (Set, b"hashtable", 1),
-            (SortedSet, b"listpack", 2),
-            (SortedSet, b"skiplist", 2),
-            (List, b"listpack", 1),
-            (List, b"quicklist", 1),
-        )
-    )
-]
+def _all_forms() -> list[_PackedForm]:
+    forms: list[_PackedForm] = []
+    for value_type in VALUE_TYPES.values():
+        for encoding in value_type.packed_encodings:
+            structure = value_type.structures[value_type.name]
+            forms.append(_PackedForm(len(forms), structure, encoding, value_type.items_each))
+    return forms
+
+
+_FORMS: Final = _all_forms()
+"""All forms, by number. The numbers may change between versions, because no packed value leaves memory."""
 _BY_NAMES: Final = {(form.structure.type_name, form.encoding): form for form in _FORMS}
 _PACKABLE: Final = frozenset(form.structure for form in _FORMS)
 _HEADS: Final = [pack_fast((form.number, None))[:-1] for form in _FORMS]
@@ -111,6 +105,17 @@ class PackedValue(bytes):
         _, structure, encoding, _ = _FORMS[self[1]]
         return structure.from_pieces(encoding, self.items())
 
+
+IMMUTABLE: Final[frozenset[type]] = frozenset(
+    [bytes, PackedValue]
+    + [
+        structure
+        for each in VALUE_TYPES.values()
+        if each.is_immutable
+        for structure in each.structures.values()
+    ]
+)
+"""Classes of the stored values that never change. To keep such a value as it is, a reference suffices."""
 
 shared_copy: Final = lru_cache(COPIES_MAX)(PackedValue.unpacked)
 """Returns a structure for reads. It is found by the packed bytes, so it is never out of date."""

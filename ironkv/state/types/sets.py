@@ -11,10 +11,10 @@ import random
 from collections.abc import Iterable, Iterator
 from typing import ClassVar, Final, Self
 
+from ironkv.state.integers import is_int64
 from ironkv.state.tables import encoding_limits
 from ironkv.state.types.overlay import layered, layered_list
 from ironkv.state.types.random_access import append_all, index, random_index, random_sample, swap_remove, walk
-from ironkv.state.types.values import is_int64
 
 NUMBER_LONGEST: Final = 20
 """Maximum characters of a 64-bit integer, including its sign."""

@@ -1,124 +1,79 @@
-"""Value types: one entry for each type, with the facts that code for any type needs.
+"""The table of value types. Code that handles values of any type finds the type's entry here.
 
-What a value does by itself is in its class (`values.Structure`): its encoding, copies, forks, and the pieces
-from which snapshots, digests and estimates of memory are made. This table holds the rest. Only Redis's own
-formats are elsewhere, in `state.rdb.values`, because that package builds on this one.
+A new type is one more line in `_ENTRIES`; CONTRIBUTING.md has the recipe. All other tables of this module are
+derived from that line. `definitions.value_type` says what an entry contains.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final, TypeVar
 
-from ironkv.resp.doubles import format_float
-from ironkv.state.tables.feature_level import LOWEST
+from ironkv.resp.keyspace_events import GENERIC_EVENTS
+from ironkv.state.types.definitions.hash_type import EXPIRING, HashType
+from ironkv.state.types.definitions.list_type import ListType
+from ironkv.state.types.definitions.set_type import SetType
+from ironkv.state.types.definitions.stream_type import StreamType
+from ironkv.state.types.definitions.string_type import StringType
+from ironkv.state.types.definitions.value_type import ValueType
+from ironkv.state.types.definitions.zset_type import SortedSetType
 from ironkv.state.types.field_expiry import ExpiringHash
-from ironkv.state.types.hashes import Hash
-from ironkv.state.types.lists import List
-from ironkv.state.types.sets import Set
-from ironkv.state.types.streams import Stream
-from ironkv.state.types.values import Structure, Value, unshared
-from ironkv.state.types.zsets import SortedSet
+from ironkv.state.types.values import Value
+
+K = TypeVar("K")
+
+STRING: Final = StringType()
+_ENTRIES: Final[tuple[ValueType, ...]] = (
+    STRING,
+    ListType(),
+    SetType(),
+    HashType(),
+    SortedSetType(),
+    StreamType(),
+)
 
 
-def _nothing(value: Value) -> Iterable[bytes]:
-    return ()
+def _index(keys_of: Callable[[ValueType], Iterable[K]]) -> dict[K, ValueType]:
+    """Return the entries by each of their keys. Raises ValueError if two entries claim the same key."""
+    found: dict[K, ValueType] = {}
+    for entry in _ENTRIES:
+        for key in keys_of(entry):
+            if found.setdefault(key, entry) is not entry:
+                raise ValueError(f"the value types {found[key].name!r} and {entry.name!r} both claim {key!r}")
+    return found
 
 
-class ValueType(NamedTuple):
-    """Facts about one type of value."""
+VALUE_TYPES: Final = _index(lambda entry: [entry.name])
+"""All types, by their names in the reply of TYPE."""
+TYPES_BY_STORED_NAME: Final = _index(lambda entry: [entry.name, *entry.structures])
+"""All types, by the names under which snapshots and moves store their values (see `stored_name`)."""
+TYPES_BY_RDB_ID: Final = _index(lambda entry: entry.rdb_decoders)
+"""All types, by their type numbers or module ids in RDB."""
 
-    structure: type[Structure] | None
-    """Class of its values. A string has none: it is plain `bytes`."""
-    category: str
-    """ACL category of its commands. A blocked command waits for a value of the type of its category."""
-    length_command: bytes
-    """Command that returns its number of elements, or the bytes of a string."""
-    add_command: bytes | None = None
-    """Command that adds elements. Without one, only RESTORE can rebuild a structure."""
-    arguments: Callable[[Value], Iterable[bytes]] = _nothing
-    """Returns the arguments of `add_command` that rebuild a value, without deadlines of fields."""
-    items_each: int = 1
-    """Items of one element, in `arguments` and in the value's pieces."""
-    words: Callable[[Value], Iterable[bytes]] = _nothing
-    """Returns the strings that a collection holds, for estimates of cost."""
-    level: int = LOWEST
-    """Feature level that has added the type. A value moves only to a shard that has this level."""
-
-    @property
-    def name(self) -> bytes:
-        """Name in the reply of TYPE."""
-        return b"string" if self.structure is None else self.structure.type_name
-
-
-def _fields_with_values(value: Hash) -> Iterable[bytes]:
-    return chain.from_iterable(value.pairs().items())
-
-
-def _scores_with_members(value: SortedSet) -> Iterable[bytes]:
-    return (word for member, score in value.scored(0, len(value)) for word in (format_float(score), member))
-
-
-STRING: Final = ValueType(None, "string", b"STRLEN")
-VALUE_TYPES: Final = {
-    each.name: each
-    for each in (
-        STRING,
-        ValueType(List, "list", b"LLEN", b"RPUSH", arguments=iter, words=iter),
-        ValueType(Set, "set", b"SCARD", b"SADD", arguments=Set.members, words=iter),
-        ValueType(
-            Hash,
-            "hash",
-            b"HLEN",
-            b"HSET",
-            arguments=_fields_with_values,
-            items_each=2,
-            words=lambda value: chain(value.fields(), value.values()),
-        ),
-        ValueType(
-            SortedSet,
-            "sortedset",
-            b"ZCARD",
-            b"ZADD",
-            arguments=_scores_with_members,
-            items_each=2,
-            words=lambda value: value.members(0, len(value)),
-        ),
-        ValueType(Stream, "stream", b"XLEN"),
-    )
+CLASS_OF: Final[dict[bytes, str]] = {
+    event.encode(): letter
+    for letter, events in (*GENERIC_EVENTS.items(), *((each.event_class, each.events) for each in _ENTRIES))
+    for event in events.split()
 }
-"""All types, by name."""
-
-EXPIRING: Final = b"hash with deadlines"
-STRUCTURES: Final[dict[bytes, type[Structure]]] = {
-    EXPIRING: ExpiringHash,
-    **{name: each.structure for name, each in VALUE_TYPES.items() if each.structure is not None},
-}
-"""Class that rebuilds a value from its pieces, by `stored_name`."""
+"""Letter in notify-keyspace-events, for every event that the keyspace reports."""
 
 
 def type_of(value: Value) -> ValueType:
+    """Return the entry for the type of a value, which may be packed."""
     return STRING if type(value) is bytes else VALUE_TYPES[value.type_name]
 
 
-def stored_name(value: Value) -> bytes:
-    """Return the name for the layout of a value's pieces: that of its type, or `EXPIRING`."""
-    return EXPIRING if type(value) is ExpiringHash and value.has_deadlines() else value.type_name
+def stored_name(structure: Value) -> bytes:
+    """Return the name under which snapshots and moves store a structure.
+
+    This is the name of its type, except for a hash with field deadlines, whose pieces have another layout.
+    """
+    if type(structure) is ExpiringHash and structure.has_deadlines():
+        return EXPIRING
+    name: bytes = structure.type_name
+    return name
 
 
 def copied(value: Value) -> Value:
-    """Return an equal value that can be stored at a second key. It shares no strings (see `unshared`)."""
-    if type(value) is bytes:
-        return bytes(memoryview(value))
-    if type(value) is Stream:
-        # Its pieces are new strings of its whole size. With all of them at once, COPY could end a node.
-        pieces = value.pieces(100)
-        stream = Stream.from_pieces(value.encoding(), next(pieces))
-        for piece in pieces:
-            stream.extend(piece)
-        return stream
-    # A copy of a large hash with deadlines would take nearly as much memory as the result.
-    new = value if type(value) is ExpiringHash else value.copy()
-    items = [item for piece in new.pieces(4096) for item in unshared(piece)]
-    return STRUCTURES[stored_name(new)].from_pieces(new.encoding(), items)
+    """Return an equal value that can be stored at a second key."""
+    return type_of(value).copied(value)

@@ -1,32 +1,43 @@
-"""Values: the interface that the generic key commands need from every type.
+"""Values: what a key holds.
 
-A string is plain `bytes`. Every other type is a class that implements `Structure`. So TYPE, SCAN TYPE, OBJECT
-ENCODING and COPY work without knowing the class. `value_types` lists the types. In a slot, a small
-structure may be packed (`packing`).
+A string is plain `bytes`, which saves an object for each key. Every other type is a class that implements
+`Structure`. While a small structure is not in use, its slot may hold it in packed form (`packing`).
+
+A structure knows its own contents. What other parts must know about its type, such as the format in RDB
+files, is in the type's entry of `value_types`.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias, TypeVar
 
 from ironkv.message_pack import pack_fast, unpack_trusted
+from ironkv.state.integers import is_int64
 
 T = TypeVar("T")
 
-INT64_MAX: Final = 2**63 - 1
 EMBEDDED_MAX: Final = 44
 """Maximum bytes of a string that Redis embeds in its object (OBJ_ENCODING_EMBSTR_SIZE_LIMIT)."""
 
-_looks_like_int = re.compile(rb"(?:0|-?[1-9][0-9]{0,18})\Z").match
-
 
 class Structure(Protocol):
-    """A value that is not a string."""
+    """A value that is not a string.
+
+    Snapshots, digests and moves between shards see a structure as a flat sequence of *items*, each of which
+    is bytes, an int, a float or None. An *element* consists of a fixed number of items. For example, the hash
+    {a: 1, b: 2} has two elements and the four items a, 1, b, 2. A *piece* is a list of consecutive items.
+    """
 
     type_name: ClassVar[bytes]
     """Name in the reply of TYPE: `list`, `set`, `zset`, `hash`, `stream`."""
+
+    def __len__(self) -> int:
+        """Return the number of elements.
+
+        Cost estimates charge some work for each element, and a value with many is stored and moved in several
+        steps. So a type that is one long text counts the chunks in its pieces here, and not its bytes.
+        """
 
     def encoding(self) -> bytes:
         """Return the name in the reply of OBJECT ENCODING, such as `listpack` or `hashtable`."""
@@ -35,30 +46,25 @@ class Structure(Protocol):
         """Return an equal value that shares no mutable data with this one."""
 
     def fork(self) -> Self:
-        """Return an equal value, at a cost that does not depend on the size.
+        """Return an equal value that a script may change on a draft. The cost must not depend on the size.
 
-        Changes to the fork never reach the original, which must not change while the fork is in use. Other
-        threads may read the original.
+        Changes to the fork never reach the original. The original must not change while the fork is in use,
+        but other threads may read it. An immutable value returns itself.
         """
 
     def pieces(self, maximum: int) -> Iterator[list[Any]]:
-        """Yield the contents for a snapshot, as lists of about `maximum` elements.
+        """Yield all items, in lists of about `maximum` whole elements.
 
-        An element is bytes, int, float, None, or a list of these. The value must not change until the last
-        list is taken.
+        Replicas compare digests of the pieces. So equal values must yield equal pieces, however they are laid
+        out in memory. The value must not change until the last piece has been taken.
         """
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[Any]) -> Self:
-        """Create the same value from its encoding and its concatenated pieces.
+        """Create a value from its encoding and its items.
 
-        Everything that a later command could observe is the same: order, encoding and counters.
-        """
-
-    def extend(self, items: list[Any]) -> None:
-        """Add the next items of the pieces, which must be whole elements. The encoding stays the same.
-
-        The result is that of `from_pieces` for all items. So a large value can be rebuilt in short steps.
+        The result must equal the original in everything that a later command can observe: order, encoding
+        and counters. `items` may be only the first elements of a large value (see `ValueType.extended`).
         """
 
 
@@ -84,15 +90,11 @@ def encoding(value: Value) -> bytes:
     return b"embstr" if len(value) <= EMBEDDED_MAX else b"raw"
 
 
-def is_int64(text: bytes) -> bool:
-    """Return whether the text is a canonical signed 64-bit integer, which Redis may store as a number."""
-    return _looks_like_int(text) is not None and -INT64_MAX - 1 <= int(text) <= INT64_MAX
-
-
 def unshared(items: list[T]) -> list[T]:
-    """Return equal strings or numbers in new objects.
+    """Return a list of equal strings or numbers that are new objects.
 
-    Keys that shared their strings would escape `maxmemory`, and need all that memory after a restart.
+    If two keys shared their strings, the second key would take almost no memory, and `maxmemory` would not
+    notice it. After a restart each key has strings of its own, and the data might no longer fit.
     """
     new: list[T] = unpack_trusted(pack_fast(items))
     return new

@@ -24,8 +24,8 @@ from ironkv.state.commands.costs.model import (
 from ironkv.state.commands.table import LOCAL, WRITE, Args, every, find
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
-from ironkv.state.rdb.checksum import crc64
 from ironkv.state.rdb.extent import extent
+from ironkv.state.rdb.formats.checksum import crc64
 
 COUNT = 5_000
 SLOWER = 4

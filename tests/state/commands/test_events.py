@@ -11,12 +11,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from ironkv.errors import CommandError, ReplyError
-from ironkv.resp.keyspace_events import CLASS_OF
 from ironkv.state.commands.registry import WRITE_HANDLERS  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import Route, find
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import SLOTS
+from ironkv.state.types.value_types import CLASS_OF
 from tests.state.commands.compare import written_out
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Listener, Oracle, running_oracle

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
 from ironkv.state.rdb import append_only, file
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import ByteSource
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.reader import ByteSource
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from ironkv.state.rdb import file, payload
-from ironkv.state.rdb.values import VERSION, VERSION_MAX, encode
+from ironkv.state.rdb.formats.numbers import VERSION, VERSION_MAX
+from ironkv.state.rdb.values import encode
 from ironkv.state.types.sets import Set
 from ironkv.state.types.values import Value
 from tests.state.commands.local import Local

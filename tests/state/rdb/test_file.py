@@ -7,9 +7,9 @@ import io
 import pytest
 
 from ironkv.state.rdb import file
-from ironkv.state.rdb.checksum import crc64
-from ironkv.state.rdb.corrupt import Corrupt
 from ironkv.state.rdb.file import RdbKey
+from ironkv.state.rdb.formats.checksum import crc64
+from ironkv.state.rdb.formats.corrupt import Corrupt
 
 KEY = b"\x00\x01k\x01v"
 

@@ -8,9 +8,10 @@ from struct import pack
 import pytest
 
 from ironkv.cli.online import import_target
-from ironkv.state.rdb import file, listpack, payload
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.writer import length, string
+from ironkv.state.rdb import file, payload
+from ironkv.state.rdb.formats import listpack
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.writer import length, string
 from tests.state.commands.local import Local
 from tests.state.rdb.test_hostile import sealed
 

@@ -11,13 +11,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.state.rdb import file, payload, reader
-from ironkv.state.rdb.checksum import crc64
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.lzf import decompress
-from ironkv.state.rdb.reader import ByteSource
-from ironkv.state.rdb.values import DECODERS, decode, encode
-from ironkv.state.rdb.writer import length
+from ironkv.state.rdb import file, payload
+from ironkv.state.rdb.formats import reader
+from ironkv.state.rdb.formats.checksum import crc64
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.lzf import decompress
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.formats.writer import length
+from ironkv.state.rdb.values import decode, encode
+from ironkv.state.rdb.versions import is_type
 from tests.state.commands.local import Local
 from tests.state.rdb.keys import MAKERS, seen
 
@@ -80,7 +82,7 @@ def test_very_short_values_of_every_type_are_harmless(kind: int) -> None:
         _restored(bytes((kind,)) + body)
 
 
-@given(st.sampled_from(sorted(DECODERS)), st.binary(max_size=80))
+@given(st.sampled_from([kind for kind in range(32) if is_type(kind)]), st.binary(max_size=80))
 def test_random_values_are_harmless(kind: int, body: bytes) -> None:
     _restored(bytes((kind,)) + body)
 

@@ -6,8 +6,9 @@ from struct import pack
 
 import pytest
 
-from ironkv.state.rdb import listpack, payload
-from ironkv.state.rdb.writer import length, string
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.formats import listpack
+from ironkv.state.rdb.formats.writer import length, string
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 from tests.state.rdb.keys import seen

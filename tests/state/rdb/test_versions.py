@@ -7,11 +7,12 @@ from struct import pack
 
 import pytest
 
-from ironkv.state.rdb import file, listpack
-from ironkv.state.rdb.checksum import crc64
-from ironkv.state.rdb.corrupt import Corrupt, Unsupported
+from ironkv.state.rdb import file
 from ironkv.state.rdb.file import RdbKey, UnsupportedKey
-from ironkv.state.rdb.writer import length, string
+from ironkv.state.rdb.formats import listpack
+from ironkv.state.rdb.formats.checksum import crc64
+from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
+from ironkv.state.rdb.formats.writer import length, string
 from tests.state.commands.local import Local
 from tests.state.rdb.test_file import KEY, whole
 from tests.state.rdb.test_hostile import sealed

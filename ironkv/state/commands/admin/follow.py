@@ -35,7 +35,7 @@ from ironkv.state.commands.slot_checks import refuse_during_move
 from ironkv.state.commands.table import TABLE, Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.migration import NO_EXPIRY_MS, READ_ONLY, Migration, Phase
 
@@ -265,7 +265,9 @@ def _add_keys(keyspace: Keyspace, current: Migration, now_ms: int, count: int, p
             return
         for at in range(0, len(records), 3):
             key, deadline_ms, value = records[at : at + 3]
-            db.set(key, value if type(value) is bytes else payload.load(value[0]))
+            if type(value) is not bytes:
+                value = payload.load(value[0], level=keyspace.feature_level)
+            db.set(key, value)
             if deadline_ms:
                 db.set_deadline(key, deadline_ms)
             db.notify(b"restore", key)

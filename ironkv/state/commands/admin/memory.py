@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import islice
 from math import ceil
 from sys import getsizeof
 from typing import Final
@@ -15,16 +14,12 @@ from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.field_expiry import LiveFields
 from ironkv.state.types.packing import PackedValue, packed
-from ironkv.state.types.stream_groups import GROUP_BYTES, PENDING_BYTES
-from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value
 
 KEY_BYTES: Final = 100
 """Bytes of a key's entry in its slot's dict, without the key's own bytes and the value."""
 DEADLINE_BYTES: Final = 150
-ITEM_BYTES: Final = 40
-"""Bytes that a dict or list needs for an item, without the item's own bytes."""
 SAMPLES: Final = 5
 SLOT_STRUCTURES: Final = 8
 """Number of the longest structures of a slot that `slot_bytes` looks at, and number of the others."""
@@ -76,27 +71,14 @@ def memory_usage(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def footprint(value: Value, samples: int) -> int:
-    """Estimate the bytes of a value from the first 2 * `samples` items of its pieces; 0 takes all.
+    """Estimate the bytes of a value of any type from about `samples` elements; 0 takes all.
 
-    A small collection counts as packed, which it is a moment after its last write.
+    A small collection counts as packed, because it will be packed soon after its last write.
     """
     value = packed(value)
     if type(value) is bytes or type(value) is PackedValue:
         return getsizeof(value)
-    if type(value) is Stream:
-        return _stream_footprint(value, samples)
-    total = 0
-    seen = 0
-    count = 0
-    for piece in value.pieces(samples or 4096):
-        count += len(piece)
-        looked_at = piece[: 2 * samples - seen] if samples else piece
-        seen += len(looked_at)
-        total += sum(ITEM_BYTES + getsizeof(item) for item in looked_at)
-        if samples and seen >= 2 * samples:
-            break
-    items = max(len(value) * type_of(value).items_each, count)
-    return getsizeof(value) + (total * items // seen if seen else 0)
+    return type_of(value).footprint(value, samples)
 
 
 def slot_bytes(db: Database, slot: int) -> int:
@@ -117,14 +99,6 @@ def slot_bytes(db: Database, slot: int) -> int:
         sample = others[:: ceil(len(others) / SLOT_STRUCTURES)]
         total += sum(footprint(value, SLOT_SAMPLES) for value in sample) * len(others) // len(sample)
     return total
-
-
-def _stream_footprint(stream: Stream, samples: int) -> int:
-    """Estimate the bytes of a stream from `samples` blocks and groups; 0 takes all."""
-    groups = [*islice(stream.groups.values(), samples or None)]
-    held = sum(GROUP_BYTES * (1 + len(each.consumers)) + PENDING_BYTES * len(each.pending) for each in groups)
-    of_groups = held * len(stream.groups) // len(groups) if groups else 0
-    return getsizeof(stream) + stream.entries.footprint(samples) + of_groups
 
 
 @command("MEMORY|MALLOC-STATS", 2, Route.LOCAL, "+text_reply")

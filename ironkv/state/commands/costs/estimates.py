@@ -52,6 +52,7 @@ from ironkv.state.types.lists import List
 from ironkv.state.types.packing import ELEMENTS_MAX
 from ironkv.state.types.sets import Set
 from ironkv.state.types.streams import Stream
+from ironkv.state.types.value_types import STRING, type_of
 from ironkv.state.types.values import Value, encoding
 from ironkv.state.types.zsets import SortedSet
 
@@ -270,9 +271,11 @@ def _copy(sizes: Sizes, args: Args) -> Cost:
     value = sizes.value(args[1])
     count = sizes.count(key)
     size = sizes.length(key) + sizes.weight(key)
-    work, memory = (250, 60) if type(value) is List else (1_500, 2 * WORD_BYTES)
+    value_type = STRING if value is None else type_of(value)
+    work = value_type.copy_element_ns * count + 2 * size
+    memory = value_type.copy_element_bytes * count + size
     groups = copy_of_stream(sizes, key) if type(value) is Stream else FREE
-    return Cost(work * count + 2 * size, memory * count + size, WORD_BYTES * count + size) + groups
+    return Cost(work, memory, WORD_BYTES * count + size) + groups
 
 
 @cost_of("DUMP")

@@ -15,8 +15,8 @@ from msgspec import Struct
 from ironkv.errors import CommandError
 from ironkv.state.commands.table import SHORT_REQUEST, Args, Command
 from ironkv.state.slots import BRACE, slot_of
+from ironkv.state.types.definitions.collection_type import CollectionType
 from ironkv.state.types.packing import ELEMENTS_MAX, readable
-from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value
 
@@ -154,13 +154,14 @@ class Sizes:
     def weight(self, key: bytes) -> int:
         """Return the bytes of all elements of a collection. This takes some 30 ns for each."""
         value = self.value(key)
-        size = value.entries.weight() if type(value) is Stream else sum(map(len, words_of(value)))
+        size = 0 if value is None or type(value) is bytes else type_of(value).weight(value)
         return size + self.growth(key).bytes
 
 
-def words_of(value: Value | None) -> Iterable[bytes]:
+def words_of(value: Value) -> Iterable[bytes]:
     """Return the elements of a list or of either kind of set, or the fields and values of a hash."""
-    return () if value is None else type_of(value).words(value)
+    value_type = type_of(value)
+    return value_type.words(value) if isinstance(value_type, CollectionType) else ()
 
 
 def cost_of_request(command: Command, args: Args) -> Cost:

@@ -13,7 +13,7 @@ from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
 
 
@@ -107,7 +107,7 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     if not payload.is_whole(args[3]):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     try:
-        value = payload.load(args[3])
+        value = payload.load(args[3], level=db.keyspace.feature_level)
     except Corrupt:
         raise CommandError("ERR Bad data format") from None
     deadline_ms = options.deadline_ms(now_ms)

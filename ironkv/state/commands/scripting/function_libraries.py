@@ -25,7 +25,7 @@ from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.lua.interpreter import SCRIPT_BYTES
 from ironkv.state.rdb import payload
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.tables.libraries import Function, Libraries, Library
 from ironkv.state.tables.migration import READ_ONLY
 from ironkv.state.tables.size_limits import LIBRARIES_BYTES, check_total

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from sys import getsizeof
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -26,7 +25,7 @@ from ironkv.state.machine.shards.pieces import Piece
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.feature_level import MOVES_IN_PIECES, SHARDS
 from ironkv.state.tables.shard_map import Ranges, Slot, slots_in
-from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.packing import IMMUTABLE
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value
 
@@ -222,15 +221,15 @@ class Backlog:
 def _fitting(values: dict[bytes, Value], keys: Iterable[bytes]) -> int:
     """Return how many of these keys to encode together: at least one.
 
-    Only encoding shows the size of a structure, so it comes alone, as a large value does.
+    Only encoding shows the size of a mutable structure, so it comes alone, as a large value does.
     """
     count = size = 0
     for key in keys:
         value = values.get(key, b"")
-        if type(value) not in (bytes, PackedValue) or pieces.is_large(value):
+        if type(value) not in IMMUTABLE or pieces.is_large(value):
             return count or 1
         count += 1
-        size += len(key) + getsizeof(value)
+        size += len(key) + footprint(value, SAMPLES)
         if size >= PART_BYTES:
             break
     return count

@@ -15,7 +15,7 @@ that contains the string has a gap in its place, and the target fills the gap fr
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from io import SEEK_END, BytesIO
 from typing import Any, Final
 
@@ -24,21 +24,13 @@ from msgspec import Struct
 from ironkv.message_pack import pack, unpack
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
-from ironkv.state.types.field_expiry import ExpiringHash
-from ironkv.state.types.hashes import Hash
+from ironkv.state.types.definitions.value_type import MOVED_ITEM_BYTES, moved_size
 from ironkv.state.types.packing import PackedValue
-from ironkv.state.types.streams import Stream
-from ironkv.state.types.value_types import EXPIRING, STRING, STRUCTURES, stored_name, type_of
+from ironkv.state.types.value_types import STRING, TYPES_BY_STORED_NAME, stored_name, type_of
 from ironkv.state.types.values import Value
 
 PIECE_BYTES: Final = 256 << 10
 """Bytes at which a piece is closed, and above which a value moves in pieces."""
-ITEM_BYTES: Final = 24
-"""Bytes that are added to the size of each item.
-
-Storing an item takes time even if it is tiny. Without this, a piece of very short items would stall the
-target.
-"""
 BATCH_ELEMENTS: Final = 128
 """Elements that are taken from a structure at once."""
 FRAGMENTS_DB: Final = 1
@@ -75,38 +67,14 @@ def is_large(value: Value) -> bool:
         return len(value) > PIECE_BYTES
     if type(value) is PackedValue:
         return bytes.__len__(value) > PIECE_BYTES
-    if ITEM_BYTES * len(value) > PIECE_BYTES:
+    if MOVED_ITEM_BYTES * len(value) > PIECE_BYTES:
         return True
-    size = 0
-    for weight in _weights_of_stream(value) if type(value) is Stream else map(_weight, _batches(value)):
-        size += weight
-        if size > PIECE_BYTES:
+    total = 0
+    for size in type_of(value).move_sizes(value, BATCH_ELEMENTS):
+        total += size
+        if total > PIECE_BYTES:
             return True
     return False
-
-
-def _weight(items: list[Any]) -> int:
-    return ITEM_BYTES * len(items) + sum([len(item) for item in items if type(item) is bytes])
-
-
-def _weights_of_stream(stream: Stream) -> Iterator[int]:
-    yield stream.entries.weight()
-    for name, group in stream.groups.items():
-        yield ITEM_BYTES + len(name)
-        for consumer in group.consumers.values():
-            yield (ITEM_BYTES + len(name) + len(consumer.name)) * (1 + len(consumer.ids))
-
-
-def _batches(value: Value) -> Iterable[list[Any]]:
-    """Return the items of a value as lists of whole elements."""
-    if type(value) is bytes:
-        return [[value]]
-    batches: Iterable[list[Any]]
-    if stored_name(value) == EXPIRING:
-        batches = value.triples(BATCH_ELEMENTS)
-    else:
-        batches = value.pieces(BATCH_ELEMENTS)
-    return batches
 
 
 def cut(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[Piece]:
@@ -114,13 +82,13 @@ def cut(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[Piece]:
     if type(value) is PackedValue:
         value = value.unpacked()
     kind, encoding = (STRING.name, b"") if type(value) is bytes else (stored_name(value), value.encoding())
-    width = 3 if kind == EXPIRING else type_of(value).items_each
+    width, batches = type_of(value).move_batches(value, BATCH_ELEMENTS)
     maximum = max(PIECE_BYTES, len(key))  # each piece repeats the key
     items: list[Any] = []
     long_items: list[tuple[int, int]] = []
     size = 0
-    for batch in _batches(value):
-        if size + (weight := _weight(batch)) <= maximum:
+    for batch in batches:
+        if size + (weight := moved_size(batch)) <= maximum:
             items += batch
             size += weight
             continue
@@ -131,7 +99,7 @@ def cut(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[Piece]:
                 long_items = []
                 size = 0
             element = batch[at : at + width]
-            size += _weight(element)
+            size += moved_size(element)
             for item in element:
                 if type(item) is bytes and len(item) > maximum:
                     for start in range(0, len(item), maximum):
@@ -171,18 +139,7 @@ def _extend(db: Database, key: bytes, kind: bytes, encoding: bytes, items: list[
     """Add items to a value. The first ones create it, and so do those after all fields have expired."""
     slot = slot_of(key)
     value = db.own(slot, key, db.values[slot].get(key))
-    if kind == STRING.name:
-        (value,) = items
-        db.restore(key, bytes(value), None)
-    elif kind == EXPIRING:
-        if type(value) is not ExpiringHash:  # a snapshot stores a hash without deadlines as a plain one
-            value = ExpiringHash.sharing(Hash.rebuilt(encoding, ()) if value is None else value)
-        value.add_triples(items)
-        db.restore(key, value, None)
-    elif value is None:
-        db.restore(key, STRUCTURES[kind].from_pieces(encoding, items), None)
-    else:
-        value.extend(items)
+    db.restore(key, TYPES_BY_STORED_NAME[kind].with_moved(value, kind, encoding, items), None)
 
 
 def _add_fragment(waiting: Database, key: bytes, fragment: bytes) -> None:

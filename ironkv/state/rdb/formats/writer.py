@@ -5,13 +5,18 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
-from ironkv.state.types.values import is_int64
+from ironkv.state.integers import is_int64
 
 _INTEGER_MAX: Final = 11
 """Maximum bytes of a string that may be written as an integer of up to 32 bits."""
 
 INT64: Final = Struct("<q")
 DOUBLE: Final = Struct("<d")
+
+
+def typed(kind: int, *parts: bytes) -> bytes:
+    """Return a whole value: its type number, then the encoded parts."""
+    return b"".join((bytes((kind,)), *parts))
 
 
 def length(number: int) -> bytes:

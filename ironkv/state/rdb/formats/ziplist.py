@@ -11,7 +11,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt
 
 _HEAD: Final = Struct("<IIH")
 _END: Final = 0xFF

@@ -7,7 +7,7 @@ length.
 
 from __future__ import annotations
 
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt
 
 
 def decompress(data: bytes, size: int) -> bytes:

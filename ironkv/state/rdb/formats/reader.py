@@ -17,9 +17,9 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
-from ironkv.state.rdb.checksum import crc64
-from ironkv.state.rdb.corrupt import Corrupt, Empty, Truncated
-from ironkv.state.rdb.lzf import beginning, decompress
+from ironkv.state.rdb.formats.checksum import crc64
+from ironkv.state.rdb.formats.corrupt import Corrupt, Empty, Truncated
+from ironkv.state.rdb.formats.lzf import beginning, decompress
 
 CHUNK: Final = 1 << 18
 """Bytes that are read at once."""
@@ -35,7 +35,7 @@ _INT64: Final = Struct("<q")
 _DOUBLE: Final = Struct("<d")
 _INTEGER_BYTES: Final = {0: 1, 1: 2, 2: 4}
 _COMPRESSED: Final = 3
-_LZF_RATIO: Final = 132
+LZF_RATIO: Final = 132
 """Maximum size of a string per compressed byte: three bytes can produce 264."""
 
 
@@ -60,6 +60,11 @@ class ByteSource:
     def offset(self) -> int:
         """Number of bytes read."""
         return self._passed + self._at
+
+    @property
+    def buffered(self) -> int:
+        """Number of unread bytes in memory. Without `more`, these are all that are left."""
+        return len(self._data) - self._at
 
     def checksum(self) -> int:
         """Return the checksum of all bytes read so far."""
@@ -168,7 +173,7 @@ class ByteSource:
             raise Corrupt(f"{first:#04x} is not the first byte of a string")
         compressed = self.length()
         size = self.length()
-        if size > min(compressed * _LZF_RATIO, STRING_MAX):
+        if size > min(compressed * LZF_RATIO, STRING_MAX):
             raise Corrupt(f"a compressed string of {compressed} bytes cannot be {size} bytes long")
         self.unpacked += size
         if self.unpacked > STRING_MAX:

@@ -10,7 +10,7 @@ from operator import lt
 from struct import Struct
 from typing import Final
 
-from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt
 
 _HEAD: Final = Struct("<II")
 _CODES: Final = {2: "h", 4: "i", 8: "q"}

@@ -14,14 +14,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.state.rdb import listpack
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import ByteSource
-from ironkv.state.rdb.writer import INT64, length, string
+from ironkv.state.integers import is_int64
+from ironkv.state.rdb.formats import listpack
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.formats.writer import INT64, length, string
 from ironkv.state.types.stream_blocks import HALF_MAX, Block, Entries, Id, id_of, signed
 from ironkv.state.types.stream_groups import ConsumerGroup, Held
 from ironkv.state.types.streams import Stream
-from ironkv.state.types.values import is_int64
 
 PLAIN: Final = 15
 WITH_COUNTERS: Final = 19
@@ -126,6 +126,15 @@ def read(source: ByteSource, kind: int) -> Stream:
     if kind >= WITH_PRODUCERS:
         _skip_producers(source)
     return stream
+
+
+def count_elements(source: ByteSource, size: int) -> int:
+    """Implement `RdbDecoder.count_elements`. A block counts as ten objects besides its elements."""
+    count = 0
+    for _ in range(source.length()):
+        source.take(source.length())  # the key of the block
+        count += 10 + listpack.skip_and_count(source)
+    return count + source.buffered // 2  # the remaining bytes hold the consumer groups
 
 
 def _skip_producers(source: ByteSource) -> None:

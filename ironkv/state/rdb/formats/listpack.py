@@ -12,8 +12,9 @@ from collections.abc import Iterable
 from struct import Struct
 from typing import Final
 
-from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.types.values import is_int64
+from ironkv.state.integers import is_int64
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.reader import ByteSource
 
 _HEAD: Final = Struct("<IH")
 _END: Final = 0xFF
@@ -33,7 +34,7 @@ def read(blob: bytes) -> list[bytes]:
     items: list[bytes] = []
     at = _HEAD.size
     count = _HEAD.unpack_from(blob)[1]
-    while at < last and (len(items) < count or count == _MANY):  # `state.rdb.extent` relies on the header
+    while at < last and (len(items) < count or count == _MANY):  # `skip_and_count` relies on the header
         item, end = _element(blob, at)
         items.append(item)
         size = end - at
@@ -44,6 +45,16 @@ def read(blob: bytes) -> list[bytes]:
     if at != last or count not in (len(items), _MANY):
         raise Corrupt("the number of elements of a listpack does not match its header")
     return items
+
+
+def skip_and_count(source: ByteSource) -> int:
+    """Skip a string, and return an upper bound of the elements that `read` would find in it.
+
+    This decompresses only the header of the listpack. Raises Corrupt.
+    """
+    head, size = source.skip_string(_HEAD.size)
+    count = int.from_bytes(head[4:6], "little")
+    return size // 2 if count == _MANY else count
 
 
 def _element(blob: bytes, at: int) -> tuple[bytes, int]:

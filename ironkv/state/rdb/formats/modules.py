@@ -1,0 +1,55 @@
+"""Data of Redis modules: values of their types, and what they store beside the keys.
+
+    module id (a length)   any number of: opcode (a length), datum   the opcode END
+
+The opcodes say how long each datum is. So a reader can skip the data of a module that it does not know.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.reader import ByteSource
+
+END: Final = 0
+SIGNED: Final = 1
+UNSIGNED: Final = 2
+FLOAT: Final = 3
+DOUBLE: Final = 4
+STRING: Final = 5
+
+_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+_SHIFTS: Final = range(58, 9, -6)
+"""Position of each letter in a module id. The ten bits after the last letter are the version."""
+
+
+class ModuleId(NamedTuple):
+    """Name of a module's type, and the version of its encoding. RDB stores both in one 64-bit number."""
+
+    name: str
+    """Exactly nine characters, such as `ReJSON-RL`."""
+    version: int
+
+    @classmethod
+    def from_number(cls, number: int) -> ModuleId:
+        return cls("".join(_LETTERS[number >> shift & 63] for shift in _SHIFTS), number & 1023)
+
+    def number(self) -> int:
+        letters = zip(self.name, _SHIFTS, strict=True)
+        return sum(_LETTERS.index(letter) << shift for letter, shift in letters) + self.version
+
+
+def skip_module_data(source: ByteSource) -> None:
+    """Skip the data that follows a module id, including the opcode END. Raises Corrupt."""
+    while (opcode := source.length()) != END:
+        if opcode in (SIGNED, UNSIGNED):
+            source.length()
+        elif opcode == FLOAT:
+            source.take(4)
+        elif opcode == DOUBLE:
+            source.take(8)
+        elif opcode == STRING:
+            source.string()
+        else:
+            raise Corrupt(f"{opcode} is not an opcode of module data")

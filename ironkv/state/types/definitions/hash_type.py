@@ -1,0 +1,285 @@
+"""Definition of hashes, with and without deadlines of fields, and their forms in RDB."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import Any, Final
+
+from ironkv.state.rdb.formats import listpack, numbers, ziplist
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.formats.writer import INT64, length, string, typed
+from ironkv.state.tables import encoding_limits
+from ironkv.state.tables.feature_level import LOWEST
+from ironkv.state.types.definitions.collection_type import (
+    EXPORT_ELEMENTS,
+    CollectionType,
+    check_distinct,
+    check_pairs,
+    elements_in_header,
+    elements_in_listpack,
+    not_empty,
+)
+from ironkv.state.types.definitions.value_type import (
+    PIECE_ELEMENTS,
+    Commands,
+    ConsoleForm,
+    Paging,
+    RdbDecoder,
+)
+from ironkv.state.types.field_expiry import DEADLINE_MAX, Deadlines, ExpiringHash, LiveFields
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.values import unshared
+
+EXPIRING: Final = b"hash with deadlines"
+"""Name under which snapshots and moves store a hash that has deadlines of fields."""
+
+
+def _has_deadlines(value: Hash) -> bool:
+    return isinstance(value, ExpiringHash) and value.has_deadlines()
+
+
+# -- writing RDB
+
+
+def _encode_hash(value: Hash) -> bytes:
+    words = [word for pair in value.pairs().items() for word in pair]
+    if value.encoding() == b"listpack":
+        return typed(numbers.HASH_LISTPACK, string(listpack.write(words)))
+    return typed(numbers.HASH, length(len(words) // 2), *map(string, words))
+
+
+def _encode_for_valkey(value: Hash, deadlines: dict[bytes, int]) -> bytes:
+    """Encode each field with its value and its deadline, or -1 for none."""
+    pairs = value.pairs()
+    parts = (
+        string(field) + string(text) + INT64.pack(deadlines.get(field, -1)) for field, text in pairs.items()
+    )
+    return typed(numbers.HASH_VALKEY, length(len(pairs)), *parts)
+
+
+def _encode_listpack_with_deadlines(value: Hash, deadlines: dict[bytes, int]) -> bytes:
+    """Encode the earliest deadline, then a listpack of field, value, deadline (0 for none), and so on.
+
+    The fields are ordered by deadline, and those without one come last. Redis relies on that order when it
+    looks for expired fields.
+    """
+    pairs = value.pairs()
+    fields = sorted(deadlines, key=deadlines.__getitem__)
+    fields += [field for field in pairs if field not in deadlines]
+    words = [word for field in fields for word in (field, pairs[field], b"%d" % deadlines.get(field, 0))]
+    earliest_ms = min(deadlines.values())
+    return typed(numbers.HASH_FIELDS_LISTPACK, INT64.pack(earliest_ms), string(listpack.write(words)))
+
+
+def _encode_table_with_deadlines(value: Hash, deadlines: dict[bytes, int]) -> bytes:
+    """Encode the earliest deadline, then each field's deadline, name and value.
+
+    A field's deadline is written as its distance from the earliest one plus 1, so that 0 can mean none.
+    """
+    pairs = value.pairs()
+    earliest_ms = min(deadlines.values())
+    parts = []
+    for field, text in pairs.items():
+        distance = deadlines[field] - earliest_ms + 1 if field in deadlines else 0
+        parts.append(length(distance) + string(field) + string(text))
+    return typed(numbers.HASH_FIELDS, INT64.pack(earliest_ms), length(len(pairs)), *parts)
+
+
+# -- reading RDB. A value gets the encoding that Redis 7.2 would choose for it.
+
+
+def _read_strings(source: ByteSource) -> Hash:
+    words = [source.string() for _ in range(2 * source.count())]
+    return _hash(words, max(map(len, words)))
+
+
+def _read_zipmap(source: ByteSource) -> Hash:
+    words = not_empty(ziplist.read_zipmap(source.string()))
+    return _hash(words, max(map(len, words)))
+
+
+def _read_ziplist(source: ByteSource) -> Hash:
+    return _hash(not_empty(ziplist.read(source.string())))
+
+
+def _read_listpack(source: ByteSource) -> Hash:
+    return _hash(not_empty(listpack.read(source.string())))
+
+
+def hash_from(words: list[bytes]) -> Hash:
+    """Create a hash from field, value, field, value, and so on. Raises Corrupt."""
+    return _hash(not_empty(words), max(map(len, words), default=0))
+
+
+def _hash(words: list[bytes], longest: int = 0) -> Hash:
+    """Create a hash from field, value, field, value, and so on.
+
+    `longest` is the length of the longest of them, or 0 if it does not affect the encoding.
+    """
+    check_pairs(words)
+    check_distinct(words[::2])
+    limits = encoding_limits.active
+    is_small = len(words) <= 2 * limits.hash_entries and longest <= limits.hash_value
+    return Hash.from_pieces(b"listpack" if is_small else b"hashtable", words)
+
+
+def _read_table_with_deadlines(source: ByteSource) -> Hash:
+    earliest_ms = source.milliseconds()
+    words: list[bytes] = []
+    deadlines: dict[bytes, int] = {}
+    for _ in range(source.count()):
+        distance = source.length()
+        field = source.string()
+        value = source.string()
+        words += field, value
+        if distance:
+            deadlines[field] = earliest_ms + distance - 1
+    return _with_deadlines(_hash(words, max(map(len, words))), deadlines)
+
+
+def _read_listpack_with_deadlines(source: ByteSource) -> Hash:
+    source.milliseconds()
+    items = not_empty(listpack.read(source.string()))
+    if len(items) % 3:
+        raise Corrupt("the fields of a hash do not have a value and a deadline each")
+    fields = items[::3]
+    values = items[1::3]
+    times = items[2::3]
+    if not all(map(bytes.isdigit, times)):
+        raise Corrupt("the deadline of a field is not a number")
+    deadlines = {field: int(time) for field, time in zip(fields, times, strict=True) if time != b"0"}
+    return _with_deadlines(
+        _hash([word for pair in zip(fields, values, strict=True) for word in pair]), deadlines
+    )
+
+
+def hash_of_valkey(source: ByteSource, *, clamps: bool = False) -> Hash:
+    """Read a hash of Valkey 9: each field with its value and its deadline, or -1 for none.
+
+    Valkey allows later deadlines than Redis and IronKV. If `clamps`, they become `DEADLINE_MAX`, in the year
+    4199. Otherwise they raise Corrupt.
+    """
+    words: list[bytes] = []
+    deadlines: dict[bytes, int] = {}
+    for _ in range(source.count()):
+        field = source.string()
+        value = source.string()
+        deadline_ms = source.milliseconds()
+        words += field, value
+        if deadline_ms != -1:
+            deadlines[field] = min(deadline_ms, DEADLINE_MAX) if clamps else deadline_ms
+    return _with_deadlines(_hash(words, max(map(len, words))), deadlines)
+
+
+def _with_deadlines(hash_: Hash, deadlines: dict[bytes, int]) -> Hash:
+    if not deadlines:
+        return hash_
+    if not 0 <= min(deadlines.values()) <= max(deadlines.values()) <= DEADLINE_MAX:
+        raise Corrupt("the deadline of a field is out of range")
+    new = ExpiringHash.sharing(hash_)
+    new.deadlines = Deadlines(deadlines)
+    return new
+
+
+# -- the definition
+
+
+class HashType(CollectionType):
+    """Hashes."""
+
+    name = Hash.type_name
+    structures = {name: Hash, EXPIRING: ExpiringHash}
+    level = LOWEST
+    category = "hash"
+    event_class = "h"
+    events = "hset hdel hincrby hincrbyfloat hexpire hexpired hpersist"
+    items_each = 2
+    packed_encodings = (b"listpack", b"hashtable")
+    add_command = b"HSET"
+    rdb_decoders = {
+        numbers.HASH: RdbDecoder(_read_strings, elements_in_header(2)),
+        numbers.HASH_ZIPMAP: RdbDecoder(_read_zipmap),
+        numbers.HASH_ZIPLIST: RdbDecoder(_read_ziplist),
+        numbers.HASH_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
+        numbers.HASH_VALKEY: RdbDecoder(hash_of_valkey),
+        numbers.HASH_FIELDS: RdbDecoder(_read_table_with_deadlines),
+        numbers.HASH_FIELDS_LISTPACK: RdbDecoder(_read_listpack_with_deadlines),
+    }
+    console = ConsoleForm(Paging.CURSOR, read=b"HSCAN", length=b"HLEN", cells=2, has_field_ttls=True)
+
+    def words(self, value: Hash) -> Iterable[bytes]:
+        return chain(value.fields(), value.values())
+
+    def arguments(self, value: Hash) -> Iterable[Sequence[bytes]]:
+        return zip(value.fields(), value.values(), strict=True)
+
+    def copied(self, value: Hash) -> Hash:
+        if type(value) is LiveFields:
+            value = value.copy()  # without the fields that have expired
+        items = [item for piece in value.pieces(PIECE_ELEMENTS) for item in unshared(piece)]
+        structure = ExpiringHash if _has_deadlines(value) else Hash
+        return structure.from_pieces(value.encoding(), items)
+
+    def move_batches(self, value: Hash, maximum: int) -> tuple[int, Iterable[list[Any]]]:
+        """Send each deadline together with its field.
+
+        The pieces of a snapshot name fields by their positions. Those would shift during a move, because
+        fields go on expiring at the source and at the target.
+        """
+        if isinstance(value, ExpiringHash) and value.has_deadlines():
+            return 3, value.triples(maximum)
+        return 2, value.pieces(maximum)
+
+    def with_moved(self, value: Hash | None, stored_name: bytes, encoding: bytes, items: list[Any]) -> Any:
+        if stored_name != EXPIRING:
+            return super().with_moved(value, stored_name, encoding, items)
+        if value is None:
+            value = Hash.rebuilt(encoding, ())
+        # If none of the fields so far has a deadline, a restart has loaded them as a plain hash.
+        if type(value) is not ExpiringHash:
+            value = ExpiringHash.sharing(value)
+        value.add_triples(items)
+        return value
+
+    def rdb_encode(self, value: Hash, version: int) -> bytes:
+        deadlines = value.deadlines_by_field()
+        if not deadlines:
+            return _encode_hash(value)
+        if version == numbers.VERSION_VALKEY:
+            return _encode_for_valkey(value, deadlines)
+        if value.encoding() == b"listpackex":
+            return _encode_listpack_with_deadlines(value, deadlines)
+        return _encode_table_with_deadlines(value, deadlines)
+
+    def rdb_version(self, value: Hash) -> int:
+        return numbers.VERSION_FIELDS if _has_deadlines(value) else numbers.VERSION
+
+    def are_equal(self, one: Hash, other: Hash) -> bool:
+        return one.deadlines_by_field() == other.deadlines_by_field() and one.pairs() == other.pairs()
+
+    def listed(self, value: Hash) -> dict[bytes, Any]:
+        return value.pairs()
+
+    def field_deadlines(self, value: Hash) -> dict[bytes, int]:
+        return value.deadlines_by_field()
+
+    def export_commands(self, key: bytes, value: Hash) -> Commands:
+        yield from super().export_commands(key, value)
+        yield from _deadline_commands(key, value)
+
+    def import_commands(self, key: bytes, value: Hash, items_max: int, bytes_max: int) -> Commands:
+        yield from super().import_commands(key, value, items_max, bytes_max)
+        yield from _deadline_commands(key, value)
+
+
+def _deadline_commands(key: bytes, value: Hash) -> Commands:
+    """Yield commands that set the deadlines of a hash's fields. They need Redis 7.4 or later."""
+    by_deadline: dict[int, list[bytes]] = {}
+    for field, deadline_ms in value.deadlines_by_field().items():
+        by_deadline.setdefault(deadline_ms, []).append(field)
+    for deadline_ms, fields in sorted(by_deadline.items()):
+        for at in range(0, len(fields), EXPORT_ELEMENTS):
+            batch = fields[at : at + EXPORT_ELEMENTS]
+            yield [b"HPEXPIREAT", key, b"%d" % deadline_ms, b"FIELDS", b"%d" % len(batch), *batch]

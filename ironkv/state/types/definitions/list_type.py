@@ -1,0 +1,163 @@
+"""Definition of lists, with their forms in RDB."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from ironkv.state.rdb.formats import listpack, numbers, ziplist
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.formats.writer import length, string, typed
+from ironkv.state.tables import encoding_limits
+from ironkv.state.tables.feature_level import LOWEST
+from ironkv.state.types.definitions.collection_type import (
+    CollectionType,
+    elements_in_header,
+    not_empty,
+)
+from ironkv.state.types.definitions.value_type import (
+    ConsoleForm,
+    Paging,
+    RdbDecoder,
+)
+from ironkv.state.types.lists import LISTPACK_FRAME, List, entry_size
+
+NODE_BYTES: Final = 8192
+"""Maximum bytes of a quicklist node that is written."""
+_PLAIN: Final = 1
+"""Type of a quicklist node that is one large element."""
+_PACKED: Final = 2
+"""Type of a quicklist node that is a listpack."""
+
+
+# -- writing RDB
+
+
+def _encode_list(value: List) -> bytes:
+    """Encode a listpack as one node, and other lists as nodes of up to 8 KB.
+
+    This is how Redis splits a list that grows at its tail.
+    """
+    if value.encoding() == b"listpack":
+        nodes = [_packed_node([listpack.element(item) for item in value])]
+    else:
+        nodes = list(_nodes(value))
+    return typed(numbers.LIST_QUICKLIST_2, length(len(nodes)), *nodes)
+
+
+def _nodes(items: Iterable[bytes]) -> Iterator[bytes]:
+    elements: list[bytes] = []
+    size = LISTPACK_FRAME
+    for item in items:
+        element = listpack.element(item)
+        is_large = len(item) > NODE_BYTES
+        if elements and (is_large or size + len(element) > NODE_BYTES):
+            yield _packed_node(elements)
+            elements = []
+            size = LISTPACK_FRAME
+        if is_large:
+            yield length(_PLAIN) + string(item)
+        else:
+            elements.append(element)
+            size += len(element)
+    if elements:
+        yield _packed_node(elements)
+
+
+def _packed_node(elements: list[bytes]) -> bytes:
+    return length(_PACKED) + string(listpack.framed(elements))
+
+
+# -- reading RDB. A value gets the encoding that Redis 7.2 would choose for it.
+
+
+def _read_strings(source: ByteSource) -> List:
+    return _list([source.string() for _ in range(source.count())])
+
+
+def _read_ziplist(source: ByteSource) -> List:
+    return _list(not_empty(ziplist.read(source.string())))
+
+
+def _list(items: Sequence[bytes], nodes: int = 1) -> List:
+    """Create a list that was read from `nodes` nodes of a quicklist."""
+    size, count = encoding_limits.active.list_bounds
+    is_small = nodes == 1 and len(items) <= count and LISTPACK_FRAME + sum(map(entry_size, items)) <= size
+    return List.rebuilt(b"listpack" if is_small else b"quicklist", items)
+
+
+def _read_quicklist(source: ByteSource) -> List:
+    items: list[bytes] = []
+    nodes = 0
+    for _ in range(source.count()):
+        node = ziplist.read(source.string())
+        items += node
+        nodes += bool(node)
+    return _list(not_empty(items), nodes)
+
+
+def _read_quicklist_2(source: ByteSource) -> List:
+    items: list[bytes] = []
+    nodes = 0
+    for _ in range(source.count()):
+        container = source.length()
+        node = source.string()
+        if not node:
+            raise Corrupt("a node of a list is empty")
+        if container == _PLAIN:
+            items.append(node)
+            nodes += 2  # a plain node is not a listpack, even if it is the only one
+        elif container == _PACKED:
+            elements = listpack.read(node)
+            items += elements
+            nodes += bool(elements)
+        else:
+            raise Corrupt(f"{container} is not a type of list node")
+    return _list(not_empty(items), nodes)
+
+
+def _elements_in_quicklist_2(source: ByteSource, size: int) -> int:
+    count = 0
+    for _ in range(source.length()):
+        is_plain = source.length() == _PLAIN
+        in_listpack = listpack.skip_and_count(source)
+        count += 1 if is_plain else in_listpack
+    return count
+
+
+# -- the definition
+
+
+class ListType(CollectionType):
+    """Lists."""
+
+    name = List.type_name
+    structures = {name: List}
+    level = LOWEST
+    category = "list"
+    event_class = "l"
+    events = "lpush rpush lpop rpop lset linsert lrem ltrim sortstore"
+    packed_encodings = (b"listpack", b"quicklist")
+    copy_element_ns = 250
+    copy_element_bytes = 60
+    add_command = b"RPUSH"
+    rdb_decoders = {
+        numbers.LIST: RdbDecoder(_read_strings, elements_in_header(1)),
+        numbers.LIST_ZIPLIST: RdbDecoder(_read_ziplist),
+        numbers.LIST_QUICKLIST: RdbDecoder(_read_quicklist),
+        numbers.LIST_QUICKLIST_2: RdbDecoder(_read_quicklist_2, _elements_in_quicklist_2),
+    }
+    console = ConsoleForm(Paging.INDEXES, read=b"LRANGE", length=b"LLEN")
+
+    def words(self, value: List) -> Iterable[bytes]:
+        return value
+
+    def arguments(self, value: List) -> Iterable[Sequence[bytes]]:
+        return zip(value)
+
+    def rdb_encode(self, value: List, version: int) -> bytes:
+        return _encode_list(value)
+
+    def listed(self, value: List) -> list[bytes]:
+        return list(value)

@@ -1,0 +1,101 @@
+"""Definition of streams. Their forms in RDB are in `stream_rdb`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import islice
+from sys import getsizeof
+from typing import Any
+
+from ironkv.state.rdb.formats import numbers
+from ironkv.state.rdb.formats.writer import typed
+from ironkv.state.tables.feature_level import LOWEST
+from ironkv.state.types.definitions import stream_rdb
+from ironkv.state.types.definitions.value_type import (
+    MOVED_ITEM_BYTES,
+    ConsoleForm,
+    Paging,
+    RdbDecoder,
+    ValueType,
+)
+from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX
+from ironkv.state.types.stream_groups import GROUP_BYTES, PENDING_BYTES
+from ironkv.state.types.streams import Stream
+
+
+class StreamType(ValueType):
+    """Streams. No command can restore the state of their consumers, so tools send them with RESTORE."""
+
+    name = Stream.type_name
+    structures = {name: Stream}
+    level = LOWEST
+    category = "stream"
+    event_class = "t"
+    events = (
+        "xadd xdel xtrim xsetid xgroup-create xgroup-createconsumer xgroup-delconsumer xgroup-destroy "
+        "xgroup-setid"
+    )
+    is_immutable = False
+    key_bytes = 2_500
+    rdb_decoders = {
+        kind: RdbDecoder(partial(stream_rdb.read, kind=kind), stream_rdb.count_elements)
+        for kind in stream_rdb.KINDS
+    }
+    console = ConsoleForm(
+        Paging.IDS,
+        read=b"XRANGE",
+        length=b"XLEN",
+        read_reversed=b"XREVRANGE",
+        memory_samples=5,  # a sample of a stream is a whole block of entries
+        has_groups=True,
+    )
+
+    def footprint(self, value: Stream, samples: int) -> int:
+        """Estimate the bytes from `samples` blocks and as many consumer groups."""
+        size = getsizeof(value) + value.entries.footprint(samples)
+        sample = list(islice(value.groups.values(), samples or None))
+        if not sample:
+            return size
+        sample_bytes = sum(
+            GROUP_BYTES * (1 + len(group.consumers)) + PENDING_BYTES * len(group.pending) for group in sample
+        )
+        return size + sample_bytes * len(value.groups) // len(sample)
+
+    def weight(self, value: Stream) -> int:
+        return value.entries.weight()
+
+    def copied(self, value: Stream) -> Stream:
+        """Copy piece by piece.
+
+        The items of a stream are newly encoded strings. Holding all of them at once would take as much memory
+        again as the copy.
+        """
+        pieces = value.pieces(100)
+        new = Stream.from_pieces(value.encoding(), next(pieces))
+        for piece in pieces:
+            new.extend(piece)
+        return new
+
+    def frozen_pieces(self, value: Stream, maximum: int) -> Callable[[], Iterator[Iterable[Any]]]:
+        return value.pieces_now(maximum)
+
+    def extended(self, value: Stream, items: list[bytes]) -> Stream:
+        value.extend(items)
+        return value
+
+    def move_sizes(self, value: Stream, maximum: int) -> Iterator[int]:
+        """Yield sizes without taking pieces, which would encode the stream."""
+        yield value.entries.weight()
+        for name, group in value.groups.items():
+            yield MOVED_ITEM_BYTES + len(name)
+            for consumer in group.consumers.values():
+                yield (MOVED_ITEM_BYTES + len(name) + len(consumer.name)) * (1 + len(consumer.ids))
+
+    def rdb_encode(self, value: Stream, version: int) -> bytes:
+        kind = stream_rdb.WITH_ACTIVE if version >= numbers.VERSION_72 else stream_rdb.WITH_COUNTERS
+        return typed(kind, stream_rdb.write(value, kind))
+
+    def listed(self, value: Stream) -> dict[bytes, Any]:
+        entries = value.entries.between(0, ID_MAX)
+        return {b"%d-%d" % (id_ >> 64, id_ & HALF_MAX): words for id_, words in entries}
