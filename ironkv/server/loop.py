@@ -159,7 +159,12 @@ class RequestLoop:
         if count <= 0:
             return taken
         for args in client.turn(count):
-            command = self._command_if_plain(client, args, accepts)
+            try:
+                command = self._command_if_plain(client, args, accepts)
+            except Exception:
+                # `run` meets the exception again, and answers that request. If it escaped here, the requests
+                # that are taken already would never get a reply.
+                command = None
             if command is None:
                 client.put_back(args)
                 break
@@ -169,18 +174,12 @@ class RequestLoop:
     def _command_if_plain(
         self, client: Client, args: Args, accepts: Callable[[Command], bool]
     ) -> Command | None:
-        """Return the command of a request that `take_following` may take, else None."""
-        try:
-            command = find(args)
-        except CommandError:
-            return None
+        """Return the command of a request that `take_following` may take, else None. Raises CommandError."""
+        command = find(args)
         if not accepts(command) or self.step_table.is_wrapped(command.name):
             return None
         for gate in client.gates:
-            try:
-                verdict = gate.admit(client, command, args)
-            except Exception:  # `run` asks the gate again, and then answers the request
-                return None
+            verdict = gate.admit(client, command, args)
             if not isinstance(verdict, Command):
                 return None
             command = verdict

@@ -82,8 +82,10 @@ def raising_in_marked_requests(countdown: Callable[[], Countdown | None]) -> Ite
 
     def find_and_start(args: Args) -> Command:
         command = find(args)  # the loop calls this for each name that is neither upper nor lower case
-        if args[0] == marked(args[0]) and (chosen := countdown()) is not None:
-            chosen.start(sys._getframe(1))
+        caller = sys._getframe(1)
+        is_its_turn = caller.f_code.co_name == "run"  # otherwise the step of an earlier request looks ahead
+        if is_its_turn and args[0] == marked(args[0]) and (chosen := countdown()) is not None:
+            chosen.start(caller)
         return command
 
     with mock.patch.object(loop, "find", find_and_start):

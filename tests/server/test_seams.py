@@ -60,6 +60,23 @@ def test_a_forwarded_pipeline_does_not_bypass_a_new_wrapper(make_cluster: Maker)
     assert seen == ["INCR", "INCR"]
 
 
+def test_an_exception_while_a_group_is_formed_costs_no_reply(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def may_join(command: Command) -> bool:
+        if command.name == "DECR":
+            raise MemoryError
+        return True
+
+    monkeypatch.setattr("ironkv.features.forwarding.grouping._may_join", may_join)
+    cluster = make_cluster(3, on_follower_write="forward").boot()
+    cluster.elect("node1")
+    client = cluster.nodes["node2"].client()
+    client.send("SET n 1", "INCR n", "DECR n", "GET n")
+    cluster.advance(200)
+    assert client.take() == [b"OK", 2, 1, b"1"]
+
+
 def test_each_observer_sees_the_next_reply_even_if_it_is_dropped(make_cluster: Maker) -> None:
     client = make_cluster(1).boot().elect().client()
     client.ask("CLIENT REPLY OFF")
