@@ -297,6 +297,10 @@ class Group:
             self.wake()
         self.proposals.defer(owner, item)
 
+    def read_at_applied_time(self) -> None:
+        """Let the next reads use the time of the last applied entry. They cannot raise ExpiryNotLogged."""
+        self.keyspace.now_ms = self.keyspace.stamp_ms
+
     def append_tick(self) -> None:
         """Log the current time, if this node leads."""
         self.proposals.open_batch.ticks = self.leading

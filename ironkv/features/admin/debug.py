@@ -122,7 +122,7 @@ class Debug(Feature):
 
     def _object(self, client: Client, args: Args) -> Reply:
         keyspace = self.keyspace
-        keyspace.now_ms = keyspace.stamp_ms  # so `find` cannot raise ExpiryNotLogged
+        self.group.read_at_applied_time()
         value = keyspace.database(client.db_index).peek(args[2])
         if value is None:
             raise CommandError("ERR no such key")

@@ -466,9 +466,8 @@ class Blocking(Feature):
 
     def _read(self, waiter: Waiter) -> None:
         assert waiter.reading is not None
-        keyspace = self.keyspace
         # Read at the time of the last entry, up to which every expiry is logged.
-        keyspace.now_ms = keyspace.stamp_ms
+        self.group.read_at_applied_time()
         try:
             found = self._new_entries(waiter)
         except WrongType:
