@@ -85,7 +85,7 @@ class ReplyReceiver:
     def next_reply_is_kept(self) -> bool:
         """Whether a session keeps the reply to its next request.
 
-        Such a reply must be known when the entry is proposed, or be computed alike by every replica. So a
+        Such a reply must be known when the entry is proposed, or be computed by every replica. So a
         read cannot be deferred until the entry is applied: it runs on a draft.
         """
         return self.recorder is not None and self.recorder.covers(self.pending)
