@@ -20,7 +20,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
-from ironkv.features.pubsub.subscriptions import ServedByFeeds, Subscriptions
+from ironkv.features.pubsub.subscriptions import RequestLinkState, Subscriptions
 from ironkv.features.restoration import Restoring
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watch, Watching
@@ -104,7 +104,7 @@ class Attachment(Feature):
             by_id[id_] = client
         written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
         client.enter(Attached(digest, written_index, hears_blocked=b"NOTICES" in options))
-        client.enter(ServedByFeeds())
+        client.enter(RequestLinkState())
         if b"RESUMED" in options and client.state(Restoring) is None:
             client.enter(_ResumedByPipeline())
         if b"WATCHING" in options:

@@ -41,8 +41,8 @@ from ironkv.features.migration.importer import RedisImporter
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
 from ironkv.features.pause import AllPaused, Pause, PausedForTransfer, WritesPaused
-from ironkv.features.pubsub.feeds import Feeds
 from ironkv.features.pubsub.pubsub import PubSub
+from ironkv.features.pubsub.subscription_links import SubscriptionLinkCommands
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.restoration import Restoration
 from ironkv.features.scripts.busy import BusyScript
@@ -114,7 +114,7 @@ class Features:
         self.monitors = Monitors(server)
         self.pause = Pause(server)
         self.pubsub = pubsub = PubSub(server)
-        self.feeds = Feeds(server, pubsub)
+        self.subscription_links = SubscriptionLinkCommands(server, pubsub)
         self.notifications = Notifications(server, pubsub)
         self.announcements = Announcements(server, pubsub)
         self.tracking = Tracking(server)

@@ -1,6 +1,6 @@
 """Merge: makes one sequence of messages out of those that several nodes send for the same subscriptions.
 
-Each node sends the messages of an origin in order and without a gap (`features.pubsub.feeds`). So a message
+Each node sends the messages of an origin in order and without a gap. So a message
 is new if it lies behind the last one of its origin, whichever node is first with it.
 """
 

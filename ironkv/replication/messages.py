@@ -26,7 +26,7 @@ docs/internals/forwarding.md shows the messages of one request.
     between any two nodes (`barriers`)
         APPLY    number                 Asks for APPLIED once all that is committed now is applied.
         APPLIED  number
-    between any two nodes (`features.pubsub.census`)
+    between any two nodes (`features.pubsub.subscriber_counts`)
         SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
         COUNTED      number           Reply: the subscriptions count on this node.
         RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ironkv.features.limits import rate_limits
-from ironkv.features.pubsub.subscriptions import Feed
+from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Cluster, VirtualNode
@@ -197,7 +197,7 @@ def test_a_receiver_of_invalidations_does_not_stay_without_a_link(cluster: Clust
 
 def feed_count(cluster: Cluster) -> int:
     clients = [client for node in cluster.nodes.values() for client in node.server.clients.by_id.values()]
-    return sum(client.state(Feed) is not None for client in clients)
+    return sum(client.state(SubscriptionLinkState) is not None for client in clients)
 
 
 def test_a_limited_change_of_subscriptions_is_tried_again(

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.features.pubsub.subscriptions import Feed
+from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.proxy import feeds, link
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
@@ -21,7 +21,12 @@ def texts(app: Application) -> list[Any]:
 
 def feeds_at(cluster: Cluster) -> list[str]:
     nodes = sorted(cluster.nodes.items())
-    return [name for name, node in nodes for client in node.server.clients.all if client.state(Feed)]
+    return [
+        name
+        for name, node in nodes
+        for client in node.server.clients.all
+        if client.state(SubscriptionLinkState)
+    ]
 
 
 def counts(cluster: Cluster, channel: str = "a") -> set[int]:

@@ -13,7 +13,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.stale_logins import StaleLogins
-from ironkv.features.pubsub.subscriptions import Kind, Subscriptions
+from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
 from ironkv.replication.events import Event
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
@@ -246,7 +246,7 @@ def _is_unrestricted(client: Client, user: User | None) -> bool:
 def _may_listen(client: Client, user: User) -> bool:
     subscriptions = client.state(Subscriptions)
     return subscriptions is None or all(
-        permissions_of(user).may_subscribe([channel], patterns=kind is Kind.PATTERN)
+        permissions_of(user).may_subscribe([channel], patterns=kind is SubscriptionKind.PATTERN)
         for kind, channels in subscriptions.names.items()
         for channel in channels
     )

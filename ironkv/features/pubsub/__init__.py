@@ -1,5 +1,12 @@
-"""Pub/sub: a message reaches the subscribers of all nodes, and every node can count these.
+"""Pub/sub: a published message reaches the subscribers of all nodes, and every node can count them.
 
-Read `pubsub`, which has the commands and the delivery, then `subscriptions`. `exchange` carries the messages
-between the nodes, and `census` their subscriptions. `feeds` serves `ironkv proxy`.
+Read the modules in this order:
+
+    pubsub              the commands, and the delivery to the subscribers of this node
+    subscriptions       the states of a subscribed client
+    exchange            sends published messages to the other nodes
+    subscriber_counts   tells every node about the subscriptions of the others
+    subscription_links  the connections on which `ironkv proxy` receives messages for its clients
+
+docs/decisions/0035-subscribers.md gives the reasons for this design.
 """

@@ -1,7 +1,9 @@
-"""Exchange: sends the messages that this node's clients publish to the other nodes, and receives theirs.
+"""Message exchange: sends the messages that this node's clients publish to the other nodes, and gets theirs.
 
-Nothing is acknowledged or sent again. But each process is an *origin* with a random id, and numbers its
-messages from 1. So a message has the same identity on all nodes, and a receiver notices that it missed some.
+As in Redis Cluster, these messages are neither acknowledged nor sent again. They are numbered, though. Each
+process of a node is an *origin* with a random id, and numbers its messages from 1. So a message has the same
+identity on all nodes, and a receiver notices when it has missed one. The proxy needs both to merge the
+messages of two nodes (`subscription_links`).
 """
 
 from __future__ import annotations
@@ -16,26 +18,28 @@ from ironkv.replication.peers import wire
 from ironkv.resp.positions import FIRST_PROCESS, UNNUMBERED, Position
 
 ANNOUNCE_S: Final = 1.0
-"""Seconds between the frames that tell the number of the last message, in case that one was lost."""
+"""Seconds between two announcements of the number of this node's last message."""
 ORIGINS_MAX: Final = 64
-"""Maximum origins that a node remembers. Each start of a node that publishes adds one."""
+"""Maximum number of origins that a node remembers. Each restart of a node that publishes adds one."""
 
 
-class Exchange:
-    """Published messages between this node and its peers."""
+class MessageExchange:
+    """Transport of published messages between this node and its peers."""
 
     def __init__(self, group: Group, deliver: Callable[[bool, bytes, bytes, Position], None]) -> None:
+        """Call `deliver(sharded, channel, message, position)` for each message that a peer sends."""
         self._group = group
         self._deliver = deliver
         self._has_peers = group.settings.cluster.enabled
         self._origin = random.SystemRandom().randrange(FIRST_PROCESS, 1 << 62)
         self._number = 0
-        """Number of this node's last message."""
+        """Number of the last message that was published at this node."""
         self._unsent: list[tuple[bool, bytes, bytes]] = []
+        """(sharded, channel, message) of the messages that were published in this turn of the event loop."""
         self._heard: dict[int, tuple[int, float]] = {}
-        """By origin, the most recent last: (number of its last message, steady time of its arrival in ms)."""
+        """Origin -> (number of its last message, steady time of arrival in ms), most recently heard last."""
         self.missed: Event[[]] = Event()
-        """Messages of a peer will never arrive. Its later ones are not delivered yet."""
+        """Some messages of a peer will never arrive. This fires before its later ones are delivered."""
         if self._has_peers:
             group.events.published.subscribe(self._on_published)
             group.events.peer_connected.subscribe(lambda peer: self._announce())
@@ -52,39 +56,52 @@ class Exchange:
         return self._origin, self._number, 0
 
     def progress(self) -> list[tuple[int, int, int]]:
-        """Return for each origin: (its id, the number of its last message, the age of that message in ms).
+        """Return (origin, number of its last message, age of that message in ms) for each known origin.
 
-        An age is never too high, because the proxy ignores the loss of a message older than its subscriber.
+        An age may be too low, but never too high. The proxy ignores a missing message if the message is older
+        than the subscription, so an age that is too high could hide a real loss.
         """
         now_ms = self._group.scheduler.steady_ms()
         heard = [(origin, number, int(now_ms - at_ms)) for origin, (number, at_ms) in self._heard.items()]
         return [*heard, (self._origin, self._number, 0)]
 
     def _flush(self) -> None:
+        """Send one frame with the unsent messages, and with the number of the message before them."""
         self._group.events.flush.unsubscribe(self._flush)
         unsent = self._unsent
         self._unsent = []
         self._group.links.publish(wire.Published(unsent, self._origin, self._number - len(unsent)))
 
     def _announce(self) -> None:
+        """Tell the peers the number of the last message, in a frame that is usually empty.
+
+        A peer notices a lost frame only when a later one arrives. Without announcements, the loss of the last
+        message before a quiet period would go unnoticed.
+        """
         if self._number:
             self._flush()
 
     def _on_published(self, published: wire.Published) -> None:
-        messages, origin, before = published
+        """Deliver the messages of a peer's frame, except those that were delivered before."""
+        messages, origin, previous = published
         if origin == UNNUMBERED:
             for sharded, channel, message in messages:
                 self._deliver(sharded, channel, message, (UNNUMBERED, 0, 0))
             return
         known, _ = self._heard.get(origin, (0, 0.0))
-        if before + len(messages) <= known:
+        last = previous + len(messages)
+        if last <= known:
             return
-        if before > known:
+        if previous > known:
             self.missed()
-        self._heard.pop(origin, None)
-        self._heard[origin] = before + len(messages), self._group.scheduler.steady_ms()
-        if len(self._heard) > ORIGINS_MAX:
-            del self._heard[next(iter(self._heard))]
-        for number, (sharded, channel, message) in enumerate(messages, before + 1):
+        self._remember(origin, last)
+        for number, (sharded, channel, message) in enumerate(messages, previous + 1):
             if number > known:
                 self._deliver(sharded, channel, message, (origin, number, 0))
+
+    def _remember(self, origin: int, number: int) -> None:
+        """Record an origin's last message. Beyond `ORIGINS_MAX`, forget the longest silent origin."""
+        self._heard.pop(origin, None)  # so that the origin moves to the end
+        self._heard[origin] = (number, self._group.scheduler.steady_ms())
+        if len(self._heard) > ORIGINS_MAX:
+            del self._heard[next(iter(self._heard))]

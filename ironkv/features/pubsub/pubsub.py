@@ -4,9 +4,11 @@ A message is encoded once per protocol version for all its subscribers. Their so
 of the loop turn (`Clients.flush`), so that a subscriber gets all messages of a turn in one write. Messages
 published here are sent to the other nodes at the same moment.
 
-Messages are not part of the replicated state. Subscribers on all nodes receive them at most once, and no node
-keeps them. So these commands are LOCAL, and work without a leader. Only a request that may be sent again puts
-its messages into the log (`effects.MESSAGE`), so that they are published exactly once.
+Messages are not part of the replicated state: a subscriber receives each at most once, and no node keeps
+them. So these commands are LOCAL, and work without a leader. The exception is a request that a proxy or a
+follower may send again after a failover. The messages of such a request go into the log (`effects.MESSAGE`).
+Otherwise the next leader could not tell whether they were published, and they would be lost or doubled.
+
 https://redis.io/docs/latest/develop/interact/pubsub/
 """
 
@@ -17,13 +19,13 @@ from collections.abc import Callable, Mapping, Sized
 from functools import partial
 from typing import Final, TypeAlias
 
-from ironkv.features.pubsub.census import Census
-from ironkv.features.pubsub.exchange import Exchange
+from ironkv.features.pubsub.exchange import MessageExchange
+from ironkv.features.pubsub.subscriber_counts import SubscriberCounts
 from ironkv.features.pubsub.subscriptions import (
-    Feed,
-    Kind,
-    ServedByFeeds,
+    RequestLinkState,
     Subscriber,
+    SubscriptionKind,
+    SubscriptionLinkState,
     Subscriptions,
     memory_of,
 )
@@ -41,21 +43,26 @@ from ironkv.state.commands.table import Args, Command
 from ironkv.state.machine.items import Deferred
 
 Audience: TypeAlias = dict[bytes, dict[Client, bool]]
-"""Subscribers by channel or pattern, and whether each is a feed. Redis also serves them oldest first."""
+"""Channel or pattern -> this node's subscribers, each with whether it is a subscription link of a proxy.
+
+The subscribers are in the order of subscription, in which Redis serves them, too.
+"""
 
 PATTERN_NS: Final = 500
-"""Work for comparing the channel of a message with one pattern."""
+"""Estimated nanoseconds for comparing the channel of a message with one pattern."""
 
 _HEADS: Final = {
-    Kind.CHANNEL: {2: b"*3\r\n$7\r\nmessage\r\n", 3: b">3\r\n$7\r\nmessage\r\n"},
-    Kind.PATTERN: {2: b"*4\r\n$8\r\npmessage\r\n", 3: b">4\r\n$8\r\npmessage\r\n"},
-    Kind.SHARD: {2: b"*3\r\n$8\r\nsmessage\r\n", 3: b">3\r\n$8\r\nsmessage\r\n"},
+    SubscriptionKind.CHANNEL: {2: b"*3\r\n$7\r\nmessage\r\n", 3: b">3\r\n$7\r\nmessage\r\n"},
+    SubscriptionKind.PATTERN: {2: b"*4\r\n$8\r\npmessage\r\n", 3: b">4\r\n$8\r\npmessage\r\n"},
+    SubscriptionKind.SHARD: {2: b"*3\r\n$8\r\nsmessage\r\n", 3: b">3\r\n$8\r\nsmessage\r\n"},
 }
-_FEED_HEADS: Final = {
-    Kind.CHANNEL: b">6\r\n$7\r\nmessage\r\n",
-    Kind.PATTERN: b">7\r\n$8\r\npmessage\r\n",
-    Kind.SHARD: b">6\r\n$8\r\nsmessage\r\n",
+"""Encoded beginning of a message, by kind and protocol version."""
+_LINK_HEADS: Final = {
+    SubscriptionKind.CHANNEL: b">6\r\n$7\r\nmessage\r\n",
+    SubscriptionKind.PATTERN: b">7\r\n$8\r\npmessage\r\n",
+    SubscriptionKind.SHARD: b">6\r\n$8\r\nsmessage\r\n",
 }
+"""The same for a subscription link, whose messages have three more items for their position."""
 
 
 class PubSub(Feature):
@@ -64,25 +71,25 @@ class PubSub(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._wake = self.group.wake
-        self.census = Census(self.group)
-        self.exchange = Exchange(self.group, self.deliver)
-        self._logged = LOG, 0, 0
-        """Position of the last message in the log."""
+        self.counts = SubscriberCounts(self.group)
+        self.exchange = MessageExchange(self.group, self.deliver)
+        self._last_logged: Position = (LOG, 0, 0)
+        """Position of the last message that was delivered from the log."""
         self._channels: Audience = {}
         self._patterns: Audience = {}
         self._shards: Audience = {}
         self._by_kind = {
-            Kind.CHANNEL: self._channels,
-            Kind.PATTERN: self._patterns,
-            Kind.SHARD: self._shards,
+            SubscriptionKind.CHANNEL: self._channels,
+            SubscriptionKind.PATTERN: self._patterns,
+            SubscriptionKind.SHARD: self._shards,
         }
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
         self._holds: Counter[Client] = Counter()
-        """Requests of each client whose confirmations wait for the other nodes."""
+        """Number of requests of each client whose confirmations wait for the other nodes."""
         self.audience_changed: Event[[]] = Event()
-        """`heard` has changed."""
+        """The value of `heard` has changed."""
         self.published: Event[[bytes, bytes]] = Event()
-        """A client of this node has published this message to this channel, which is no shard channel."""
+        """A client of this node has published (channel, message). Shard channels are not reported."""
         self.keyspace.on_message = self._on_logged
         self.route(self._run_publish, lambda command: command.publishes)
 
@@ -90,43 +97,48 @@ class PubSub(Feature):
 
     @property
     def heard(self) -> bool:
-        """Whether any client is subscribed to a channel or pattern."""
+        """Whether any client of this node is subscribed to a channel or pattern."""
         return bool(self._channels or self._patterns)
 
     @serves("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE")
     def subscribe(self, client: Client, args: Args) -> Reply:
-        """(P|S)SUBSCRIBE name [name ...]: a repetition has no effect."""
+        """(P|S)SUBSCRIBE name [name ...]: confirm each name, even one that the client already has."""
         word = args[0].lower()
-        kind = Kind(word.removesuffix(b"subscribe"))
+        kind = SubscriptionKind(word.removesuffix(b"subscribe"))
         heard = self.heard
         client.reserve(sum(memory_of(kind, name) for name in args[1:]))
         subscriptions = client.state(Subscriptions) or client.enter(Subscriptions(self._remove))
         names = subscriptions.names[kind]
         confirmations = Pushes()
-        is_feed = client.state(Feed) is not None
-        is_served = client.state(ServedByFeeds) is not None
-        counts = not (is_feed or is_served)
+        # A proxy has two kinds of connections for a client. The request link gets no messages and is never
+        # counted. A subscription link gets messages at once, but is counted only when the proxy says so.
+        is_request_link = client.state(RequestLinkState) is not None
+        is_subscription_link = client.state(SubscriptionLinkState) is not None
+        is_counted = not (is_request_link or is_subscription_link)
         for name in args[1:]:
             if name not in names:
-                subscriptions.add(kind, name, client.id if counts else None)
-                if not is_served:
-                    self._by_kind[kind].setdefault(name, {})[client] = is_feed
-                    if kind is Kind.PATTERN and name not in self._matchers:
+                subscriptions.add(kind, name, client.id if is_counted else None)
+                if not is_request_link:
+                    self._by_kind[kind].setdefault(name, {})[client] = is_subscription_link
+                    if kind is SubscriptionKind.PATTERN and name not in self._matchers:
                         self._matchers[name] = matcher(name)
-                if counts:
-                    self.census.change(kind, name, client.id, 1)
+                if is_counted:
+                    self.counts.change(kind, name, client.id, 1)
             confirmations.append(Push([word, name, subscriptions.count(kind)]))
         if heard != self.heard:
             self.audience_changed()
-        if counts:
+        if is_counted:
             self.hold_until_counted(client)
         return confirmations
 
     @serves("UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE")
     def unsubscribe(self, client: Client, args: Args) -> Reply:
-        """(P|S)UNSUBSCRIBE [name ...]: without names, from all. There is always at least one confirmation."""
+        """(P|S)UNSUBSCRIBE [name ...]: end these subscriptions, or without names all of this kind.
+
+        As in Redis, a client that has nothing to end gets one confirmation with a null name.
+        """
         word = args[0].lower()
-        kind = Kind(word.removesuffix(b"unsubscribe"))
+        kind = SubscriptionKind(word.removesuffix(b"unsubscribe"))
         subscriptions = client.state(Subscriptions) or Subscriptions(self._remove)
         names = subscriptions.names[kind]
         confirmations = Pushes()
@@ -139,35 +151,39 @@ class PubSub(Feature):
         self.hold_until_counted(client)
         return confirmations or Pushes([Push([word, None, subscriptions.count(kind)])])
 
-    def _remove(self, client: Client, kind: Kind, name: bytes, counted_as: Subscriber | None) -> None:
+    def _remove(
+        self, client: Client, kind: SubscriptionKind, name: bytes, counted_as: Subscriber | None
+    ) -> None:
         """Remove a client from the audience of one of its subscriptions."""
         heard = self.heard
         audience = self._by_kind[kind]
-        if client not in audience.get(name, ()):  # it is `ServedByFeeds`
+        if client not in audience.get(name, ()):  # the request link of a proxy is in no audience
             return
         del audience[name][client]
         if not audience[name]:
             del audience[name]
-            if kind is Kind.PATTERN:
+            if kind is SubscriptionKind.PATTERN:
                 del self._matchers[name]
         if counted_as is not None:
-            self.census.change(kind, name, counted_as, -1)
+            self.counts.change(kind, name, counted_as, -1)
         if heard != self.heard:
             self.audience_changed()
 
     def end_shard_channels(self, is_lost: Callable[[bytes], bool]) -> None:
-        """Unsubscribe all clients from such shard channels, as Redis does when their slot has moved."""
+        """End all subscriptions to the shard channels that `is_lost` selects, as Redis does after a move."""
         for channel in [*filter(is_lost, self._shards)]:
             for client in [*self._shards[channel]]:
                 client.push(encode(self.unsubscribe(client, [b"sunsubscribe", channel]), client.proto))
             self._wake()
 
     def hold_until_counted(self, client: Client) -> None:
-        """Send a client nothing until the other nodes count its subscriptions as they are now.
+        """Hold back a client's output until the other nodes count its present subscriptions.
 
-        The requests that it has pipelined run meanwhile, so that they share one round trip.
+        A client that has its confirmation may tell another one to publish. Without this delay, that PUBLISH
+        could reach a node that does not know the subscription yet, and report no receiver. Requests that the
+        client has already sent still run, so a pipeline of SUBSCRIBE commands needs only one round trip.
         """
-        if self.census.when_counted(partial(self._release, client)):
+        if self.counts.when_counted(partial(self._release, client)):
             self._holds[client] += 1
             client.pause_reading(HELD)
 
@@ -192,7 +208,8 @@ class PubSub(Feature):
             return [*names]
         check_local(match_ns(args[2], len(names), lambda: names), self.settings.limits.max_read_work_ms)
         matches = matcher(args[2])
-        return [name for name in names if matches(name)]  # `filter` would be one long call into C
+        # `filter` would be one long call into C, which the timer for reads cannot interrupt.
+        return [name for name in names if matches(name)]
 
     @serves("PUBSUB|NUMSUB", "PUBSUB|SHARDNUMSUB")
     @interruptible
@@ -204,12 +221,13 @@ class PubSub(Feature):
     @serves("PUBSUB|NUMPAT")
     def pubsub_numpat(self, client: Client, args: Args) -> Reply:
         """PUBSUB NUMPAT: count the patterns with subscribers."""
-        return len(self.census.subscribers[Kind.PATTERN])
+        return len(self.counts.subscribers[SubscriptionKind.PATTERN])
 
     def _counted(self, subcommand: bytes) -> Mapping[bytes, Sized]:
-        return self.census.subscribers[
-            Kind.SHARD if subcommand.upper().startswith(b"SHARD") else Kind.CHANNEL
-        ]
+        """Return the subscribers of the whole cluster by channel, for a subcommand of PUBSUB."""
+        if subcommand.upper().startswith(b"SHARD"):
+            return self.counts.subscribers[SubscriptionKind.SHARD]
+        return self.counts.subscribers[SubscriptionKind.CHANNEL]
 
     @reports("clients")
     def _subscribers(self) -> Fields:
@@ -225,12 +243,17 @@ class PubSub(Feature):
     # -- publishing
 
     def _run_publish(self, client: Client, command: Command, args: Args) -> bool:
-        """Publish only after the client's earlier writes, because a subscriber may then read these."""
+        """Run PUBLISH or SPUBLISH once the client's earlier writes are applied. This is a `Step`.
+
+        Applications often write a key and then announce it. If the message overtook the write, a subscriber
+        could read the old value.
+        """
         loop = self.server.loop
         if not client.pending:
             return loop.run_local(client, command, args)
-        # The deferred messages of a batch cannot pause, and each is compared with every pattern.
-        work_ns = PATTERN_NS * len(self.census.subscribers[Kind.PATTERN])
+        # All deferred messages of a batch are published in one go, and each is compared with every pattern.
+        # Unless that work is charged to the batch, a long pipeline could stall the node.
+        work_ns = PATTERN_NS * len(self.counts.subscribers[SubscriptionKind.PATTERN])
         if work_ns and self.server.admission.must_wait(client, work_ns):
             return False
         self.group.defer(client, Deferred(args, partial(loop.call, client, command, args), reads=False))
@@ -241,14 +264,14 @@ class PubSub(Feature):
     @serves("PUBLISH")
     def publish_command(self, client: Client, args: Args) -> Reply:
         """PUBLISH channel message: reply with the number of receivers."""
-        receivers = self.census.receivers(False, args[1])
+        receivers = self.counts.receivers(False, args[1])
         self.publish(False, args[1], args[2], client)
         return receivers
 
     @serves("SPUBLISH")
     def spublish_command(self, client: Client, args: Args) -> Reply:
         """SPUBLISH shardchannel message: send it to all nodes of this shard."""
-        receivers = self.census.receivers(True, args[1])
+        receivers = self.counts.receivers(True, args[1])
         self.publish(True, args[1], args[2], client)
         return receivers
 
@@ -260,10 +283,15 @@ class PubSub(Feature):
 
     def _on_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
         """Deliver a message of the entry that is being applied. Every node does this for its own clients."""
-        index, (_, last_index, part) = self.keyspace.applied_index, self._logged
-        if not self.group.is_replay(index):
-            self._logged = LOG, index, part + 1 if index == last_index else 0
-            self.deliver(sharded, channel, message, self._logged)
+        index = self.keyspace.applied_index
+        if self.group.is_replay(index):  # the message is from before this node's restart
+            return
+        _, last_index, last_part = self._last_logged
+        if index == last_index:
+            self._last_logged = (LOG, index, last_part + 1)
+        else:
+            self._last_logged = (LOG, index, 0)
+        self.deliver(sharded, channel, message, self._last_logged)
 
     def deliver(
         self,
@@ -275,40 +303,50 @@ class PubSub(Feature):
     ) -> None:
         """Deliver to this node's subscribers of the channel, then to those of each matching pattern.
 
-        Feeds get only messages with a position. If `publisher` is itself a subscriber, it gets its copy after
-        the reply to its command.
+        A message without a `position` is not sent on subscription links, because the proxy could not drop
+        its second copy. If `publisher` is itself a subscriber, it gets the message after the reply to its
+        command, as in Redis.
         """
         subscribers = (self._shards if sharded else self._channels).get(channel)
         if subscribers is not None:
-            kind = Kind.SHARD if sharded else Kind.CHANNEL
-            self._push(subscribers, kind, _two(channel, message), position, publisher)
+            kind = SubscriptionKind.SHARD if sharded else SubscriptionKind.CHANNEL
+            self._push(subscribers, kind, _encode_body(channel, message), position, publisher)
         if self._patterns and not sharded:
             body = b""
             for pattern, subscribers in self._patterns.items():
                 if self._matchers[pattern](channel):
-                    body = body or _two(channel, message)
+                    body = body or _encode_body(channel, message)
                     named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
-                    self._push(subscribers, Kind.PATTERN, named, position, publisher)
+                    self._push(subscribers, SubscriptionKind.PATTERN, named, position, publisher)
 
     def _push(
         self,
         subscribers: dict[Client, bool],
-        kind: Kind,
+        kind: SubscriptionKind,
         body: bytes,
         position: Position | None,
         publisher: Client | None,
     ) -> None:
+        """Send a message to the subscribers of one name. Each of its three forms is encoded at most once."""
         heads = _HEADS[kind]
-        two = three = placed = b""
-        for client, is_feed in subscribers.items():
-            if is_feed:
+        for_links = b""
+        for_resp2 = b""
+        for_resp3 = b""
+        for client, is_subscription_link in subscribers.items():
+            if is_subscription_link:
                 if position is None:
                     continue
-                wire = placed = placed or b"%b%b:%d\r\n:%d\r\n:%d\r\n" % (_FEED_HEADS[kind], body, *position)
+                if not for_links:
+                    for_links = b"%b%b:%d\r\n:%d\r\n:%d\r\n" % (_LINK_HEADS[kind], body, *position)
+                wire = for_links
             elif client.proto == 2:
-                wire = two = two or heads[2] + body
+                if not for_resp2:
+                    for_resp2 = heads[2] + body
+                wire = for_resp2
             else:
-                wire = three = three or heads[3] + body
+                if not for_resp3:
+                    for_resp3 = heads[3] + body
+                wire = for_resp3
             if client is publisher:
                 client.push(wire, after_reply=True)
             else:
@@ -316,5 +354,6 @@ class PubSub(Feature):
         self._wake()
 
 
-def _two(channel: bytes, message: bytes) -> bytes:
+def _encode_body(channel: bytes, message: bytes) -> bytes:
+    """Return the two last items of a message as bulk strings."""
     return b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(channel), channel, len(message), message)

@@ -13,13 +13,16 @@ from ironkv.state.commands.patterns import COMPILED_BYTES
 from ironkv.state.commands.table import Args, Command
 
 Subscriber: TypeAlias = int | bytes
-"""Id of a client on its node, or the name under which a proxy subscribes for one client at several nodes."""
+"""Identity under which a subscription is counted.
+
+This is the id of a client on its node, or the name that a proxy uses for one of its clients at all nodes.
+"""
 NAME_BYTES: Final = 1_000
-"""Memory for a subscription, beside its name. Each other node needs most of that, too."""
+"""Approximate bytes for a subscription, without its name. Every other node needs almost as many."""
 
 
-class Kind(Enum):
-    """Kind of a subscription. The value is the prefix of `subscribe` and `message` in replies."""
+class SubscriptionKind(Enum):
+    """SubscriptionKind of a subscription. The value is the prefix of `subscribe` and `message` in replies."""
 
     CHANNEL = b""
     PATTERN = b"p"
@@ -27,47 +30,78 @@ class Kind(Enum):
     """Channels of SSUBSCRIBE and SPUBLISH: a separate namespace, without patterns."""
 
 
-def memory_of(kind: Kind, name: bytes) -> int:
-    """Return the approximate bytes for a subscription."""
-    if kind is Kind.PATTERN:
+def memory_of(kind: SubscriptionKind, name: bytes) -> int:
+    """Return the approximate bytes that a node needs for a subscription to this channel or pattern."""
+    if kind is SubscriptionKind.PATTERN:
         return 2 * NAME_BYTES + COMPILED_BYTES * len(name)
     return NAME_BYTES + len(name)
 
 
 class Subscriptions(Gate):
-    """State of a client with at least one subscription. RESP2 cannot tell other replies from messages."""
+    """State of a client with at least one subscription.
+
+    In RESP2, a message looks like any other array, so a subscriber could not tell replies from messages. As
+    in Redis, this gate therefore allows a RESP2 client only the few commands that are meant for subscribers.
+    """
 
     listens = True
 
-    def __init__(self, remove: Callable[[Client, Kind, bytes, Subscriber | None], None]) -> None:
+    def __init__(self, remove: Callable[[Client, SubscriptionKind, bytes, Subscriber | None], None]) -> None:
+        """Call `remove` for each subscription that the client still has when it leaves this state."""
         self._remove = remove
-        self.names: dict[Kind, dict[bytes, Subscriber | None]] = {kind: {} for kind in Kind}
-        """Names by kind, in the order of subscription, each with the subscriber that counts for it."""
+        self.names: dict[SubscriptionKind, dict[bytes, Subscriber | None]] = {
+            kind: {} for kind in SubscriptionKind
+        }
+        """Channels and patterns in the order of subscription, each with the subscriber that it counts for.
+
+        The subscriber is None if the subscription is not counted, which happens only for a proxy.
+        """
         self._memory = 0
 
-    def add(self, kind: Kind, name: bytes, subscriber: Subscriber | None) -> None:
-        """Add a name that it does not have yet."""
+    def add(self, kind: SubscriptionKind, name: bytes, subscriber: Subscriber | None) -> None:
+        """Add a channel or pattern to which the client has not subscribed yet."""
         self.names[kind][name] = subscriber
         self._memory += memory_of(kind, name)
 
-    def pop(self, kind: Kind, name: bytes) -> Subscriber | None:
-        """Remove one of its names, and return the subscriber that counts for it."""
+    def pop(self, kind: SubscriptionKind, name: bytes) -> Subscriber | None:
+        """Remove a subscription, and return the subscriber that it counted for, if any."""
         self._memory -= memory_of(kind, name)
         return self.names[kind].pop(name)
+
+    def assign_uncounted(self, subscriber: Subscriber) -> list[tuple[SubscriptionKind, bytes]]:
+        """Assign all subscriptions that are not counted yet to a subscriber, and return them, oldest first.
+
+        The uncounted subscriptions are always the newest ones, so the search begins at the end. Otherwise a
+        client that subscribes to many channels one by one would cost quadratic time.
+        """
+        assigned = []
+        for kind, names in self.names.items():
+            uncounted = []
+            for name in reversed(names):
+                if names[name] is not None:
+                    break
+                uncounted.append(name)
+            for name in reversed(uncounted):
+                names[name] = subscriber
+                assigned.append((kind, name))
+        return assigned
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if client.proto == 3 or command.for_subscribers:
             return command
-        return CommandError(
-            f"{'' if command.name == 'EXEC' else 'ERR '}Can't execute '{command.lower_name}': only "
+        text = (
+            f"Can't execute '{command.lower_name}': only "
             "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
         )
+        if command.name == "EXEC":  # a refused EXEC gets the code EXECABORT in front of this text
+            return CommandError(text)
+        return CommandError(f"ERR {text}")
 
-    def count(self, kind: Kind) -> int:
-        """Return the count for a confirmation. Channels and patterns count together, shard channels apart."""
-        if kind is Kind.SHARD:
+    def count(self, kind: SubscriptionKind) -> int:
+        """Return the number in a confirmation. As in Redis, channels and patterns are counted together."""
+        if kind is SubscriptionKind.SHARD:
             return len(self.names[kind])
-        return len(self.names[Kind.CHANNEL]) + len(self.names[Kind.PATTERN])
+        return len(self.names[SubscriptionKind.CHANNEL]) + len(self.names[SubscriptionKind.PATTERN])
 
     @property
     def flags(self) -> str:
@@ -87,16 +121,17 @@ class Subscriptions(Gate):
                 self._remove(client, kind, name, subscriber)
 
 
-class Feed(State):
-    """State of a proxy's connection after IRONKV FEED (`feeds`)."""
+class SubscriptionLinkState(State):
+    """State of a connection on which a proxy receives messages for a client (`subscription_links`)."""
 
     __slots__ = ()
 
 
-class ServedByFeeds(State):
+class RequestLinkState(State):
     """State of the connection on which a proxy sends its client's requests.
 
-    Its subscriptions are checked and listed as usual. But they neither count nor get published messages.
+    The node checks, confirms and lists the subscriptions of this connection as usual. But it does not count
+    them and sends no published messages here, because the client's subscription links do both.
     """
 
     __slots__ = ()

@@ -389,7 +389,7 @@ class Runner:
     # -- commands.scripting.redis_call.ScriptEnv
 
     def subscribers(self, sharded: bool, channel: bytes) -> int:
-        return self._pubsub.census.receivers(sharded, channel)
+        return self._pubsub.counts.receivers(sharded, channel)
 
     def describe(self, client: Client, command: Command, args: Args) -> Reply:
         handler = partial(self._server.loop.handlers[command.name], client, args)

@@ -21,7 +21,7 @@ RESEALING: Final = 3
 STANDBYS: Final = 3
 """Level from which a configuration can name standbys (`raft.configuration`)."""
 SUBSCRIBER_COUNTS: Final = 3
-"""Level of nodes that tell each other of their subscribers (`features.pubsub.census`)."""
+"""Level of nodes that tell each other of their subscribers (`features.pubsub.subscriber_counts`)."""
 ARCHIVE_MARKS: Final = 3
 """Level from which a node takes the marks of archives from its peers (`replication.archive_marks`)."""
 SHARDS: Final = 3

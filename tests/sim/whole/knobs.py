@@ -89,7 +89,7 @@ CONSTANTS: Final[Table] = {
     "features.blocking.pacing.PORTION_MAX": (1,),
     "features.blocking.pacing.PATIENCE_MS": (30,),
     "replication.channel.FRAME_BYTES": (16, 100),
-    "features.pubsub.census.SILENT_BEATS": (2, 3),
+    "features.pubsub.subscriber_counts.SILENT_BEATS": (2, 3),
     "features.hot_keys.KEPT": (1, 3),
     "features.tracking.tracking.STALE_SPARE": (0, 2),
     "features.limits.rate_limits.KNOWN_MAX": (2, 4),
@@ -256,6 +256,7 @@ class Knobs:
 
 
 FIRST_NAMES: Final = {
+    "features.pubsub.subscriber_counts.": "features.pubsub.census.",
     "state.commands.bulk.BULK_MIN": "commands.bulk.RUN_MIN",
     "features.shards.monitor.": "features.shards.watch.",
     "state.tables.sessions.GROUP_MAX": "keyspace.sessions.RUN_MAX",

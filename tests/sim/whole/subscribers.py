@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import hiredis
 
-from ironkv.features.pubsub.subscriptions import Kind
+from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.proxy.client import ProxyClient
 from ironkv.resp.positions import Position
 from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
@@ -49,7 +49,7 @@ def check_counts(cluster: Cluster, members: list[str]) -> None:
     counted = [
         {
             (kind, name): len(subscribers)
-            for kind, names in process.features.pubsub.census.subscribers.items()
+            for kind, names in process.features.pubsub.counts.subscribers.items()
             for name, subscribers in names.items()
         }
         for process in processes
@@ -57,7 +57,10 @@ def check_counts(cluster: Cluster, members: list[str]) -> None:
     ]
     for counts in counted:
         must(counts == counted[0], f"the nodes count different subscribers after the storm: {counted}")
-        must(counts.get((Kind.CHANNEL, b"last")) == len(counted), f"subscribers are missing: {counts}")
+        must(
+            counts.get((SubscriptionKind.CHANNEL, b"last")) == len(counted),
+            f"subscribers are missing: {counts}",
+        )
 
 
 class Messages:

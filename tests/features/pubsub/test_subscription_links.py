@@ -1,4 +1,4 @@
-"""Feeds, the subscribed connections of a proxy: positions, counts, and their end at a gap."""
+"""Subscription links of a proxy: positions, counts, and their end at a gap."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def cluster(make_cluster: Maker) -> Cluster:
     return cluster
 
 
-def feed(cluster: Cluster, node: str, *requests: str) -> Client:
+def open_link(cluster: Cluster, node: str, *requests: str) -> Client:
     client = cluster.nodes[node].client()
     client.ask("HELLO 3", "IRONKV FEED", *requests)
     return client
@@ -26,9 +26,11 @@ def progress(client: Client) -> dict[int, int]:
 
 
 def test_message_has_the_same_position_on_all_nodes(cluster: Cluster) -> None:
-    feeds = [feed(cluster, node, "SUBSCRIBE a", "PSUBSCRIBE a*", "SSUBSCRIBE a") for node in cluster.nodes]
+    links = [
+        open_link(cluster, node, "SUBSCRIBE a", "PSUBSCRIBE a*", "SSUBSCRIBE a") for node in cluster.nodes
+    ]
     cluster.nodes["node2"].client().ask("PUBLISH other x", "PUBLISH a x", "SPUBLISH a y")
-    heard = [each.take() for each in feeds]
+    heard = [each.take() for each in links]
     origin = heard[0][0][3]
     expected = [
         [b"message", b"a", b"x", origin, 2, 0],
@@ -36,38 +38,38 @@ def test_message_has_the_same_position_on_all_nodes(cluster: Cluster) -> None:
         [b"smessage", b"a", b"y", origin, 3, 0],
     ]
     assert heard == [expected] * 3
-    assert [progress(each)[origin] for each in feeds] == [3] * 3
+    assert [progress(each)[origin] for each in links] == [3] * 3
 
 
 def test_position_of_a_notification_does_not_depend_on_the_setting(cluster: Cluster) -> None:
-    one = feed(cluster, "node1", "CONFIG SET notify-keyspace-events KEA", "PSUBSCRIBE *")
-    two = feed(cluster, "node2", "CONFIG SET notify-keyspace-events Eg", "PSUBSCRIBE *")
+    one = open_link(cluster, "node1", "CONFIG SET notify-keyspace-events KEA", "PSUBSCRIBE *")
+    two = open_link(cluster, "node2", "CONFIG SET notify-keyspace-events Eg", "PSUBSCRIBE *")
     cluster.leader().client().ask("SET k 1", "DEL k")
     cluster.advance(100)
     assert two.take() == one.take()[3:] != []
     assert progress(one)[EVENTS] == progress(two)[LOG]
-    assert EVENTS not in progress(feed(cluster, "node3"))
+    assert EVENTS not in progress(open_link(cluster, "node3"))
 
 
-def test_feeds_count_once_for_each_name_and_only_when_asked(cluster: Cluster) -> None:
+def test_links_count_once_for_each_name_and_only_when_asked(cluster: Cluster) -> None:
     def counts() -> list[int]:
         return [node.client().ask("PUBLISH a x")[0] for node in cluster.nodes.values()]
 
-    feeds = [feed(cluster, node, "SUBSCRIBE a") for node in ("node1", "node2", "node2")]
+    links = [open_link(cluster, node, "SUBSCRIBE a") for node in ("node1", "node2", "node2")]
     assert counts() == [0] * 3
-    for each in feeds:
+    for each in links:
         each.ask("IRONKV FEED-COUNT me", "IRONKV FEED-COUNT me")
     assert counts() == [1] * 3
-    for each, left in zip(feeds, (1, 1, 0), strict=True):
+    for each, left in zip(links, (1, 1, 0), strict=True):
         each.vanish()
         cluster.settle()
         assert counts() == [left] * 3
 
 
 @pytest.mark.parametrize("is_last", [False, True])
-def test_feed_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_last: bool) -> None:
-    hit = feed(cluster, "node3", "SUBSCRIBE a")
-    other = feed(cluster, "node1", "SUBSCRIBE a")
+def test_link_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_last: bool) -> None:
+    hit = open_link(cluster, "node3", "SUBSCRIBE a")
+    other = open_link(cluster, "node1", "SUBSCRIBE a")
     plain = cluster.nodes["node3"].client()
     publisher = cluster.nodes["node2"].client()
     plain.ask("SUBSCRIBE a")
@@ -83,14 +85,14 @@ def test_feed_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_
     assert not plain.transport.closed
 
 
-def test_feed_is_closed_when_a_snapshot_skips_entries(cluster: Cluster) -> None:
-    client = feed(cluster, "node3", "SUBSCRIBE a")
+def test_link_is_closed_when_a_snapshot_skips_entries(cluster: Cluster) -> None:
+    client = open_link(cluster, "node3", "SUBSCRIBE a")
     client.node.group.events.state_replaced()
     cluster.settle()
     assert client.transport.closed
 
 
-def test_feed_needs_a_login_but_no_permission(cluster: Cluster) -> None:
+def test_link_needs_a_login_but_no_permission(cluster: Cluster) -> None:
     cluster.leader().client().ask("ACL SETUSER u on >p &a +subscribe", "ACL SETUSER default >secret")
     client = cluster.leader().client()
     assert client.ask("IRONKV FEED")[0].startswith("-NOAUTH")

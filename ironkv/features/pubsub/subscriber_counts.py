@@ -1,0 +1,305 @@
+"""Subscriber counts: every node knows the subscriptions of the whole cluster.
+
+PUBLISH replies with the number of receivers, and libraries use that number to know how many answers to
+expect. So the number must cover all nodes. Asking the other nodes at each PUBLISH would make the most
+frequent command wait for the slowest node. Instead, each node sends its peers an *update* whenever its own
+subscriptions change:
+
+    [SUBSCRIBERS, number, is_all, changes]   an update. With `is_all`, it lists all subscriptions of the node
+    [COUNTED, number]                        the answer: the receiver has applied this update
+    [RECOUNT, number]                        the receiver has missed an update, and asks for all subscriptions
+
+A node forgets the subscriptions of a peer when their connection breaks, or when the peer falls silent. None
+of this needs a leader or the log. Nodes below the feature level `SUBSCRIBER_COUNTS` take no part.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final, TypeAlias, TypeVar
+
+from ironkv.features.pubsub.subscriptions import Subscriber, SubscriptionKind
+from ironkv.replication.group import Group
+from ironkv.replication.messages import COUNTED, RECOUNT, SUBSCRIBERS, Message
+from ironkv.state.commands.patterns import compile_ns, matcher
+from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
+
+BEAT_S: Final = 0.5
+"""Seconds between the empty updates by which a node with subscribers shows that it is alive."""
+SILENT_BEATS: Final = 6
+"""Beats without an update after which a peer's subscribers are no longer counted.
+
+The limit is in beats and not in seconds, so that a long pause of this node counts as only one beat.
+"""
+SLICE_NS: Final = 20_000_000
+"""Estimated nanoseconds that one turn of the event loop may spend on compiling the patterns of a recount."""
+
+K = TypeVar("K")
+Change: TypeAlias = tuple[bytes, bytes, Subscriber, int]
+"""(`SubscriptionKind.value`, channel or pattern, subscriber, subscriptions added; negative if removed)."""
+Subscribers: TypeAlias = dict[object, int]
+"""Subscribers of one channel or pattern, each with the number of connections on which it has subscribed."""
+
+
+class _NodeSubscriptions:
+    """Subscriptions of one node, which are kept so that they can be sent again or removed as a whole."""
+
+    __slots__ = ("held", "node", "number", "silent_beats")
+
+    def __init__(self, node: str, number: int) -> None:
+        self.node = node
+        self.number = number
+        """Number of the node's last update."""
+        self.silent_beats = 0
+        """Beats since that update."""
+        self.held: dict[tuple[bytes, bytes, Subscriber], int] = {}
+        """(`SubscriptionKind.value`, channel or pattern, subscriber) -> number of connections."""
+
+    def changes(self, sign: int) -> list[Change]:
+        """Return the changes that add (`sign` is 1) or remove (-1) all subscriptions of the node."""
+        return [(*subscription, sign * count) for subscription, count in self.held.items()]
+
+
+class SubscriberCounts:
+    """Subscribers of all nodes. In the mode `redirect`, only those of this node, as in Redis Cluster."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self.subscribers: dict[SubscriptionKind, dict[bytes, Subscribers]] = {
+            kind: {} for kind in SubscriptionKind
+        }
+        """Subscribers in the whole cluster, by kind and by channel or pattern."""
+        self._channels = self.subscribers[SubscriptionKind.CHANNEL]
+        self._shards = self.subscribers[SubscriptionKind.SHARD]
+        self._patterns: dict[bytes, tuple[Callable[[bytes], object], Subscribers]] = {}
+        """Pattern -> (its compiled matcher, its subscribers)."""
+        self._uncompiled: deque[bytes] = deque()
+        """Patterns of a recount that are not in `_patterns` yet. Their subscribers may have left since."""
+        # The first number is random. If it were 0, a peer could take an update of a restarted node for the
+        # continuation of that node's former updates, and would keep counting subscribers that are gone.
+        self._own = _NodeSubscriptions(group.settings.node.id, random.SystemRandom().getrandbits(60))
+        self._of_peers: dict[str, _NodeSubscriptions] = {}
+        self._unsent: list[Change] = []
+        """Changes for this node's next update."""
+        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
+        """(Number of an update, function to call once the peers have applied it), oldest first."""
+        self._counted: dict[str, int] = {}
+        """Number of the last update that each peer has applied."""
+        self._sent_all: dict[str, int] = {}
+        """Number of the update in which each peer was last sent all subscriptions."""
+        self._silent: set[str] = set()
+        """Peers that have not answered an update in time. Nothing waits for them until they answer again."""
+        self._is_shared = group.settings.cluster.enabled and not group.settings.redirects
+        if self._is_shared:
+            group.channel.on((SUBSCRIBERS,), self._on_update)
+            group.channel.on((COUNTED, RECOUNT), self._on_answer)
+            group.events.peer_connected.subscribe(self._synchronize)
+            group.events.peer_lost.subscribe(self._on_peer_lost)
+            group.events.serving_changed.subscribe(self._on_serving_changed)
+            group.cron.every(BEAT_S, self._beat)
+
+    def receivers(self, sharded: bool, channel: bytes) -> int:
+        """Return the number of subscriptions that match a channel. Any thread may call this."""
+        if sharded:
+            return len(self._shards.get(channel, ()))
+        count = len(self._channels.get(channel, ()))
+        if self._patterns:
+            # Use a copy: the event loop may change the patterns while a script's thread is here.
+            for matches, subscribers in [*self._patterns.values()]:
+                if matches(channel):
+                    count += len(subscribers)
+        return count
+
+    def _apply(self, owner: _NodeSubscriptions, changes: Iterable[Change], *, is_recount: bool) -> None:
+        """Apply changes of one node to its own record and to the totals. Raises if a change is malformed."""
+        for prefix, name, subscriber, count in changes:
+            kind = SubscriptionKind(prefix)
+            if type(name) is not bytes or type(count) is not int:
+                raise TypeError("a subscription has a name and a count")
+            _add(owner.held, (prefix, name, subscriber), count)
+            subscribers = self.subscribers[kind].setdefault(name, {})
+            if type(subscriber) is bytes:
+                # A client of a proxy has the same name at all nodes, and so counts only once.
+                _add(subscribers, subscriber, count)
+            else:
+                # Two nodes may have given the same id to different clients.
+                _add(subscribers, (owner.node, subscriber), count)
+            if not subscribers:
+                del self.subscribers[kind][name]
+                if kind is SubscriptionKind.PATTERN:
+                    self._patterns.pop(name, None)
+            elif kind is SubscriptionKind.PATTERN and count > 0 and name not in self._patterns:
+                if is_recount:
+                    self._uncompiled.append(name)
+                else:
+                    self._patterns[name] = (matcher(name), subscribers)
+
+    def _compile_slice(self) -> None:
+        """Compile some patterns of a recount, and leave the others to the next turn of the event loop.
+
+        The peer has compiled these patterns one by one, as its clients subscribed. A recount brings all of
+        them at once, and compiling them in one turn could stall this node for seconds.
+        """
+        spent_ns = 0
+        while self._uncompiled and spent_ns < SLICE_NS:
+            name = self._uncompiled.popleft()
+            subscribers = self.subscribers[SubscriptionKind.PATTERN].get(name)
+            if subscribers is not None and name not in self._patterns:
+                self._patterns[name] = (matcher(name), subscribers)
+                spent_ns += compile_ns(name)
+        if self._uncompiled:
+            self._group.scheduler.call_later(0, self._compile_slice)
+
+    # -- the subscriptions of this node
+
+    def change(self, kind: SubscriptionKind, name: bytes, subscriber: Subscriber, count: int) -> None:
+        """Add (`count` is 1) or remove (-1) a subscription. The peers are told in the next loop turn."""
+        change = (kind.value, name, subscriber, count)
+        self._apply(self._own, [change], is_recount=False)
+        if self._is_shared:
+            if not self._unsent:
+                self._group.scheduler.call_soon(self._send_changes)
+            self._unsent.append(change)
+
+    def when_counted(self, done: Callable[[], None]) -> bool:
+        """Call `done` once all reachable peers count the changes of this loop turn.
+
+        A peer that does not answer delays the call by at most one election timeout. If there is nothing to
+        wait for, return False and never call `done`.
+        """
+        next_number = self._own.number + 1
+        if not self._unsent or self._is_counted(next_number):
+            return False
+        self._waiting.append((next_number, done))
+        return True
+
+    def _peers(self) -> list[str]:
+        """Return the reachable peers, except those that are known to be too old for updates."""
+        levels = self._group.links.feature_levels
+        needed = SUBSCRIBER_COUNTS
+        return [peer for peer in self._group.reachable() if levels.get(peer, needed) >= needed]
+
+    def _is_counted(self, number: int) -> bool:
+        """Return whether every peer that is worth waiting for has applied this update."""
+        return all(peer in self._silent or self._counted.get(peer, 0) >= number for peer in self._peers())
+
+    def _send_changes(self) -> None:
+        if self._unsent:
+            self._send_update()
+
+    def _send_update(self) -> None:
+        """Send the next update, even if it has no changes."""
+        group = self._group
+        changes = self._unsent
+        self._unsent = []
+        self._own.number += 1
+        number = self._own.number
+        for peer in self._peers():
+            # Updates for a frozen peer would pile up in memory. The peer will see the gap and ask for all.
+            is_backed_up = peer in self._silent and peer in group.channel.frames
+            if not is_backed_up:
+                group.channel.send(peer, [SUBSCRIBERS, number, False, changes])
+        if self._waiting and self._waiting[-1][0] == number:
+            timeout_s = group.settings.raft.election_timeout_ms / 1000
+            group.scheduler.call_later(timeout_s, lambda: self._stop_waiting(number))
+            self._release()
+
+    def _stop_waiting(self, number: int) -> None:
+        """Give up on the peers that have not answered an update, so that no later SUBSCRIBE waits for one."""
+        if self._waiting and self._waiting[0][0] <= number:
+            self._silent.update(peer for peer in self._peers() if self._counted.get(peer, 0) < number)
+            self._release()
+
+    def _release(self) -> None:
+        """Call the functions of `when_counted` whose updates the peers have applied."""
+        while self._waiting and self._is_counted(self._waiting[0][0]):
+            _, done = self._waiting.popleft()
+            done()
+
+    def _on_answer(self, peer: str, message: Message) -> None:
+        kind, number = message
+        self._silent.discard(peer)
+        if kind == RECOUNT:
+            self._send_all(peer, number)
+        elif number <= self._own.number:  # a higher number answers a former process of this node
+            self._counted[peer] = number
+            self._release()
+
+    def _send_all(self, peer: str, refused: int) -> None:
+        """Send a peer all subscriptions. `refused` is the update that it could not apply, or 0 if none.
+
+        After a gap, the peer asks again for each update in flight. One answer is enough for all of them.
+        """
+        if refused and refused <= self._sent_all.get(peer, 0):
+            return
+        self._send_changes()  # otherwise the peer would get these changes twice
+        self._sent_all[peer] = self._own.number
+        self._group.channel.send(peer, [SUBSCRIBERS, self._own.number, True, self._own.changes(1)])
+
+    # -- the subscriptions of other nodes
+
+    def _on_update(self, peer: str, message: Message) -> None:
+        _, number, is_all, changes = message
+        if peer not in self._group.links.peers:  # its subscribers get no messages from this node
+            return
+        known = self._of_peers.get(peer)
+        if is_all:
+            self._forget(peer)
+            known = _NodeSubscriptions(peer, number)
+            self._of_peers[peer] = known
+        elif known is None or number != known.number + 1:
+            self._group.channel.send(peer, [RECOUNT, number])
+            return
+        known.number = number
+        known.silent_beats = 0
+        is_slice_scheduled = bool(self._uncompiled)
+        self._apply(known, changes, is_recount=is_all)
+        if not is_slice_scheduled:
+            self._compile_slice()
+        self._group.channel.send(peer, [COUNTED, number])
+
+    def _forget(self, peer: str) -> None:
+        """Stop counting the subscribers of a peer."""
+        known = self._of_peers.pop(peer, None)
+        if known is not None:
+            self._apply(known, known.changes(-1), is_recount=False)
+
+    def _on_peer_lost(self, peer: str) -> None:
+        self._forget(peer)
+        self._release()
+
+    def _synchronize(self, peer: str) -> None:
+        """Exchange all subscriptions with a peer, because updates may have been lost in either direction."""
+        if peer in self._peers():
+            self._group.channel.send(peer, [RECOUNT, 0])
+            if self._own.held:
+                self._send_update()  # if the peer has missed an update, this one makes it ask
+
+    def _on_serving_changed(self) -> None:
+        if self._group.is_serving:
+            for peer in self._peers():
+                self._synchronize(peer)
+
+    def _beat(self) -> None:
+        """Show the peers that this node is alive, and forget the subscribers of peers that do not.
+
+        A frozen peer keeps its connections open, so its subscribers would otherwise be counted for ever.
+        """
+        if self._own.held:
+            self._send_update()
+        for peer, known in [*self._of_peers.items()]:
+            known.silent_beats += 1
+            if known.held and known.silent_beats > SILENT_BEATS:
+                self._forget(peer)
+        self._release()
+
+
+def _add(counts: dict[K, int], key: K, count: int) -> None:
+    """Add `count` to the count of a key, and remove the key if the sum is 0."""
+    total = counts.get(key, 0) + count
+    if total:
+        counts[key] = total
+    else:
+        counts.pop(key, None)

@@ -1,0 +1,94 @@
+"""Subscription links: the connections on which `ironkv proxy` receives the messages for one of its clients.
+
+The proxy subscribes at two nodes for each client, so that the loss of one node costs the client no message
+(docs/internals/proxy.md). A subscription link logs in as the client's user and subscribes with the usual
+commands. After IRONKV FEED, the node treats the connection differently in three ways:
+
+- Each message ends with its position (`resp.positions`), which is the same on every node. Without positions,
+  the proxy could not tell a second copy of a message from a second message with the same text.
+- The node closes the link rather than leave out a message. So the proxy only has to remember the last
+  position that it has passed on, and does not have to look for gaps.
+- A subscription is counted only after IRONKV FEED-COUNT, and only once for all links that give the same
+  subscriber name. Otherwise PUBLISH would report two receivers for one client, and one during a failover.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from ironkv.errors import LOADING, CommandError
+from ironkv.features.acl.authorization import NOAUTH
+from ironkv.features.pubsub.pubsub import PubSub
+from ironkv.features.pubsub.subscriptions import SubscriptionLinkState, Subscriptions
+from ironkv.resp.positions import EVENTS, LOG
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+from ironkv.state.commands.table import Args
+
+log = logging.getLogger(__name__)
+
+NAME_MAX: Final = 64
+"""Maximum bytes of a subscriber's name."""
+
+
+class SubscriptionLinkCommands(Feature):
+    """Node's side of subscription links: their commands, and closing them when a message is missing."""
+
+    def __init__(self, server: Server, pubsub: PubSub) -> None:
+        super().__init__(server)
+        self._pubsub = pubsub
+        pubsub.exchange.missed.subscribe(lambda: self._close_all("missed messages of another node"))
+        self.group.events.state_replaced.subscribe(lambda: self._close_all("skipped entries by a snapshot"))
+        self.group.events.state_suspect.subscribe(lambda: self._close_all("a state that may be wrong"))
+
+    @serves("IRONKV|FEED")
+    def report_progress(self, client: Client, args: Args) -> Reply:
+        """IRONKV FEED: reply with this node's progress. The first call opens the subscription link.
+
+        The progress is a list of [origin, number of its last message, age of that message in ms]. On this
+        connection, all messages up to these numbers precede the reply, and all later ones follow it. The
+        origin `EVENTS` is listed only while keyspace notifications are enabled.
+        """
+        applied = self.group.machine.applied
+        if client.state(SubscriptionLinkState) is None:
+            if not client.authenticated:
+                raise CommandError(NOAUTH)
+            if client.proto != 3 or client.state(Subscriptions) is not None:
+                raise CommandError("ERR a feed needs RESP3 and a connection without subscriptions")
+            if self.group.is_replay(applied + 1):
+                # A node delivers no messages while it replays its log, so the link would begin with a gap.
+                return LOADING
+            client.enter(SubscriptionLinkState())
+        progress = [(LOG, applied, 0)]
+        if self.settings.server.notify_keyspace_events:
+            progress.append((EVENTS, applied, 0))
+        progress += self._pubsub.exchange.progress()
+        return [[*row] for row in progress]
+
+    @serves("IRONKV|FEED-COUNT")
+    def count_subscriptions(self, client: Client, args: Args) -> Reply:
+        """IRONKV FEED-COUNT name: count the link's new subscriptions as those of the named subscriber.
+
+        The reply waits until the other nodes count them, too.
+        """
+        subscriber = args[2]
+        if client.state(SubscriptionLinkState) is None or len(subscriber) > NAME_MAX:
+            raise CommandError(f"ERR this needs IRONKV FEED first, and a name of at most {NAME_MAX} bytes")
+        subscriptions = client.state(Subscriptions)
+        if subscriptions is not None:
+            for kind, name in subscriptions.assign_uncounted(subscriber):
+                self._pubsub.counts.change(kind, name, subscriber, 1)
+            self._pubsub.hold_until_counted(client)
+        return OK
+
+    def _close_all(self, reason: str) -> None:
+        """Close all subscription links, because this node may have failed to deliver a message."""
+        clients = self.server.clients.by_id.values()
+        links = [client for client in clients if client.state(SubscriptionLinkState) is not None]
+        if links:
+            log.warning("this node has %s: closing %d subscribed connections of proxies", reason, len(links))
+        for client in links:
+            client.close_after_replies()
