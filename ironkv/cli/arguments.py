@@ -19,7 +19,7 @@ from ironkv.version import full_version
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
 
-Commands: TypeAlias = "argparse._SubParsersAction[Parser]"
+Commands: TypeAlias = "argparse._SubParsersAction[CommandLineParser]"
 Run: TypeAlias = Callable[[argparse.Namespace], int]
 
 STANDARD_STREAM: Final = "-"
@@ -36,7 +36,7 @@ class _Formatter(argparse.HelpFormatter):
         )
 
 
-class Parser(argparse.ArgumentParser):
+class CommandLineParser(argparse.ArgumentParser):
     """Parser with --help and --version, which reports wrong usage in one line and with status 64."""
 
     def __init__(self, prog: str, description: str = "", epilog: str = "", **_inherited: object) -> None:
@@ -61,7 +61,7 @@ class Parser(argparse.ArgumentParser):
             # Values are left out: one may be a password, and the output of a scheduled job is stored.
             flags = exit_status.flags_among(unknown)
             what = f"unknown option {' '.join(flags)}" if flags else "too many arguments"
-            Parser(prog=options.program).error(what)
+            CommandLineParser(prog=options.program).error(what)
         vars(options).setdefault("json", False)
         return options
 

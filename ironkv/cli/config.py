@@ -21,7 +21,7 @@ from ironkv.config.validation import DEFAULT, SECRETS, keys, nest
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(
-        title="commands", metavar="COMMAND", required=True, parser_class=arguments.Parser
+        title="commands", metavar="COMMAND", required=True, parser_class=arguments.CommandLineParser
     )
     shown = arguments.add_command(commands, "print", "Show the effective settings and their sources")
     shown.epilog = (
@@ -48,7 +48,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     words: list[str] = options.words
-    parser = arguments.Parser(options.program, "Show the settings of a node, or convert a redis.conf.")
+    parser = arguments.CommandLineParser(
+        options.program, "Show the settings of a node, or convert a redis.conf."
+    )
     add_arguments(parser)
     try:
         if words[:1] == ["print"] and not {"--help", "-h", "--version"} & {*words}:

@@ -42,7 +42,7 @@ def styled(marked: str, plain: str, style: str) -> Text:
     return Text.assemble((marked, style), plain)
 
 
-class _Progress:
+class _ProgressDisplay:
     """Progress on stderr: a bar on a terminal, and otherwise a line every few seconds."""
 
     def __init__(self, bars: Progress) -> None:
@@ -82,7 +82,7 @@ def progress(quiet: bool) -> Iterator[Report]:
         *columns, TimeRemainingColumn(), console=_errors, transient=True, redirect_stdout=False,
         disable=not _errors.is_terminal,
     ) as bars:  # fmt: skip
-        yield _Progress(bars)
+        yield _ProgressDisplay(bars)
 
 
 def report(shown: RenderableType) -> None:

@@ -10,7 +10,7 @@ from types import ModuleType
 from typing import Final, NamedTuple
 
 from ironkv import exit_status
-from ironkv.cli.arguments import Parser, add_command, suggestion
+from ironkv.cli.arguments import CommandLineParser, add_command, suggestion
 
 
 class Subcommand(NamedTuple):
@@ -80,7 +80,7 @@ exit status:
 """ + "\n".join(f"  {status:<5}{meaning}" for status, meaning in exit_status.MEANINGS.items())
 
 
-class _Program(Parser):
+class _Program(CommandLineParser):
     """Parser of the whole program, whose help lists the subcommands in groups."""
 
     def format_help(self) -> str:
@@ -93,13 +93,13 @@ class _Program(Parser):
         return formatter.format_help()
 
 
-def build_parser(only: Collection[str] = SUBCOMMANDS) -> Parser:
+def build_parser(only: Collection[str] = SUBCOMMANDS) -> CommandLineParser:
     """Return the parser of `ironkv`, by default with the arguments and help texts of all subcommands.
 
     A parser for `only` some subcommands saves the imports of the others. Its help still lists all.
     """
     parser = _Program(prog="ironkv", description=DESCRIPTION, epilog=EPILOG)
-    commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=Parser)
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=CommandLineParser)
     for name in only:
         module = SUBCOMMANDS[name].load()
         module.add_arguments(add_command(commands, name, SUBCOMMANDS[name].summary, module.run))

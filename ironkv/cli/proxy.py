@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv import exit_status
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.online import connection
+from ironkv.cli.online import connection_options
 from ironkv.config import parameters
 from ironkv.system import log_format, tls
 from ironkv.system.open_files import raise_open_files_limit
@@ -49,7 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     port = arguments.integer(0, 65535)
     parser.add_argument(
-        "nodes", nargs="+", type=connection.address, metavar="HOST:PORT", help="client ports of nodes"
+        "nodes", nargs="+", type=connection_options.address, metavar="HOST:PORT", help="client ports of nodes"
     )
     parser.add_argument(
         "--failover-timeout",
@@ -94,7 +94,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default="yes",
         help="whether clients need a certificate (default: yes)",
     )
-    connection.add_tls_options(parser.add_argument_group("TLS to the nodes").add_argument)
+    connection_options.add_tls_options(parser.add_argument_group("TLS to the nodes").add_argument)
     option = parser.add_argument_group("monitoring").add_argument
     option("--http-port", type=port, default=0, metavar="PORT", help="port for /livez, /readyz and /metrics")
     option("--http-bind", default="127.0.0.1", metavar="HOST", help="its address (default: 127.0.0.1)")
@@ -110,7 +110,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _contexts(options: argparse.Namespace, files: tls.Files) -> Contexts:
     """Return the TLS contexts for clients and for nodes. Raises TlsError, which names the options."""
     try:
-        return tls.server_context(files) if options.tls_port else None, connection.context_of(options)
+        return tls.server_context(files) if options.tls_port else None, connection_options.context_of(options)
     except (tls.TlsError, Refused, OSError) as error:
         text = re.sub(r"(?<!\S)tls\.([a-z_]+)", lambda m: f"--tls-{m[1].replace('_', '-')}", str(error))
         raise tls.TlsError(text) from None

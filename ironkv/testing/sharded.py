@@ -92,7 +92,7 @@ class ShardedCluster:
         """URL of the first node, for `redis.RedisCluster.from_url`."""
         return self.nodes[0].url
 
-    def status(self) -> shards.Status:
+    def status(self) -> shards.ShardingStatus:
         """Return the status that the leader of the first shard has."""
         with self.first.follow_leader() as first:
             status = shards.current_status(first)
@@ -156,7 +156,7 @@ class ShardedCluster:
         return new.name
 
 
-def _knows(node: Node, newest: shards.Status) -> bool:
+def _knows(node: Node, newest: shards.ShardingStatus) -> bool:
     try:
         with node.connect() as client:
             status = shards.status_of(client)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ironkv.admin.client.connection import PASSWORDS
 from ironkv.admin.local.cluster import wait_for
-from ironkv.admin.local.nodes import LOADING, Node, Settings
+from ironkv.admin.local.nodes import LOADING, Node, NodeFileSettings
 from ironkv.testing import watchdog
 
 
@@ -24,11 +24,11 @@ class Workspace:
         self.environment = {**surroundings(), **(environment or {})}
         (self.directory / "config").mkdir()
 
-    def configure(self, node_id: str, text: str) -> Settings:
+    def configure(self, node_id: str, text: str) -> NodeFileSettings:
         """Write the TOML file of a node."""
         path = self.directory / "config" / f"{node_id}.toml"
         path.write_text(text, encoding="utf-8")
-        return Settings.read(path)
+        return NodeFileSettings.read(path)
 
     def delete(self) -> None:
         shutil.rmtree(self.directory, ignore_errors=True)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from ironkv.admin.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.testing import wait_for
 from tests.chaos.network import Network, needed
 from tests.programs import COMPILER
@@ -43,7 +43,7 @@ class Host(Node):
             "CHAOS_WEATHER": str(self._weather),
         }
         command = (*network.inside(number), sys.executable, "-m", "ironkv")
-        super().__init__(Settings.read(file), directory, command=command, environment=environment)
+        super().__init__(NodeFileSettings.read(file), directory, command=command, environment=environment)
 
     def set_weather(self, *, clock_ms: int = 0, sync_ms: int = 0, sync_fails: bool = False) -> None:
         """Set the clock and disk faults. The file is written in place, because the node has it mapped."""

@@ -16,7 +16,7 @@ import pytest
 from ironkv import exit_status
 from ironkv.admin.client.connection import PASSWORDS, Client
 from ironkv.cli.__main__ import main
-from ironkv.cli.online.connection import access
+from ironkv.cli.online.connection_options import access_from
 from ironkv.cli.parser import SUBCOMMANDS, build_parser, parse, subparsers
 from ironkv.version import full_version
 
@@ -102,7 +102,7 @@ def test_a_node_is_named_as_for_redis_cli(
 ) -> None:
     for name in PASSWORDS:
         monkeypatch.delenv(name, raising=False)
-    found = access(parse(words.split()))
+    found = access_from(parse(words.split()))
     assert (found.host, found.port, found.user, found.password, found.context is not None) == expected
 
 

@@ -6,17 +6,17 @@ from dataclasses import replace
 
 import pytest
 
-from ironkv.admin.client.shards import Move, Shard, Status
+from ironkv.admin.client.shards import MoveInfo, ShardInfo, ShardingStatus
 from ironkv.admin.diagnosis import shard_checks
 from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli import output
-from ironkv.cli.online.status import Seen
+from ironkv.cli.online.status import ClusterView
 from tests.cli.test_doctor import CONFIG, GIB, IDS, INFO
 
 SLOTS = {"s1": (0, 5460), "s2": (5461, 10921), "s3": (10922, 16383)}
-MOVE = Move(7, "s1", "s2", ((0, 99),), "copying", 10, 100, "")
+MOVE = MoveInfo(7, "s1", "s2", ((0, 99),), "copying", 10, 100, "")
 ARCHIVE = {"ironkv_archive0": "name=s3://b/p,lag_seconds=0,uploaded_index=9,last_gap_time=0"}
 
 
@@ -39,11 +39,11 @@ def nodes_of(name: str, leader: str, facts: dict[str, str]) -> list[NodeStatus]:
 
 def cluster(leaders: tuple[str, ...] = IDS, **facts: dict[str, str]) -> AllShards:
     """Return three healthy shards on three machines. The nodes of a shard may have other facts."""
-    shards = tuple(Shard(name, (slots,), True, 9, ()) for name, slots in SLOTS.items())
+    shards = tuple(ShardInfo(name, (slots,), True, 9, ()) for name, slots in SLOTS.items())
     nodes = {
         name: nodes_of(name, leader, facts.get(name, {})) for name, leader in zip(SLOTS, leaders, strict=True)
     }
-    return AllShards(Status("s1", b"", True, 9, shards, ()), nodes)
+    return AllShards(ShardingStatus("s1", b"", True, 9, shards, ()), nodes)
 
 
 def with_shard(shards: AllShards, number: int, **changes: object) -> AllShards:
@@ -52,7 +52,7 @@ def with_shard(shards: AllShards, number: int, **changes: object) -> AllShards:
     return replace(shards, status=replace(shards.status, shards=tuple(changed)))
 
 
-def with_move(shards: AllShards, move: Move = MOVE) -> AllShards:
+def with_move(shards: AllShards, move: MoveInfo = MOVE) -> AllShards:
     return replace(shards, status=replace(shards.status, moves=(move,)))
 
 
@@ -74,7 +74,7 @@ def wrong(shards: AllShards) -> list[Finding]:
 )
 def test_nothing_is_found(shards: AllShards) -> None:
     assert wrong(shards) == []
-    assert Seen([], shards).problems() == []
+    assert ClusterView([], shards).problems() == []
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_one_problem_is_found(shards: AllShards, level: Level, said: str) -> Non
 def test_status_names_a_shard_without_a_leader_once(capsys: pytest.CaptureFixture[str]) -> None:
     down = {"shard_count_down": "1"}
     shards = with_move(with_shard(cluster(("node1", "", "node3"), s1=down, s3=down), 1, up=False))
-    seen = Seen(shards.nodes["s1"], shards)
+    seen = ClusterView(shards.nodes["s1"], shards)
     assert seen.problems() == ["s2 has no leader, so its 5,461 slots are not served"]
     assert [(each["shard"], each["leader"]) for each in seen.document()["shards"]] == [
         ("s1", "node1"), ("s2", None), ("s3", "node3"),

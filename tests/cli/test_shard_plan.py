@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli.online import shard_plan
-from ironkv.cli.online.shard_checks import Contents
-from ironkv.cli.online.shard_plan import Owners, Transfer
+from ironkv.cli.online.shard_plan import Owners, SlotTransfer
+from ironkv.cli.online.shard_requirements import ShardContents
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.shard_map import bits_of, format_slots
 
@@ -28,7 +28,7 @@ def maps(draw: st.DrawFn) -> Owners:
     return owners
 
 
-def sizes_after(before: Owners, transfers: list[Transfer]) -> dict[str, int]:
+def sizes_after(before: Owners, transfers: list[SlotTransfer]) -> dict[str, int]:
     assert all(each.slots and not each.slots & ~before[each.source] for each in transfers)
     assert not {each.source for each in transfers} & {each.target for each in transfers}
     sizes = {name: slots.bit_count() for name, slots in shard_plan.after(before, transfers).items()}
@@ -80,7 +80,9 @@ def test_the_room_of_a_shard_is_that_of_its_smallest_node(
         for name, fields in (("n1", usual), ("n2", {**usual, "total_system_memory": 1000, **limits}))
     ]
     rest = [0] * (SLOTS - 2)
-    contents = Contents.of([3, 1, *rest], [100, 500, *rest], [*nodes, NodeStatus("n3", "", 0, why="down")])
+    contents = ShardContents.of(
+        [3, 1, *rest], [100, 500, *rest], [*nodes, NodeStatus("n3", "", 0, why="down")]
+    )
     assert contents.room is not None
     assert (round(contents.room.free / MB), contents.room.node) == (free, "n2")
     assert limit in contents.room.limit

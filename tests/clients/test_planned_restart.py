@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 import redis
 
-from ironkv.admin.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
 from tests.write_load import REST_S
 
@@ -38,7 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeSet]:
             for host in HOSTS
         ]
         file.write_text("\n".join(lines) + "\n")
-        nodes.append(Node(Settings.read(file), directory, environment=surroundings()))
+        nodes.append(Node(NodeFileSettings.read(file), directory, environment=surroundings()))
     cluster = NodeSet(nodes)
     try:
         cluster.start()

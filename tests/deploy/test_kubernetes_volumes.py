@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply, maps
-from ironkv.admin.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.cli.__main__ import main
 from ironkv.testing import NodeSet, Server, free_ports, surroundings, wait_for
 from tests.deploy.test_kubernetes import REQUIRED, objects, one
@@ -36,7 +36,9 @@ class Release(NodeSet):
             path = self.directory / name
             path.write_text(self._local(path.stem, text))
             if all(node.id != path.stem for node in self.nodes):
-                node = Node(Settings.read(path), self.directory, environment=self._environment(path.stem))
+                node = Node(
+                    NodeFileSettings.read(path), self.directory, environment=self._environment(path.stem)
+                )
                 self.nodes.append(node)
                 node.start()
 

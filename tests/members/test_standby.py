@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM
@@ -49,7 +49,7 @@ def test_standby_becomes_the_new_cluster_and_hands_back(
         own = json.dumps([{"id": "far", "port": far.port, "cluster_port": far.settings.cluster_port}])
         renamed = {**(far.environment or {}), "IRONKV_CLUSTER_NAME": "second"}
         far = Node(
-            Settings.read(far.settings.config), far.directory,
+            NodeFileSettings.read(far.settings.config), far.directory,
             environment=renamed | {"IRONKV_NODE_DATA_DIR": str(new), "IRONKV_CLUSTER_NODES": own},
         )  # fmt: skip
         cluster.nodes[:] = [far]

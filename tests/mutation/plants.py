@@ -1844,7 +1844,7 @@ PLANTS: Final = (
     ),
     Plant(
         "V8: the plan takes all keys for equally large",
-        "cli/online/shard_checks.py",
+        "cli/online/shard_requirements.py",
         "        data = min((_counted(node)",
         "        sizes = keys_by_slot\n        data = min((_counted(node)",
         ("tests/cli/test_shard_plan.py",),

@@ -13,8 +13,10 @@ Reading order
     catalog                   the names of the objects, and what can be restored from them
     objects                   the contents of the objects: writing, checking and reading
     source                    the nodes
-    uploader, upkeep          the process `ironkv archive`: entries each second, and the chores beside that
+    uploader                  the process `ironkv archive`, which uploads the new entries each second
+    maintenance               joins segments, takes snapshots and deletes old objects, beside the uploader
     verification              replays an archive, and compares it with the cluster's digests
-    shards, cuts              an archive for each shard, and how the shards' states fit together in a restore
+    shards                    an archive for each shard
+    restore_points            how the states of the shards fit together in a restore
     histories                 which of the folders of a shard a restore takes
 """

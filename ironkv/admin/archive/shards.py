@@ -22,13 +22,13 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.admin.archive.bucket import Bucket, BucketError
 from ironkv.admin.archive.catalog import SHARDS, UNLIMITED
+from ironkv.admin.archive.maintenance import RetentionPolicy
 from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.source import NodeError, Source, WrongCluster
-from ironkv.admin.archive.upkeep import Policy
 from ironkv.admin.archive.uploader import COMPLAIN_EVERY_S, Uploader
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.outcomes import is_rejected_login
-from ironkv.admin.client.shards import Status
+from ironkv.admin.client.shards import ShardingStatus
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ class ShardFinder:
     def further_shards(self) -> dict[str, ShardNodes]:
         """Return the nodes of the shards after the first, by the newest map so far. Raises NodeError."""
         source = self._source
-        status = _from_any_node(source, lambda: Status.of(source.call("SHARDS", "STATUS")))
+        status = _from_any_node(source, lambda: ShardingStatus.of(source.call("SHARDS", "STATUS")))
         if status.version >= self._version:
             login = self._seeds[0]
             nodes = {
@@ -126,7 +126,7 @@ class Uploaders:
     """Uploaders of all shards of a cluster. Without shards, only the first one ever does anything."""
 
     def __init__(
-        self, archive: Archive, seeds: Sequence[Access], make_source: MakeSource, policy: Policy
+        self, archive: Archive, seeds: Sequence[Access], make_source: MakeSource, policy: RetentionPolicy
     ) -> None:
         self._first = Uploader(archive, lambda: make_source(seeds, ""), policy)
         self._make_source = make_source

@@ -24,7 +24,7 @@ from ironkv.admin.archive.catalog import UNLIMITED, Point
 from ironkv.admin.archive.objects import stamp_of, unpack_entries
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, maps
-from ironkv.admin.client.shards import Status
+from ironkv.admin.client.shards import ShardingStatus
 from ironkv.message_pack import Mismatch
 from ironkv.raft.messages import Entry
 from ironkv.state.tables.migration import NO_EXPIRY_MS
@@ -47,7 +47,7 @@ class WrongCluster(OSError):
     """Error: the nodes and the archive do not belong together. An operator must decide what to do."""
 
 
-class Reading(NamedTuple):
+class EntriesReply(NamedTuple):
     """Reply to IRONKV ENTRIES."""
 
     is_current: bool
@@ -200,7 +200,7 @@ class Source:
         except (OSError, ErrorReply, ProtocolFault) as error:
             raise self._failed(error) from None
 
-    def read(self, first: int) -> Reading:
+    def read(self, first: int) -> EntriesReply:
         """Return some committed entries from `first` on; none if the node does not have that one."""
         match self.call("IRONKV", "ENTRIES", first):
             case [bytes(cluster_id), int(is_current), int(first_index), int(applied), bytes(packed), *shard]:
@@ -212,7 +212,7 @@ class Source:
                         f"{self.cluster_id}. A new or restored cluster needs a new prefix"
                     )
                 with suppress(ValueError, Mismatch):
-                    return Reading(bool(is_current), first_index, applied, unpack_entries(packed))
+                    return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
         raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))
 
     def _check_shard(self, reported: Sequence[Reply]) -> None:
@@ -223,7 +223,9 @@ class Source:
                 self.map_id = reported[1].hex()
             return
         error = NodeError(f"{self.address} is not a node of {self._shard or 'the first shard'}")
-        if not self._shard and (members := Status.of(self.call("SHARDS", "STATUS")).shards[0].members):
+        if not self._shard and (
+            members := ShardingStatus.of(self.call("SHARDS", "STATUS")).shards[0].members
+        ):
             login = self.nodes[0]
             self._seeds = [replace(login, host=each.host, port=each.port, name=each.id) for each in members]
             self.nodes = deque(self._seeds)

@@ -14,9 +14,9 @@ from typing import Final
 
 from ironkv.admin.archive.bucket import BucketError
 from ironkv.admin.archive.catalog import UNLIMITED, Catalog, Point
+from ironkv.admin.archive.maintenance import ArchiveMaintenance, RetentionPolicy, Stopped, persistently
 from ironkv.admin.archive.objects import OBJECT_BYTES, Archive, stamp_of
 from ironkv.admin.archive.source import NodeError, Source, WrongCluster
-from ironkv.admin.archive.upkeep import Policy, Stopped, Upkeep, persistently
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.raft.log import size_of
@@ -33,11 +33,11 @@ COMPLAIN_EVERY_S: Final = 30.0
 class Uploader:
     """Uploader for one archive. The constructor raises BucketError, so that a wrong URL shows at once."""
 
-    def __init__(self, archive: Archive, make_source: Callable[[], Source], policy: Policy) -> None:
+    def __init__(self, archive: Archive, make_source: Callable[[], Source], policy: RetentionPolicy) -> None:
         self.archive = archive
         self.source = make_source()
         self.stopping = threading.Event()
-        self.upkeep = Upkeep(archive, make_source(), policy, self.stopping)
+        self.maintenance = ArchiveMaintenance(archive, make_source(), policy, self.stopping)
         self.position: Point | None = None
         """Newest point of the archive; None if it has none."""
         self._found: Catalog | None = archive.catalog()
@@ -60,7 +60,7 @@ class Uploader:
         try:
             while True:
                 is_last, began = self.stopping.wait(pause_s), time.monotonic()
-                self.upkeep.raise_error()
+                self.maintenance.raise_error()
                 try:
                     is_complete = self.upload()
                 except (NodeError, BucketError) as error:
@@ -80,32 +80,32 @@ class Uploader:
                     assert self.position is not None
                     self.archive.describe(self.position.entry)
                     return
-                self.upkeep.start()
+                self.maintenance.start()
                 pause_s = max(began + interval_s - time.monotonic(), 0.0) if is_complete else 0.0
         except Stopped:
             pass
 
     def run_once(self) -> None:
         """Upload what is committed now, and do the chores that are due. Raises as `upload` does."""
-        self.upkeep.wait_for_entries = self.upload
+        self.maintenance.wait_for_entries = self.upload
         while not self.upload():
             pass
-        for error in self.upkeep.do_chores(time.time_ns() // 1_000_000):
+        for error in self.maintenance.do_chores(time.time_ns() // 1_000_000):
             raise error
 
     def close(self) -> None:
         self.stopping.set()
         self.source.close()
-        self.upkeep.close()
+        self.maintenance.close()
 
     def upload(self) -> bool:
         """Upload one segment, or the snapshot with which the archive begins. Return False if more waits.
 
         Raises BucketError, WrongCluster, Stopped, and NodeError if no node can serve.
         """
-        if self.upkeep.found_loss.is_set():
+        if self.maintenance.found_loss.is_set():
             self._found = self.archive.catalog()
-            self.upkeep.found_loss.clear()
+            self.maintenance.found_loss.clear()
         tried: set[str] = set()
         failures: list[NodeError] = []
         trimmed: Access | None = None
@@ -152,7 +152,7 @@ class Uploader:
             )
         if described is not None and described.encrypted and not archive.recipients:
             raise WrongCluster(f"{url} is encrypted: name a public key with --recipient")
-        archive.cluster_id = self.upkeep.source.cluster_id = self.source.cluster_id
+        archive.cluster_id = self.maintenance.source.cluster_id = self.source.cluster_id
         archive.describe(described.has_entry if described else 0, self.source.map_id)
         for problem in catalog.problems():
             log.error("%s: %s", url, problem)
@@ -165,7 +165,7 @@ class Uploader:
     def _move_to(self, position: Point | None, stamp_ms: int = 0) -> None:
         self.position = position
         self._stamp_ms = stamp_ms
-        self.upkeep.uploaded = position.entry if position else 0
+        self.maintenance.uploaded = position.entry if position else 0
 
     def _copy_entries(self, position: Point) -> bool | None:
         """Upload the entries after `position`, as `upload` does. Return None if the node has trimmed them."""
@@ -211,7 +211,7 @@ class Uploader:
         )
 
     def _report(self, needed: int) -> None:
-        self.source.call("IRONKV", "ARCHIVED", self.archive.bucket.url, self.upkeep.uploaded, needed)
+        self.source.call("IRONKV", "ARCHIVED", self.archive.bucket.url, self.maintenance.uploaded, needed)
 
     def _begin(self) -> bool:
         """Begin the archive with a snapshot, or begin it again after a gap."""

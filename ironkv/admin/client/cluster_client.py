@@ -9,7 +9,7 @@ Every tool that needs a leader uses this client. A call goes through these steps
    with step 2.
 
 A command may itself be the reason why a leader dies. Sending it to one leader after the other would take the
-whole cluster down, so `Attempts` stops at the second lost leader (`ironkv.repetition`).
+whole cluster down, so `CommandAttempts` stops at the second lost leader (`ironkv.repetition`).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class NoLeader(Unreachable):
     """A cluster that had no leader, or none that took the command, for the whole time of waiting."""
 
 
-class Attempts:
+class CommandAttempts:
     """The attempts of one command, or of several commands that are repeated together."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class Attempts:
         self.tried_in |= {term}
 
 
-class _Search:
+class _LeaderSearch:
     """Progress of one call through the nodes."""
 
     def __init__(self, patience_s: float) -> None:
@@ -138,7 +138,7 @@ class ClusterClient:
 
     def find_leader(self) -> Access:
         """Wait for a leader, and return its address and login. Raises as `pipeline` does."""
-        self._find_node(_Search(self.patience_s), self._db, needs_leader=True)
+        self._find_node(_LeaderSearch(self.patience_s), self._db, needs_leader=True)
         return self.access
 
     def call(self, *command: Argument, repeatable: bool = True) -> Reply:
@@ -154,7 +154,7 @@ class ClusterClient:
         *,
         db: int = 0,
         repeatable: bool = True,
-        attempts: Attempts | None = None,
+        attempts: CommandAttempts | None = None,
     ) -> list[Reply]:
         """Run commands in a database, and return their replies. Final error replies are returned, not raised.
 
@@ -166,8 +166,8 @@ class ClusterClient:
         Raises NoLeader when the patience is over, and ErrorReply if two leaders were lost or a node refuses
         RAFT STATUS or SELECT. Raises OSError or ProtocolFault if the first node of all cannot be used.
         """
-        attempts = attempts or Attempts()
-        search = _Search(self.patience_s)
+        attempts = attempts or CommandAttempts()
+        search = _LeaderSearch(self.patience_s)
         replies: list[Reply] = [None] * len(commands)
         waiting = list(range(len(commands)))
         while waiting:
@@ -193,7 +193,7 @@ class ClusterClient:
 
     # -- the search
 
-    def _find_node(self, search: _Search, db: int, *, needs_leader: bool) -> Client:
+    def _find_node(self, search: _LeaderSearch, db: int, *, needs_leader: bool) -> Client:
         """Return a connection to a node that may get commands, with the database selected."""
         while True:
             try:
@@ -258,7 +258,7 @@ class ClusterClient:
         address = (found[2], int(found[3]))
         return self._nodes.get(address) or self.access.for_node(*address, found[1] or "")
 
-    def _leave_node(self, search: _Search, redirect: Access | None) -> None:
+    def _leave_node(self, search: _LeaderSearch, redirect: Access | None) -> None:
         """Close the connection, and choose the next node: if possible one that this round has not asked."""
         here = (self.access.host, self.access.port)
         search.asked.add(here)
@@ -272,7 +272,7 @@ class ClusterClient:
             (each for each in candidates if (each.host, each.port) not in search.asked), ring[0]
         )
 
-    def _pause_after_round(self, search: _Search) -> None:
+    def _pause_after_round(self, search: _LeaderSearch) -> None:
         """Pause if all nodes have been asked. Raises NoLeader instead if the time is over."""
         if (self.access.host, self.access.port) in search.asked:
             if search.is_over:
@@ -285,7 +285,7 @@ class ClusterClient:
             return str(error)
         return f"{self.access.host}:{self.access.port}: {error}"
 
-    def _no_leader(self, search: _Search) -> NoLeader:
+    def _no_leader(self, search: _LeaderSearch) -> NoLeader:
         what = self.name or f"the cluster at {self.access.host}:{self.access.port}"
         reason = search.refusal or search.obstacle
         return NoLeader(f"{what} was not available for {self.patience_s:g} s: {reason}")

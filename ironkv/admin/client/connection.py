@@ -34,7 +34,7 @@ class ProtocolFault(Exception):
     """Received data that is not valid RESP."""
 
 
-class Push(list["Reply"]):
+class PushMessage(list["Reply"]):
     """A RESP3 push message."""
 
 
@@ -88,7 +88,7 @@ class ReplyReader(ABC):
                 count = int(rest)
                 return None if count < 0 else self._array(count)
             case b">":
-                return Push(self.read() for _ in range(int(rest)))
+                return PushMessage(self.read() for _ in range(int(rest)))
             case b"%":
                 return {_hashable(self.read()): self.read() for _ in range(int(rest))}
             case b"_":

@@ -1,6 +1,7 @@
 """Shards from outside: their status, their leaders, and the steps that make a cluster a shard.
 
-Each step may be repeated, also after it was interrupted.
+Each step may be repeated, also after it was interrupted. A tool that works with and without shards takes a
+cluster without shards for `ONLY_SHARD`, so that it needs no second way.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from ironkv.admin.client.cluster_client import PATIENCE_S, PAUSE_S, ClusterClien
 from ironkv.admin.client.connection import Client, ErrorReply, Reply, mapped, maps
 from ironkv.message_pack import unpacker_of
 from ironkv.state.tables.feature_level import SHARDS
-from ironkv.state.tables.shard_map import Ranges, ShardMap, parse_ranges
+from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges, ShardMap, parse_ranges
 
 WITHOUT_SHARDS: Final = ("ERR this cluster has no shards", "ERR unknown command")
 """Beginnings of the replies to SHARDS STATUS from a cluster without shards, and from an older server."""
@@ -27,7 +28,7 @@ SPREAD_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class MemberInfo:
     """Node of a shard, with its address for clients."""
 
     id: str
@@ -38,7 +39,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Shard:
+class ShardInfo:
     """One shard, as another one or itself knows it."""
 
     name: str
@@ -47,7 +48,7 @@ class Shard:
     """True if its leader has been heard of lately."""
     version: int
     """Version of the map that its leader has last reported."""
-    members: tuple[Member, ...]
+    members: tuple[MemberInfo, ...]
     """Its nodes, the last known leader first. A new shard has none until its first heartbeat."""
     history: str = ""
     """Name of its history if it was restored; empty for its original log."""
@@ -57,12 +58,16 @@ class Shard:
         return count(self.slots)
 
     @property
-    def leader(self) -> Member | None:
+    def leader(self) -> MemberInfo | None:
         return next((each for each in self.members if each.is_leader), None)
 
 
+ONLY_SHARD: Final = ShardInfo("", ALL_SLOTS, up=True, version=0, members=())
+"""A cluster without shards as the tools see it: one shard that has all slots, and no name."""
+
+
 @dataclass(frozen=True, slots=True)
-class Move:
+class MoveInfo:
     """Slots on their way to another shard."""
 
     id: int
@@ -79,7 +84,7 @@ class Move:
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class ShardingStatus:
     """Reply to SHARDS STATUS."""
 
     shard: str
@@ -88,12 +93,12 @@ class Status:
     in_map: bool
     """False if that shard has joined and is not added yet, or has been removed."""
     version: int
-    shards: tuple[Shard, ...]
+    shards: tuple[ShardInfo, ...]
     """Shards in the order in which they were added. The first holds the map."""
-    moves: tuple[Move, ...]
+    moves: tuple[MoveInfo, ...]
 
     @classmethod
-    def of(cls, reply: Any) -> Status:
+    def of(cls, reply: Any) -> ShardingStatus:
         """Decode a reply. Raises ProtocolFault."""
         fields = mapped(reply)
         token = reply[b"token"] if isinstance(reply, dict) else reply[reply.index(b"token") + 1]
@@ -101,7 +106,7 @@ class Status:
         moves = tuple(map(_move, maps(fields["moves"])))
         return cls(fields["shard"], token, bool(fields["in_map"]), fields["version"], shards, moves)
 
-    def named(self, name: str) -> Shard | None:
+    def named(self, name: str) -> ShardInfo | None:
         return next((each for each in self.shards if each.name == name), None)
 
     @property
@@ -119,38 +124,38 @@ def _ranges(text: str) -> Ranges:
     return parse_ranges(text) if text else ()
 
 
-def _shard(fields: dict[str, Any]) -> Shard:
+def _shard(fields: dict[str, Any]) -> ShardInfo:
     members = tuple(
-        Member(each["id"], each["host"], each["port"], each["role"] == "leader", bool(each["online"]))
+        MemberInfo(each["id"], each["host"], each["port"], each["role"] == "leader", bool(each["online"]))
         for each in maps(fields["members"])
     )
     slots = _ranges(fields["slots"])
     history = fields.get("history", "")  # nodes of 0.3 have none
-    return Shard(fields["name"], slots, bool(fields["up"]), fields["version"], members, history)
+    return ShardInfo(fields["name"], slots, bool(fields["up"]), fields["version"], members, history)
 
 
-def _move(fields: dict[str, Any]) -> Move:
+def _move(fields: dict[str, Any]) -> MoveInfo:
     rest = (fields[name] for name in ("state", "copied", "keys", "obstacle"))
-    return Move(fields["id"], fields["source"], fields["target"], _ranges(fields["slots"]), *rest)
+    return MoveInfo(fields["id"], fields["source"], fields["target"], _ranges(fields["slots"]), *rest)
 
 
-def status_of(node: Client | ClusterClient) -> Status | None:
+def status_of(node: Client | ClusterClient) -> ShardingStatus | None:
     """Return what a node knows of the shards; None if its cluster has none. Raises OSError, ErrorReply."""
     try:
-        return Status.of(node.call("SHARDS", "STATUS"))
+        return ShardingStatus.of(node.call("SHARDS", "STATUS"))
     except ErrorReply as error:
         if str(error).startswith(WITHOUT_SHARDS):
             return None
         raise
 
 
-def current_status(leader: ClusterClient) -> Status | None:
+def current_status(leader: ClusterClient) -> ShardingStatus | None:
     """Return a status with all that this shard has committed. At the first shard, its map is the newest."""
     leader.call("DBSIZE")  # a new leader answers a read once it has applied the earlier entries
     return status_of(leader)
 
 
-def leader_of(shard: Shard, access: Access, patience_s: float = PATIENCE_S) -> ClusterClient:
+def leader_of(shard: ShardInfo, access: Access, patience_s: float = PATIENCE_S) -> ClusterClient:
     """Return the leader of a shard, with the login of `access`. It connects at its first call."""
     if not shard.members:
         raise NoLeader(f"the nodes of {shard.name} are not known yet")
@@ -176,12 +181,12 @@ def wait_for_level(leader: ClusterClient) -> None:
         time.sleep(PAUSE_S)
 
 
-def found(first: ClusterClient) -> Status:
+def found(first: ClusterClient) -> ShardingStatus:
     """Make a cluster the first shard, unless it is a shard. Raises Unreachable, ErrorReply."""
     return _become_shard(first, "INIT")
 
 
-def join(first: ClusterClient, new: ClusterClient) -> Status:
+def join(first: ClusterClient, new: ClusterClient) -> ShardingStatus:
     """Make an empty cluster a further shard, without slots. Return the status once the map has its nodes.
 
     Raises Unreachable, ErrorReply.
@@ -218,7 +223,7 @@ def belong_together(one: ClusterClient, other: ClusterClient) -> bool:
     return _decoded(one.call("SHARDS", "MAP")).id == _decoded(other.call("SHARDS", "MAP")).id
 
 
-def wait_until_known(newest: Status, access: Access) -> None:
+def wait_until_known(newest: ShardingStatus, access: Access) -> None:
     """Wait a few seconds at most until each node that answers has this map, and knows the leaders."""
     deadline = time.monotonic() + SPREAD_S
     up = {shard.name for shard in newest.shards if shard.up}
@@ -246,7 +251,7 @@ def _names_members(reply: Reply) -> bool:
     return bool(_decoded(reply).shards[0].members)
 
 
-def _become_shard(leader: ClusterClient, how: str, *more: bytes) -> Status:
+def _become_shard(leader: ClusterClient, how: str, *more: bytes) -> ShardingStatus:
     if (status := current_status(leader)) is None:
         try:
             leader.call("SHARDS", how, leader.name, secrets.token_hex(16), *more)

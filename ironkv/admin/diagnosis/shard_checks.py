@@ -13,7 +13,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.system.units import duration, size
 
 if TYPE_CHECKING:
-    from ironkv.admin.client.shards import Status
+    from ironkv.admin.client.shards import ShardingStatus
 
 HELD_S: Final = 3
 """Seconds of a hand-over after which its requests are refused."""
@@ -30,7 +30,7 @@ UNEVEN_BYTES: Final = 256 << 20
 class AllShards:
     """Facts about a sharded cluster."""
 
-    status: Status
+    status: ShardingStatus
     nodes: Mapping[str, Sequence[NodeStatus]]
     """Nodes by the name of their shard, which may be missing from the map. The console has only its own."""
 

@@ -35,7 +35,7 @@ LOCKED = "locked"
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class NodeFileSettings:
     """Settings of a node's file that the tools need."""
 
     node_id: str
@@ -57,7 +57,7 @@ class Settings:
     cluster_name: str = ""
 
     @classmethod
-    def read(cls, path: Path) -> Settings:
+    def read(cls, path: Path) -> NodeFileSettings:
         document = tomllib.loads(path.read_text(encoding="utf-8"))
         node, server, cluster = (document.get(name, {}) for name in ("node", "server", "cluster"))
         bind = server.get("bind", "127.0.0.1").split()[0].removeprefix("-")
@@ -137,7 +137,7 @@ class Node:
 
     def __init__(
         self,
-        settings: Settings,
+        settings: NodeFileSettings,
         directory: Path,
         *,
         command: Sequence[str] = (sys.executable, "-m", "ironkv"),

@@ -17,7 +17,7 @@ from typing import Final
 
 from ironkv import exit_status
 from ironkv.admin.local.cluster import NodeSet, Sections, TomlValue, node_file
-from ironkv.admin.local.nodes import HTTP_ABOVE, Node, Settings
+from ironkv.admin.local.nodes import HTTP_ABOVE, Node, NodeFileSettings
 from ironkv.admin.local.processes import port_is_free
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.system.process_info import port_holder
@@ -229,10 +229,10 @@ def _http_port(client_port: int, reserved: Sequence[int]) -> int:
     raise Refused("no port is free for HTTP", exit_status.UNAVAILABLE)
 
 
-def _settings(file: Path) -> Settings:
+def _settings(file: Path) -> NodeFileSettings:
     """Read the few settings that this program needs. The node checks all of them. Raises WrongUsage."""
     try:
-        settings = Settings.read(file)
+        settings = NodeFileSettings.read(file)
     except ValueError as error:
         raise WrongUsage(f"{file} is not valid TOML: {error}") from None
     except (TypeError, AttributeError):

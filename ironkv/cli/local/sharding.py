@@ -42,7 +42,7 @@ def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
                 shards.wait_for_level(new)
                 shards.join(first, new)
 
-        def settled() -> shards.Status | None:
+        def settled() -> shards.ShardingStatus | None:
             now = shards.current_status(first)
             return now if now is not None and now.is_settled else None
 

@@ -21,13 +21,13 @@ from ironkv.state.slots import slot_of
 TIMEOUT = 5.0
 
 
-class Wrong(Exception):
+class CheckFailed(Exception):
     """An unexpected reply."""
 
 
 def expect(found: object, wanted: object, what: str) -> None:
     if found != wanted:
-        raise Wrong(f"{what}: expected {wanted!r}, got {found!r}")
+        raise CheckFailed(f"{what}: expected {wanted!r}, got {found!r}")
 
 
 @dataclass(slots=True)
@@ -78,7 +78,7 @@ def time_to_live(on: Subject) -> None:
     expect(on.client.call("EXPIRE", key, 100), 1, "EXPIRE")
     left = on.client.call("TTL", key)
     if not isinstance(left, int) or not 90 <= left <= 100:
-        raise Wrong(f"TTL after: expected 100, got {left!r}")
+        raise CheckFailed(f"TTL after: expected 100, got {left!r}")
 
 
 def expiry(on: Subject) -> None:
@@ -101,7 +101,7 @@ def answer_of_follower(follower: Client, key: str, leader: Node) -> str:
         b"forward": "OK",
     }
     if not isinstance(mode, bytes) or mode not in answers:
-        raise Wrong(f"CONFIG GET server.on_follower_write: {found!r}")
+        raise CheckFailed(f"CONFIG GET server.on_follower_write: {found!r}")
     return answers[mode]
 
 
@@ -207,7 +207,7 @@ def run(cluster: NodeSet, shard: str = "") -> dict[str, str]:
 def _problem(check: Callable[[Subject], None], on: Subject) -> str:
     try:
         check(on)
-    except (Wrong, NeverHappened, OSError, ErrorReply, ProtocolFault) as error:
+    except (CheckFailed, NeverHappened, OSError, ErrorReply, ProtocolFault) as error:
         return f"{type(error).__name__}: {error}"
     return ""
 

@@ -39,7 +39,9 @@ REDISCLI_AUTH, or else from the nodes' files."""
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
-    commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=arguments.Parser)
+    commands = parser.add_subparsers(
+        title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
+    )
     starting = add_command(commands, "start", "Start the stopped nodes and wait for a leader", _start)
     stopping = add_command(commands, "stop", "Stop the nodes", _stop)
     restarting = add_command(commands, "restart", "Stop the nodes, then start them", _restart)

@@ -19,7 +19,7 @@ from ironkv.admin.client.connection import ErrorReply, mapped
 from ironkv.admin.client.shards import current_status, first_leader, wait_until_known
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import new_history_id
-from ironkv.cli.online import connection
+from ironkv.cli.online import connection_options
 from ironkv.message_pack import unpacker_of
 from ironkv.state.commands.cluster.shards import decode_map
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -39,15 +39,15 @@ _decode_histories: Final = unpacker_of(tuple[ShardHistory, ...])
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    ways = parser.add_argument_group("one shard of a sharded cluster").add_mutually_exclusive_group()
-    ways.add_argument(
+    choices = parser.add_argument_group("one shard of a sharded cluster").add_mutually_exclusive_group()
+    choices.add_argument(
         "--rejoin", action="store_true",
         help="replace a lost shard of the running cluster that the connection options name",
     )  # fmt: skip
-    ways.add_argument(
+    choices.add_argument(
         "--unsharded", action="store_true", help="make a cluster without shards from the shard's own keys"
     )
-    connection.add_options(parser)
+    connection_options.add_options(parser)
 
 
 def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
@@ -82,7 +82,7 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
         raise Refused(f"{sharding.name} is the first shard, whose map must never go back: {ALL_TOGETHER}")
     if options.cluster != sharding.name:
         raise Refused(f"a shard rejoins under its own name: use --cluster {sharding.name}")
-    with first_leader(connection.access(options)) as first:
+    with first_leader(connection_options.access_from(options)) as first:
         if (status := current_status(first)) is None:
             raise Refused(
                 "the connection options name a cluster without shards: name a node of another shard"
@@ -103,7 +103,7 @@ def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
     """Let the first shard record a new history for a state that `adapt` has accepted. Raises as that does."""
     if (old := keyspace.sharding) is None:
         return
-    access = connection.access(options)
+    access = connection_options.access_from(options)
     with first_leader(access) as first:
         try:
             reply = first.call("SHARDS", "REJOIN", old.name, old.token, new_history_id())

@@ -1,6 +1,8 @@
 """`ironkv restore`: make data directories for a new cluster from a snapshot and the entries after it.
 
 The snapshot is a backup file or part of an archive. The entries come from a journal or from that archive.
+This module has the command line, and plans a new cluster from one log. `restore_shards` does that for the
+logs of all shards, and `restore_steps` does the work for both.
 """
 
 from __future__ import annotations
@@ -8,46 +10,32 @@ from __future__ import annotations
 import argparse
 import shlex
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
-from dataclasses import replace
+from collections.abc import Mapping
+from contextlib import ExitStack, nullcontext
 from datetime import UTC, datetime, timedelta
-from itertools import takewhile
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
 
-from ironkv.admin.archive.backup_file import Header, Reader, sharding_of
 from ironkv.admin.archive.bucket import is_url
-from ironkv.admin.archive.catalog import UNLIMITED, Catalog
-from ironkv.admin.archive.objects import Archive, stamp_of
+from ironkv.admin.archive.catalog import UNLIMITED
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import one_shard, restore_shards
-from ironkv.cli.offline.create import founders, lay_out, must_be_empty, of_history, scratch_in, write_snapshot
+from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.restore_steps import (
+    NEWEST,
+    Limit,
+    LogSection,
+    NewShard,
+    replay,
+    sections_of_archive,
+    with_journal,
+    write_shards,
+)
 from ironkv.cli.output import Report, as_json, counted, line
-from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.sharding import Sharding
-from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
-
-
-class Limit(NamedTuple):
-    """Last entry and last timestamp in ms to restore."""
-
-    entry: int = UNLIMITED
-    time_ms: int = UNLIMITED
-
-
-class Later(NamedTuple):
-    """Entries after a snapshot, up to entry `last` and the timestamp `time_ms` at most."""
-
-    entries: Iterator[Entry]
-    last: int
-    time_ms: int
-
-
-NEWEST: Final = Limit()
+from ironkv.storage.snapshots.store import Manifest
 
 EPILOG = """\
 examples:
@@ -116,105 +104,66 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--journal is for a backup file: an archive has its own log")
     if options.at is not None and not (is_archive or options.journal):
         raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
-    nodes: dict[str, Path] = options.into
-    must_be_empty(nodes)
-    keys = backups.identities(options)
+    must_be_empty(options.into)
     limit = options.at or NEWEST
     if restore_shards.is_wanted(options):
-        return restore_shards.run(options, *limit)
+        return restore_shards.run(options, limit)
     with ExitStack() as stack:
-        if is_archive:
-            archive, catalog = backups.listed(options.file, keys)
-            backup, later = from_archive(archive, catalog, limit)
-            for problem in catalog.problems():  # none of them concerns this point
-                print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
-        else:
-            backup = stack.enter_context(backups.opened(options.file, keys))
-            later = None
-        if backup.header.cluster == options.cluster and not (options.same_name or options.rejoin):
-            raise Refused(
-                f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
-                "another name (or --same-name if the old cluster is gone)"
-            )
-        if options.journal:
-            later = _from_journal(stack.enter_context(OfflineNode(options.journal)), backup.header, limit)
+        shard = _plan(options, _read_log(options, limit, stack))
         report = stack.enter_context(output.progress(options.quiet))
-        joinable = options.joinable or options.rejoin
-        manifest = create(backup, later, nodes, options.cluster, report, joinable=joinable, options=options)
-    if options.json:
-        directories = {name: str(path) for name, path in nodes.items()}
-        as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
-    else:
-        names = ", ".join(f"{name} in {path}" for name, path in nodes.items())
-        keys = counted(manifest.keys, "key")
-        line(f"cluster {options.cluster}: {names}; entry {manifest.index:,}, {keys}")
-        line(f"state {manifest.digest.hex()}")
-        line(_next_step(options.cluster, nodes, joinable))
+        (written,) = write_shards([shard], report)
+    _print(options, shard, written.manifest)
     return 0
 
 
-def create(
-    backup: Reader,
-    later: Later | None,
-    nodes: dict[str, Path],
-    cluster: str,
-    report: Report,
-    *,
-    joinable: bool = False,
-    options: argparse.Namespace | None = None,
-) -> Manifest:
-    """Make the directories from a backup and the entries after it. Raises Refused, Fault, OSError.
-
-    `options` say what becomes of a single shard (`one_shard`). Without them, its state stays as it is.
-    """
-    with scratch_in(nodes) as scratch:
-        source = scratch / "snapshots"
-        members = founders(nodes, joinable=joinable)
-        manifest = _unpack(backup, source, report)
-        if later is not None and later.last > manifest.index:
-            manifest = _replay(source, manifest, later, scratch / "later", report)
-            source = scratch / "later"
-        if options is not None:
-            one_shard.check(sharding := sharding_at(source, manifest), options)
-            if sharding is not None:
-                machine = _load(source, manifest, report)
-                source = scratch / "adapted"
-                one_shard.adapt(machine.keyspace, options)
-                one_shard.begin_history(machine.keyspace, options)
-                members = of_history(members, machine.keyspace.sharding)
-                manifest = write_snapshot(source, machine, manifest.term, report)
-        lay_out(nodes, cluster, members, source, manifest, report)
-    return manifest
-
-
-def from_archive(archive: Archive, catalog: Catalog, limit: Limit) -> tuple[Reader, Later]:
-    """Return what `create` needs for a point of an archive. Raises Fault, OSError."""
-    snapshot, last = catalog.plan(*limit)
-    entries = archive.entries(catalog, snapshot.point.entry, last)
-    return archive.backup(snapshot), Later(entries, last, limit.time_ms)
-
-
-def _from_journal(node: OfflineNode, header: Header, limit: Limit) -> Later:
-    """Return the entries of a stopped node that follow a backup. Raises Refused."""
-    manifest = header.manifest
-    journal = node.journal
-    if node.identity.get("cluster") != header.cluster:
+def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> LogSection:
+    """Open the backup or the archive of one shard, and the journal. Raises Refused, Fault, OSError."""
+    keys = backups.identities(options)
+    if isinstance(options.file, str):
+        archive, catalog = backups.listed(options.file, keys)
+        section = sections_of_archive(archive, catalog, limit)[-1]
+        for problem in catalog.problems():  # none of them concerns this point
+            print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
+    else:
+        section = LogSection(partial(backups.opened, options.file, keys))
+    # The header is needed now, and standard input cannot be opened a second time.
+    assert callable(section.start)
+    backup = stack.enter_context(section.start())
+    section = section._replace(start=lambda: nullcontext(backup))
+    if backup.header.cluster == options.cluster and not (options.same_name or options.rejoin):
         raise Refused(
-            f"{node.path} is of cluster {node.identity.get('cluster')!r}, the backup of {header.cluster!r}"
+            f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
+            "another name (or --same-name if the old cluster is gone)"
         )
-    if journal.first_index > manifest.index + 1:
-        raise Refused(
-            f"{node.path} begins at entry {journal.first_index}, the backup ends at {manifest.index}: "
-            "entries are missing between them"
-        )
-    if journal.last_index >= manifest.index and journal.term(manifest.index) != manifest.term:
-        raise Refused(f"{node.path} and the backup have different entries {manifest.index}")
-    if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
-        raise Refused("--at is before the backup: use an older backup")
-    if node.committed < limit.entry < UNLIMITED:
-        raise Refused(f"{node.path} is committed only up to {node.committed}: {limit.entry} is out of reach")
-    last = min(limit.entry, node.committed)
-    return Later(node.entries(manifest.index + 1, last), last, limit.time_ms)
+    if options.journal:
+        return with_journal(section, backup.header, stack.enter_context(OfflineNode(options.journal)), limit)
+    return section
+
+
+def _plan(options: argparse.Namespace, section: LogSection) -> NewShard:
+    """Return the new cluster for one log. If it is the log of a shard, the options say what it becomes."""
+    if not (options.rejoin or options.unsharded):
+        refuse_shard = partial(one_shard.check, options=options)
+        return NewShard(options.cluster, options.into, section, options.joinable, refuse_shard)
+
+    def adapted(report: Report) -> tuple[StateMachine, int]:
+        machine, term = replay(section, report)
+        one_shard.adapt(machine.keyspace, options)
+        one_shard.begin_history(machine.keyspace, options)
+        return machine, term
+
+    return NewShard(options.cluster, options.into, adapted, options.joinable or options.rejoin)
+
+
+def _print(options: argparse.Namespace, shard: NewShard, manifest: Manifest) -> None:
+    if options.json:
+        directories = {name: str(path) for name, path in shard.nodes.items()}
+        as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
+        return
+    names = ", ".join(f"{name} in {path}" for name, path in shard.nodes.items())
+    line(f"cluster {shard.name}: {names}; entry {manifest.index:,}, {counted(manifest.keys, 'key')}")
+    line(f"state {manifest.digest.hex()}")
+    line(_next_step(shard.name, shard.nodes, shard.joinable))
 
 
 def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
@@ -226,57 +175,6 @@ def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
     ((name, path),) = nodes.items()
     words = ["ironkv", "serve", "--dir", str(path), "--node-id", name, "--cluster.name", cluster]
     return f"To start the server: {shlex.join(words)}"
-
-
-def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:
-    """Write the backup's snapshot to a new LMDB environment in `path`."""
-    path.mkdir()
-    snapshots = SnapshotStore(path)
-    try:
-        for records in reader.records():
-            snapshots.put_records(records)
-            report(f"reading the backup: {output.size(reader.offset)}", None)
-        manifest = replace(reader.header.manifest, base=reader.header.manifest.index)
-        snapshots.finish(manifest)
-        return manifest
-    finally:
-        snapshots.close()
-
-
-def sharding_at(path: Path, manifest: Manifest) -> Sharding | None:
-    """Return the place in its cluster of the only snapshot in `path`, without loading its keys."""
-    snapshots = SnapshotStore(path, readonly=True)
-    try:
-        return sharding_of(path, snapshots.records(EXTRAS, manifest.index))
-    finally:
-        snapshots.close()
-
-
-def _load(path: Path, manifest: Manifest, report: Report) -> StateMachine:
-    snapshots = SnapshotStore(path, readonly=True)
-    try:
-        machine = StateMachine()
-        for done in snapshots.load(manifest, machine.keyspace):
-            report("loading the backup", done)
-        machine.applied = manifest.index
-        return machine
-    finally:
-        snapshots.close()
-
-
-def _replay(source: Path, manifest: Manifest, later: Later, path: Path, report: Report) -> Manifest:
-    """Apply entries to the snapshot in `source`, and write the result as a snapshot in `path`."""
-    machine = _load(source, manifest, report)
-    term = manifest.term
-    entries = later.entries
-    if later.time_ms != UNLIMITED:
-        entries = takewhile(lambda entry: stamp_of(entry) <= later.time_ms, entries)
-    for entry in entries:
-        machine.apply(entry)
-        term = entry.term
-        done = (entry.index - manifest.index) / (later.last - manifest.index)
-        report(f"replaying the log: entry {entry.index:,}", done)
-    return write_snapshot(path, machine, term, report)
 
 
 def _limit(at: str) -> Limit:

@@ -1,7 +1,8 @@
-"""`ironkv restore` for all shards of a cluster, from their archives, backup files or data directories.
+"""The plan of `ironkv restore` for all shards of a cluster, from their archives, backups or data directories.
 
 Each shard is replayed twice, so only one is in memory at a time. The first pass finds what each shard owned,
-and `admin.archive.cuts` chooses a copy of every slot. The second pass writes the shards with one new map.
+and `admin.archive.restore_points` chooses a copy of every slot. The second pass writes the shards with one
+new map.
 """
 
 from __future__ import annotations
@@ -11,25 +12,33 @@ import re
 import secrets
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from ironkv.admin.archive import backup_file, cuts, histories
-from ironkv.admin.archive.catalog import UNLIMITED, Catalog, OutOfReach, Snapshot, shown_time
+from ironkv.admin.archive import histories, restore_points
+from ironkv.admin.archive.catalog import UNLIMITED, Catalog, OutOfReach, shown_time
 from ironkv.admin.archive.encryption import Keys
-from ironkv.admin.archive.objects import Archive, stamp_of
+from ironkv.admin.archive.objects import Archive
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline.create import build, founders, new_history_id, of_history, remove_parts
+from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.one_shard import keep_slots
+from ironkv.cli.offline.restore_steps import (
+    NEWEST,
+    Limit,
+    LogSection,
+    NewShard,
+    replay,
+    section_of_directory,
+    sections_of_archive,
+    write_shards,
+)
 from ironkv.cli.output import Report, counted, line
-from ironkv.raft.messages import Entry
 from ironkv.state.commands.cluster.raft import NAME
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.shards import parts
@@ -43,34 +52,25 @@ Addresses: TypeAlias = dict[str, tuple[str, int, int]]
 """Host, client port and cluster port by SHARD/ID."""
 
 
-class Leg(NamedTuple):
-    """Part of a shard's log: a state, and the entries after it."""
-
-    first: int
-    """Entry of the state."""
-    load: Callable[[Report], tuple[StateMachine, int]]
-    """Returns the state and its term."""
-    entries: Callable[[], Iterable[Entry]] = tuple
-
-
-class Log(NamedTuple):
+class ShardLog(NamedTuple):
     """What can be read of one shard."""
 
     where: str
-    legs: list[Leg]
-    """Legs without a gap, oldest first. The last one ends at the cut."""
+    """Path or URL, for messages."""
+    sections: list[LogSection]
+    """Sections without a gap, oldest first. The last one ends at the shard's restore point."""
     warning: str = ""
 
 
 @dataclass(slots=True)
-class Found:
+class SurveyedShard:
     """Result of the first pass for one shard."""
 
-    log: Log
-    excerpt: cuts.Excerpt
+    log: ShardLog
+    excerpt: restore_points.LogExcerpt
     shared: SharedState
     time_ms: int
-    legs_read: int = 1
+    sections_read: int = 1
 
 
 def address(text: str) -> tuple[str, tuple[str, int, int]]:
@@ -87,13 +87,14 @@ def is_wanted(options: argparse.Namespace) -> bool:
     return any("/" in name for name in options.into) or (is_folder and bool(_contents(options.file)))
 
 
-def run(options: argparse.Namespace, at_entry: int, at_ms: int) -> int:
+def run(options: argparse.Namespace, limit: Limit) -> int:
     """Restore all shards. Raises Refused, Fault, OSError."""
-    if options.journal or options.rejoin or options.unsharded or at_entry != UNLIMITED:
+    if options.journal or options.rejoin or options.unsharded or limit.entry != UNLIMITED:
         raise WrongUsage(
             "--journal, --rejoin, --unsharded and --at INDEX are for one shard: name its own file or "
             "archive, and use --into ID=DIR"
         )
+    at_ms = limit.time_ms
     into = _by_shard(options.into)
     addresses = dict(options.address)
     if unknown := addresses.keys() - options.into.keys():
@@ -157,39 +158,18 @@ def _contents(folder: Path) -> list[Path]:
     return [each for each in found if each.suffix == backups.SUFFIX or (each / "identity").is_file()]
 
 
-def _of_folder(folder: Path, keys: Keys, stack: ExitStack) -> list[Log]:
+def _of_folder(folder: Path, keys: Keys, stack: ExitStack) -> list[ShardLog]:
     logs = []
     for path in _contents(folder):
         if path.is_dir():
-            logs.append(_of_directory(stack.enter_context(OfflineNode(path))))
+            section = section_of_directory(stack.enter_context(OfflineNode(path)))
         else:
-            logs.append(Log(str(path), [Leg(0, partial(_load, partial(backups.opened, path, keys)))]))
+            section = LogSection(partial(backups.opened, path, keys))
+        logs.append(ShardLog(str(path), [section]))
     return logs
 
 
-def _of_directory(node: OfflineNode) -> Log:
-    """Return all entries of a stopped node. The unconfirmed ones become committed, as in `ironkv recover`."""
-    if node.journal.hard is not None and node.journal.hard.recovering:
-        raise Refused(f"{node.path} is recovering and lacks entries: use another node's directory")
-    first, last = node.reach
-
-    def load(report: Report) -> tuple[StateMachine, int]:
-        return node.state(first, report), node.last_term
-
-    return Log(str(node.path), [Leg(first, load, partial(node.entries, first + 1, last))])
-
-
-def _load(
-    opened: Callable[[], AbstractContextManager[backup_file.Reader]], report: Report
-) -> tuple[StateMachine, int]:
-    machine = StateMachine()
-    with opened() as reader:
-        backup_file.load(reader, machine.keyspace, report)
-    machine.applied = reader.header.manifest.index
-    return machine, reader.header.manifest.term
-
-
-def _of_archives(url: str, keys: Keys, at_ms: int) -> list[Log]:
+def _of_archives(url: str, keys: Keys, at_ms: int) -> list[ShardLog]:
     """Return the log of each shard that existed at a time, from the history that it had then."""
     first, listing = backups.listed(url, keys)
     by_name: dict[str, list[histories.Folder]] = {}
@@ -210,81 +190,64 @@ def _of_archives(url: str, keys: Keys, at_ms: int) -> list[Log]:
     return [_of_archive(archive, catalog, at_ms) for archive, catalog in chosen]
 
 
-def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> Log:
+def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> ShardLog:
     url = archive.bucket.url
     warning = ""
-    time_ms = at_ms
+    limit = Limit(time_ms=at_ms)
     if catalog.end is not None and catalog.end.time_ms < at_ms < UNLIMITED:
         # An idle shard uploads nothing, and looks the same as one whose uploader has failed.
         warning = (
             f"its archive ends with {catalog.end}. If it had writes between that and --at, they are lost"
         )
-        time_ms = UNLIMITED
+        limit = NEWEST
     try:
-        newest, last = catalog.plan(time_ms=time_ms)
+        return ShardLog(url, sections_of_archive(archive, catalog, limit), warning)
     except OutOfReach as error:
         raise OutOfReach(f"{url}: {error}") from None
-    snapshots = next(one.snapshots for one in catalog.ranges if newest in one.snapshots)
-    snapshots = snapshots[: snapshots.index(newest) + 1]
-
-    def leg(snapshot: Snapshot, last: int) -> Leg:
-        def entries() -> Iterator[Entry]:
-            found = archive.entries(catalog, snapshot.point.entry, last)
-            return takewhile(lambda entry: at_ms == UNLIMITED or stamp_of(entry) <= at_ms, found)
-
-        load = partial(_load, lambda: nullcontext(archive.backup(snapshot)))
-        return Leg(snapshot.point.entry, load, entries)
-
-    ends = [*(each.point.entry for each in snapshots[1:]), last]
-    return Log(url, [*map(leg, snapshots, ends)], warning)
 
 
 # -- choosing
 
 
-def _replay(leg: Leg, report: Report, last: int = UNLIMITED) -> tuple[StateMachine, int, cuts.Excerpt | None]:
-    """Return the state at the end of a leg or at entry `last`, its term, and its excerpt if it is a shard."""
-    machine, term = leg.load(report)
-    excerpt: cuts.Excerpt | None = None
+def _survey(section: LogSection, report: Report) -> tuple[StateMachine, restore_points.LogExcerpt | None]:
+    """Replay a section. Return its last state, and which slots the shard has owned; None without shards."""
+    excerpt: restore_points.LogExcerpt | None = None
 
-    def note() -> None:
+    def note(machine: StateMachine) -> None:
         nonlocal excerpt
         if (sharding := machine.keyspace.sharding) is not None:
-            excerpt = excerpt or cuts.Excerpt(sharding, cuts.State(machine.applied, sharding))
+            excerpt = excerpt or restore_points.LogExcerpt(
+                sharding, restore_points.ShardState(machine.applied, sharding)
+            )
             excerpt.extend(machine.applied, sharding)
 
-    note()
-    for entry in takewhile(lambda entry: entry.index <= last, leg.entries()):
-        machine.apply(entry)
-        term = entry.term
-        note()
-        report(f"replaying the log: entry {entry.index:,}", None)
-    return machine, term, excerpt
+    machine, _ = replay(section, report, on_state=note)
+    return machine, excerpt
 
 
-def _first_pass(logs: list[Log], report: Report) -> dict[str, Found]:
-    found: dict[str, Found] = {}
+def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard]:
+    found: dict[str, SurveyedShard] = {}
     for log in logs:
-        machine, _, excerpt = _replay(log.legs[-1], report)
+        machine, excerpt = _survey(log.sections[-1], report)
         if excerpt is None:
             raise Refused(f"{log.where} is not a shard at this point: restore it with --into ID=DIR")
-        sharding = excerpt.cut.sharding
+        sharding = excerpt.point.sharding
         for other in found.values():
-            if other.excerpt.cut.sharding.map.id != sharding.map.id:
+            if other.excerpt.point.sharding.map.id != sharding.map.id:
                 raise Refused(f"{other.log.where} and {log.where} are shards of different clusters")
         if sharding.name in found:
             raise Refused(f"{found[sharding.name].log.where} and {log.where} are both {sharding.name}")
-        found[sharding.name] = Found(
+        found[sharding.name] = SurveyedShard(
             log, excerpt, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms
         )
         del machine
     return found
 
 
-def _check_begun(found: Mapping[str, Found], at_ms: int) -> None:
+def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
     """Raise Refused if a state is of a history that began after a time. Its last write may precede that."""
     for name, each in found.items():
-        sharding = each.excerpt.cut.sharding
+        sharding = each.excerpt.point.sharding
         history = sharding.history_of(sharding.token)
         if history is not None and at_ms < history.began_ms:
             raise Refused(
@@ -293,9 +256,9 @@ def _check_begun(found: Mapping[str, Found], at_ms: int) -> None:
             )
 
 
-def _replaced(found: Mapping[str, Found], at_ms: int) -> list[str]:
+def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
     """Name each state whose shard had a later history at a time, according to another shard."""
-    states = [each.excerpt.cut.sharding for each in found.values()]
+    states = [each.excerpt.point.sharding for each in found.values()]
     texts = []
     for state in states:
         known = (history for other in states if (history := other.history_of(state.token)) is not None)
@@ -309,27 +272,27 @@ def _replaced(found: Mapping[str, Found], at_ms: int) -> list[str]:
     return texts
 
 
-def _choose(found: Mapping[str, Found], report: Report) -> list[cuts.Copy]:
-    """Return a copy of every slot, and read earlier legs while that needs them. Raises Refused."""
+def _choose(found: Mapping[str, SurveyedShard], report: Report) -> list[restore_points.SlotCopy]:
+    """Return a copy of every slot, and read earlier sections while that needs them. Raises Refused."""
     excerpts = {name: each.excerpt for name, each in found.items()}
-    while (choice := cuts.choose(excerpts)).unsure:
-        longer = [each for each in found.values() if each.legs_read < len(each.log.legs)]
+    while (choice := restore_points.choose(excerpts)).unsure:
+        longer = [each for each in found.values() if each.sections_read < len(each.log.sections)]
         if not longer:
             raise Refused(_why_unsure(choice.unsure, found))
         for each in longer:
-            each.legs_read += 1
-            if earlier := _replay(each.log.legs[-each.legs_read], report)[2]:
+            each.sections_read += 1
+            if earlier := _survey(each.log.sections[-each.sections_read], report)[1]:
                 each.excerpt.prepend(earlier)
     return choice.copies
 
 
-def _newest_map(found: Mapping[str, Found]) -> ShardMap:
+def _newest_map(found: Mapping[str, SurveyedShard]) -> ShardMap:
     excerpts = {name: each.excerpt for name, each in found.items()}
-    maps = (each.cut.sharding.map for each in excerpts.values())
-    return max(maps, key=lambda each: cuts.rank(each, excerpts))
+    maps = (each.point.sharding.map for each in excerpts.values())
+    return max(maps, key=lambda each: restore_points.rank(each, excerpts))
 
 
-def _why_unsure(slots: int, found: Mapping[str, Found]) -> str:
+def _why_unsure(slots: int, found: Mapping[str, SurveyedShard]) -> str:
     text = f"no shard is known to have the newest keys of the slots {format_slots(slots)}"
     if missing := [shard.name for shard in _newest_map(found).shards if shard.name not in found]:
         return f"{text}: there is nothing of {', '.join(missing)} for this point"
@@ -337,8 +300,8 @@ def _why_unsure(slots: int, found: Mapping[str, Found]) -> str:
 
 
 def _new_map(
-    found: Mapping[str, Found],
-    copies: list[cuts.Copy],
+    found: Mapping[str, SurveyedShard],
+    copies: list[restore_points.SlotCopy],
     into: Mapping[str, Mapping[str, Path]],
     addresses: Addresses,
     options: argparse.Namespace,
@@ -369,7 +332,7 @@ def _new_map(
             for node, (host, port, cluster_port) in sorted(known.items())
         )
         shards.append(Shard(name, secrets.token_hex(16).encode(), ranges_of(slots[old]), members))
-    version = 1 + max(each.excerpt.cut.sharding.map.version for each in found.values())
+    version = 1 + max(each.excerpt.point.sharding.map.version for each in found.values())
     return names, ShardMap(shards[0].token, tuple(shards), (), version, newest.last_move)
 
 
@@ -391,8 +354,8 @@ def _new_names(kept: list[str], old: Iterable[str], options: argparse.Namespace)
 
 
 def _second_pass(
-    found: Mapping[str, Found],
-    copies: list[cuts.Copy],
+    found: Mapping[str, SurveyedShard],
+    copies: list[restore_points.SlotCopy],
     names: Mapping[str, str],
     new_map: ShardMap,
     into: Mapping[str, dict[str, Path]],
@@ -404,44 +367,51 @@ def _second_pass(
     begun = tuple(
         ShardHistory(each.token, new_history_id(), new_map.version, began_ms) for each in new_map.shards
     )
-    results: list[dict[str, object]] = []
-    with ExitStack() as undo:
-        for (old, name), shard in zip(names.items(), new_map.shards, strict=True):
-            machine, term = _assemble(found[old], [each for each in copies if each.shard == old], report)
-            shared.install(machine.keyspace)
-            sharding = Sharding(name, shard.token, new_map, histories=begun)
-            machine.keyspace.feature_level = max(machine.keyspace.feature_level, SHARD_HISTORIES)
-            machine.keyspace.set_sharding(sharding)
-            members = of_history(founders(into[old], joinable=True), sharding)
-            manifest = build(machine, term, into[old], name, report, members)
-            del machine
-            for path in into[old].values():
-                undo.callback(remove_parts, path)
-            results.append({
-                "name": name, "old_name": old, "slots": format_ranges(shard.slots), "index": manifest.index,
-                "time": shown_time(found[old].time_ms), "keys": manifest.keys, "source": found[old].log.where,
-                "directories": {node: str(path) for node, path in into[old].items()},
-            })  # fmt: skip
-        undo.pop_all()
-    return results
 
+    def make_state(old: str, shard: Shard, report: Report) -> tuple[StateMachine, int]:
+        machine, term = _assemble(found[old], [each for each in copies if each.shard == old], report)
+        shared.install(machine.keyspace)
+        sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
+        machine.keyspace.feature_level = max(machine.keyspace.feature_level, SHARD_HISTORIES)
+        machine.keyspace.set_sharding(sharding)
+        return machine, term
 
-def _assemble(found: Found, copies: list[cuts.Copy], report: Report) -> tuple[StateMachine, int]:
-    """Return the state at a shard's cut, with the keys of these copies and no others."""
-    cut = found.excerpt.cut.entry
-    released = [
-        record for copy in copies if copy.state.entry != cut for record in _released(found.log, copy, report)
+    shards = dict(zip(names, new_map.shards, strict=True))
+    plans = [
+        NewShard(shard.name, into[old], partial(make_state, old, shard), joinable=True)
+        for old, shard in shards.items()
     ]
-    machine, term, _ = _replay(found.log.legs[-1], report, cut)
-    keep_slots(machine.keyspace, sum(copy.slots for copy in copies if copy.state.entry == cut))
+    return [
+        {
+            "name": shard.name, "old_name": old, "slots": format_ranges(shard.slots), "index": manifest.index,
+            "time": shown_time(found[old].time_ms), "keys": manifest.keys, "source": found[old].log.where,
+            "directories": {node: str(path) for node, path in into[old].items()},
+        }
+        for (old, shard), (manifest, _) in zip(shards.items(), write_shards(plans, report), strict=True)
+    ]  # fmt: skip
+
+
+def _assemble(
+    found: SurveyedShard, copies: list[restore_points.SlotCopy], report: Report
+) -> tuple[StateMachine, int]:
+    """Return the state at a shard's restore point, with the keys of these copies and no others."""
+    point = found.excerpt.point.entry
+    released = [
+        record
+        for copy in copies
+        if copy.state.entry != point
+        for record in _released(found.log, copy, report)
+    ]
+    machine, term = replay(found.log.sections[-1], report, point)
+    keep_slots(machine.keyspace, sum(copy.slots for copy in copies if copy.state.entry == point))
     _store(machine.keyspace, released)
     return machine, term
 
 
-def _released(log: Log, copy: cuts.Copy, report: Report) -> Iterator[parts.Record]:
+def _released(log: ShardLog, copy: restore_points.SlotCopy, report: Report) -> Iterator[parts.Record]:
     """Yield the keys of a copy from an earlier state of its shard."""
-    leg = [each for each in log.legs if each.first <= copy.state.entry][-1]
-    machine = _replay(leg, report, copy.state.entry)[0]
+    section = [each for each in log.sections if each.first <= copy.state.entry][-1]
+    machine = replay(section, report, copy.state.entry)[0]
     yield from parts.whole_slots(machine.keyspace.database(0), ranges_of(copy.slots))
 
 

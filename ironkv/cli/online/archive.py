@@ -20,10 +20,10 @@ from ironkv.admin.archive import verification
 from ironkv.admin.archive.bucket import Bucket
 from ironkv.admin.archive.catalog import Catalog, OutOfReach, Point, shown_time
 from ironkv.admin.archive.encryption import Keys
+from ironkv.admin.archive.maintenance import RetentionPolicy
 from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.shards import ShardFinder, Uploaders, folder_of, log_of
 from ironkv.admin.archive.source import Source
-from ironkv.admin.archive.upkeep import Policy
 from ironkv.admin.archive.uploader import INTERVAL_S
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import ErrorReply
@@ -31,8 +31,9 @@ from ironkv.admin.client.shards import status_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused
-from ironkv.cli.offline import restore, restore_shards
-from ironkv.cli.online import connection
+from ironkv.cli.offline import restore_shards
+from ironkv.cli.offline.restore_steps import NEWEST, NewShard, sections_of_archive, write_shards
+from ironkv.cli.online import connection_options
 from ironkv.cli.output import counted, line, size
 from ironkv.system import log_format
 
@@ -60,7 +61,9 @@ This needs as much memory as a node."""
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
-    actions = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=arguments.Parser)
+    actions = parser.add_subparsers(
+        title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
+    )
     running = add_command(actions, "run", "Upload each committed write within a second or two", run)
     listing = add_command(actions, "list", "Show the points that can be restored", show)
     verifying = add_command(actions, "verify", "Check that an archive restores the cluster's data", verify)
@@ -69,7 +72,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
     running.epilog = RUN_EPILOG
     verifying.epilog = VERIFY_EPILOG
-    defaults = Policy()
+    defaults = RetentionPolicy()
     running.add_argument(
         "--node", type=_address, action="append", default=[], metavar="HOST:PORT",
         help="a further node of any shard, in case the first is down at the start; may be repeated",
@@ -97,29 +100,29 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for each in (parser, listing, verifying, forgetting):
         arguments.add_json(each)
     for each in (running, forgetting):
-        connection.add_options(each)
+        connection_options.add_options(each)
 
 
 def _address(text: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
     if not host:
         raise argparse.ArgumentTypeError("must have the form HOST:PORT")
-    return connection.host(host.strip("[]")), arguments.port(port)
+    return connection_options.host(host.strip("[]")), arguments.port(port)
 
 
 def run(options: argparse.Namespace) -> int:
-    first = connection.access(options)
+    first = connection_options.access_from(options)
     keys = backups.recipients(options)
     seeds = [first, *(replace(first, host=host, port=port) for host, port in options.node)]
     archive = Archive(Bucket(options.archive, create=True), recipients=keys)
     options.askpass = False  # it has been asked
-    policy = Policy(options.snapshot_every, options.keep_days)
+    policy = RetentionPolicy(options.snapshot_every, options.keep_days)
     context = first.context
 
     def renewed() -> ssl.SSLContext | None:
         nonlocal context
         try:
-            context = connection.access(options).context
+            context = connection_options.access_from(options).context
         except (Refused, OSError) as error:  # a renewal may have written only one of the files so far
             log.warning("keeping the old certificates: %s", error)
         return context
@@ -139,7 +142,7 @@ def run(options: argparse.Namespace) -> int:
 
 def forget(options: argparse.Namespace) -> int:
     known = 0
-    for nodes, url in _marks(connection.access(options), options.archive):
+    for nodes, url in _marks(connection_options.access_from(options), options.archive):
         with nodes.connect() as client:
             known += bool(client.call("IRONKV", "FORGET-ARCHIVE", url))
     if not known:
@@ -149,10 +152,10 @@ def forget(options: argparse.Namespace) -> int:
     return 0
 
 
-def _marks(way: Access, url: str) -> Iterator[tuple[Access, str]]:
+def _marks(access: Access, url: str) -> Iterator[tuple[Access, str]]:
     """Yield a node of each shard, with the URL under which that shard knows an archive."""
-    yield way, url
-    with way.connect() as client:
+    yield access, url
+    with access.connect() as client:
         try:
             if status_of(client) is None:
                 return
@@ -160,11 +163,11 @@ def _marks(way: Access, url: str) -> Iterator[tuple[Access, str]]:
             return
 
     def make_source(seeds: Sequence[Access], shard: str) -> Source:
-        return Source(seeds, lambda: way.context, shard)
+        return Source(seeds, lambda: access.context, shard)
 
-    with closing(ShardFinder([way], make_source)) as finder:
+    with closing(ShardFinder([access], make_source)) as finder:
         shards = finder.further_shards()
-    log_of(first := make_source([way], ""))
+    log_of(first := make_source([access], ""))
     yield first.nodes[0], url
     for name, (seeds, history) in shards.items():
         if seeds:
@@ -249,9 +252,10 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
     with output.progress(options.quiet) as report:
         verdict = verification.verify(archive, catalog, report, latest=options.latest)
         with verdict.noting(), TemporaryDirectory(prefix="ironkv-verify-") as folder:
-            backup, entries = restore.from_archive(archive, catalog, restore.NEWEST)
-            manifest = restore.create(backup, entries, {"node1": Path(folder) / "node1"}, "verify", report)
-            is_shard = restore.sharding_at(Path(folder) / "node1" / "snapshots", manifest) is not None
+            newest = sections_of_archive(archive, catalog, NEWEST)[-1]
+            (written,) = write_shards([NewShard("verify", {"node1": Path(folder) / "node1"}, newest)], report)
+            manifest = written.manifest
+            is_shard = written.sharding is not None
     problems = verdict.problems
     if not options.json:
         _print_flaws(catalog, problems)

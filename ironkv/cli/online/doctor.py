@@ -16,9 +16,9 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
-from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.online.node_status import read_status
-from ironkv.cli.online.shard_status import read_shards
+from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.online.node_queries import read_status
+from ironkv.cli.online.shard_queries import read_shards
 
 SECTIONS: Final = ("default", "host")
 PARAMETERS: Final = (*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
@@ -43,13 +43,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run all checks, print the findings and return the highest level."""
-    way = access(options)
+    access = access_from(options)
     if options.data_dir is not None and not must_exist(options.data_dir).is_dir():
         raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
     found: list[Finding] = []
     try:
-        nodes = read_status(way, *SECTIONS, parameters=PARAMETERS)
-        shards = read_shards(way, nodes, *SECTIONS, parameters=PARAMETERS)
+        nodes = read_status(access, *SECTIONS, parameters=PARAMETERS)
+        shards = read_shards(access, nodes, *SECTIONS, parameters=PARAMETERS)
     except Unreachable as error:
         if is_rejected_login(error):
             raise

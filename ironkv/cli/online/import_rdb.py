@@ -22,7 +22,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
 from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
 from ironkv.cli.offline.create import build, founders, load_libraries
-from ironkv.cli.online.connection import access, add_options
+from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.import_target import BATCH_KEYS, Import, client_for_import
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
@@ -124,7 +124,7 @@ def _items(
 
 def _into_cluster(options: argparse.Namespace) -> int:
     began = time.monotonic()
-    cluster = client_for_import(access(options))
+    cluster = client_for_import(access_from(options))
     skipped = Skipped()
     todo = Import(cluster, replace=options.replace)
     try:

@@ -15,7 +15,7 @@ from itertools import chain, count
 from typing import Final
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.cluster_client import Attempts, ClusterClient
+from ironkv.admin.client.cluster_client import ClusterClient, CommandAttempts
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
@@ -61,7 +61,7 @@ def run_batch(cluster: ClusterClient, db: int, commands: Sequence[Command]) -> l
         raise _refusal(db, error) from error
 
 
-def _run_once(cluster: ClusterClient, db: int, command: Command, attempts: Attempts) -> Reply:
+def _run_once(cluster: ClusterClient, db: int, command: Command, attempts: CommandAttempts) -> Reply:
     """Run a command that must not run twice, and return its reply. Raises Interrupted, Refused."""
     try:
         return cluster.pipeline([command], db=db, repeatable=False, attempts=attempts)[0]
@@ -181,7 +181,7 @@ class Import:
 
         A part must not be added twice. So if the outcome of one is unknown, the key begins again.
         """
-        attempts = Attempts()
+        attempts = CommandAttempts()
         while True:
             held, deadline, there = run_batch(
                 self._cluster, item.db, [[name, item.key] for name in (b"DUMP", b"PEXPIRETIME", b"EXISTS")]
@@ -197,7 +197,7 @@ class Import:
                 self.written += 1
                 return
 
-    def _write_in_parts(self, item: file.RdbKey, attempts: Attempts) -> None:
+    def _write_in_parts(self, item: file.RdbKey, attempts: CommandAttempts) -> None:
         name = temporary_name(item.key)
         end = [[b"RENAME" if self._replace else b"RENAMENX", name, item.key]]
         if item.deadline_ms is not None:

@@ -16,10 +16,10 @@ from ironkv.admin.local.cluster import NeverHappened, wait_for
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, confirm
-from ironkv.cli.online import connection
-from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.online.node_status import read_status
-from ironkv.cli.online.shard_status import shard_of
+from ironkv.cli.online import connection_options
+from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.online.node_queries import read_status
+from ironkv.cli.online.shard_queries import shard_of
 from ironkv.system.progress import progress_of
 
 TIMEOUT_S = 30.0
@@ -30,7 +30,9 @@ ANSWER_S = 60.0
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "List the members of the cluster, or change them."
-    changes = parser.add_subparsers(title="changes", metavar="CHANGE", parser_class=arguments.Parser)
+    changes = parser.add_subparsers(
+        title="changes", metavar="CHANGE", parser_class=arguments.CommandLineParser
+    )
     adding = add_command(changes, "add", "Add a node, which votes once it has caught up", add)
     removing = add_command(changes, "remove", "Remove a node from the cluster at once", remove)
     promoting = add_command(changes, "promote", "Make a learner or a standby a voter", promote)
@@ -39,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     for each in (adding, removing, promoting):
         each.add_argument("id", type=arguments.name, metavar="ID", help="id of the node")
-    adding.add_argument("node_host", type=connection.host, metavar="HOST", help="its address")
+    adding.add_argument("node_host", type=connection_options.host, metavar="HOST", help="its address")
     adding.add_argument("node_port", type=arguments.port, metavar="PORT", help="its client port")
     adding.add_argument(
         "cluster_port", type=arguments.port, metavar="CLUSTER_PORT", help="its port for the other nodes"
@@ -60,7 +62,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show the members as the leader lists them, because only the leader knows the followers' progress."""
-    nodes = read_status(access(options), "persistence", "raft", "server", "cluster")
+    nodes = read_status(access_from(options), "persistence", "raft", "server", "cluster")
     leader = leader_of(nodes)
     members = (leader or next(node for node in nodes if not node.why)).members
     loading = {node.id: progress for node in nodes if (progress := progress_of(node.info))}
@@ -98,14 +100,14 @@ def _table(members: Sequence[Mapping[str, Any]]) -> Any:
 
 def add(options: argparse.Namespace) -> int:
     """Add a node as a learner, or change the address of a member."""
-    with access(options).connect() as client:
+    with access_from(options).connect() as client:
         members = maps(client.call("RAFT", "MEMBERS"))
     for each in members:  # the cluster would send one node's messages to another
         shared = {each["port"], each["cluster_port"]} & {options.node_port, options.cluster_port}
         if shared and each["online"] and each["host"] == options.node_host and each["id"] != options.id:
             raise Refused(f"{each['host']}:{min(shared)} is the address of {each['id']}, which is running")
     words = [options.id, options.node_host, options.node_port, options.cluster_port]
-    _change(access(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
+    _change(access_from(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
     what = "a standby now" if options.standby else "a member now. A new member votes once it has caught up"
     text = f"{options.id} is {what}"
     output.result(options, text, added=options.id)
@@ -113,14 +115,14 @@ def add(options: argparse.Namespace) -> int:
 
 
 def promote(options: argparse.Namespace) -> int:
-    _change(access(options), "RAFT", "PROMOTE", options.id)
+    _change(access_from(options), "RAFT", "PROMOTE", options.id)
     output.result(options, f"{options.id} is a voter now", promoted=options.id)
     return 0
 
 
 def remove(options: argparse.Namespace) -> int:
     confirm(options, f"Remove {options.id} from the cluster? It loses its vote at once.")
-    _change(access(options), "RAFT", "REMOVE", options.id)
+    _change(access_from(options), "RAFT", "REMOVE", options.id)
     text = f"{options.id} is removed from the cluster. Stop it, and keep its data until you are sure"
     output.result(options, text, removed=options.id)
     return 0
@@ -128,15 +130,15 @@ def remove(options: argparse.Namespace) -> int:
 
 def transfer(options: argparse.Namespace) -> int:
     """Transfer leadership and wait for the new leader."""
-    way = access(options)
-    before = _leader(way)
+    access = access_from(options)
+    before = _leader(access)
     if before is not None and before == options.id:
         output.result(options, f"{before} is already the leader", leader=before)
         return 0
-    _change(way, "RAFT", "TRANSFER", *([options.id] if options.id else []))
+    _change(access, "RAFT", "TRANSFER", *([options.id] if options.id else []))
 
     def led() -> str | None:
-        leader = _leader(way)
+        leader = _leader(access)
         return leader if leader is not None and leader != before else None
 
     try:
@@ -147,20 +149,20 @@ def transfer(options: argparse.Namespace) -> int:
     return 0 if options.id in (None, now) else 1
 
 
-def _change(way: Access, *command: Argument) -> None:
+def _change(access: Access, *command: Argument) -> None:
     """Send a change to a node, which passes it on to the leader. Raises ErrorReply, OSError.
 
     A change with an unknown outcome is not sent again: a second REMOVE would report that there is no such
     member, and a second TRANSFER would depose the new leader.
     """
-    with ClusterClient(way, patience_s=TIMEOUT_S, answer_s=ANSWER_S, any_node=True) as cluster:
+    with ClusterClient(access, patience_s=TIMEOUT_S, answer_s=ANSWER_S, any_node=True) as cluster:
         cluster.call(*command, repeatable=False)
 
 
-def _leader(way: Access) -> str | None:
+def _leader(access: Access) -> str | None:
     """Return the id of the leader that the node reports; None without one or without an answer."""
     try:
-        with way.connect() as client:
+        with access.connect() as client:
             leader: str | None = mapped(client.call("RAFT", "STATUS"))["leader"]
     except (Unreachable, ErrorReply):
         return None

@@ -27,7 +27,7 @@ _ENDED: Final = ("completed", "canceled", "cancelled", "success", "failed")
 """States of the atomic migrations that Redis and Valkey still list after their end."""
 
 
-class Node(NamedTuple):
+class SourceNode(NamedTuple):
     """Line of CLUSTER NODES."""
 
     access: Access
@@ -47,7 +47,12 @@ class SlotMoves(Refused):
     """Error: the source moves a slot, or has moved one."""
 
 
-def nodes(seeds: Iterable[Access]) -> list[Node]:
+def only_node(access: Access) -> SourceNode:
+    """Return a single Redis server as a cluster of one primary with all slots."""
+    return SourceNode(access, ["myself", "master"], ALL_SLOTS, [])
+
+
+def nodes(seeds: Iterable[Access]) -> list[SourceNode]:
     """Return the nodes as the first seed that answers knows them. Raises Unreachable, ErrorReply."""
     *others, last = seeds
     for seed in others:
@@ -57,24 +62,26 @@ def nodes(seeds: Iterable[Access]) -> list[Node]:
         return _nodes(client, last)
 
 
-def _nodes(client: Client, way: Access) -> list[Node]:
+def _nodes(client: Client, seed: Access) -> list[SourceNode]:
     if info(client.call("INFO", "cluster")).get("cluster_enabled") != "1":
-        return [Node(way, ["myself", "master"], ALL_SLOTS, [])]
+        return [only_node(seed)]
     reply = client.call("CLUSTER", "NODES")
     found = []
     for text in (reply.decode() if isinstance(reply, bytes) else str(reply)).splitlines():
         _, where, flags, _, _, _, _, _, *slots = text.split()
         host, _, port = where.partition("@")[0].rpartition(":")
-        name = [*where.split(","), ""][1] if way.context is not None else ""  # certificates are for names
+        name = [*where.split(","), ""][1] if seed.context is not None else ""  # certificates are for names
         owned = ",".join(each for each in slots if not each.startswith("["))
         open_slots = [match[1] for each in slots if (match := _OPEN_SLOT.match(each))]
         if "noaddr" not in flags and "handshake" not in flags:
-            access = replace(way, host=name or host or way.host, port=int(port))
-            found.append(Node(access, flags.split(","), parse_ranges(owned) if owned else (), open_slots))
+            access = replace(seed, host=name or host or seed.host, port=int(port))
+            found.append(
+                SourceNode(access, flags.split(","), parse_ranges(owned) if owned else (), open_slots)
+            )
     return found
 
 
-def primaries(seeds: Iterable[Access]) -> list[Node]:
+def primaries(seeds: Iterable[Access]) -> list[SourceNode]:
     """Return the primaries that have slots, in the order of these. Raises SlotMoves, Refused, OSError.
 
     Each primary is asked itself, because the others learn of a change later, and never of an open move.
@@ -108,7 +115,7 @@ def _atomic_moves(client: Client) -> list[str]:
     return []
 
 
-def libraries(node: Node) -> set[bytes]:
+def libraries(node: SourceNode) -> set[bytes]:
     """Return the texts of a node's function libraries; none if it does not tell."""
     with node.access.connect() as client, contextlib.suppress(ErrorReply):
         dump = client.call("FUNCTION", "DUMP")

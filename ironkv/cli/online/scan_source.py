@@ -47,7 +47,7 @@ SHOW_EVERY_S: Final = 2.0
 _UNSEEN: Final = ("cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb")
 
 
-class Restart(Exception):
+class MissedChanges(Exception):
     """Changes at the source that the tool may have missed, so that it must copy all keys again."""
 
 
@@ -88,7 +88,7 @@ class Changes:
         return found
 
 
-class Copy:
+class ScanCopy:
     """One attempt to copy a source into a cluster."""
 
     def __init__(self, source: Client, changes: Changes, cluster: ClusterClient) -> None:
@@ -209,7 +209,7 @@ def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: b
         except Unreachable:
             if time.monotonic() > give_up:
                 raise
-        except (Restart, ConnectionError, TimeoutError, ProtocolFault) as error:
+        except (MissedChanges, ConnectionError, TimeoutError, ProtocolFault) as error:
             output.line(f"{error}: all keys are copied again")
             give_up = time.monotonic() + GIVE_UP_S
         time.sleep(RETRY_S)
@@ -226,7 +226,7 @@ def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bo
             if not is_certain:
                 _probe(source, changes)
             unseen = _unseen(source)
-            copy = Copy(source, changes, cluster)
+            copy = ScanCopy(source, changes, cluster)
             copy.copy_all()
             copy.catch_up()
             output.line("all keys are here, and the cluster follows the source")
@@ -240,7 +240,7 @@ def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bo
             with raised([fence]):
                 copy.catch_up(to_the_end=True)
                 if _unseen(source) != unseen:
-                    raise Restart("the source has run FLUSHALL, FLUSHDB or SWAPDB")
+                    raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
             _write(cluster, 0, [[b"DEL", MARK]])
             # From here on, nothing may be copied again: clients write to the cluster.
             took = time.monotonic() - began

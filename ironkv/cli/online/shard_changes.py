@@ -17,12 +17,12 @@ from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, info
-from ironkv.admin.client.shards import Status
+from ironkv.admin.client.shards import ShardingStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
-from ironkv.cli.online import shard_checks, shard_plan
-from ironkv.cli.online.shard_checks import Contents
-from ironkv.cli.online.shard_plan import Transfer
+from ironkv.cli.online import shard_plan, shard_requirements
+from ironkv.cli.online.shard_plan import SlotTransfer
+from ironkv.cli.online.shard_requirements import ShardContents
 from ironkv.state.tables.shard_map import bits_of, format_slots
 
 POLL_S: Final = 0.1
@@ -52,7 +52,7 @@ FOUNDING: Final = """\
   - applications need a client of Redis Cluster, and `ironkv proxy` refuses the cluster."""
 
 
-def current(first: ClusterClient) -> Status:
+def current(first: ClusterClient) -> ShardingStatus:
     """Return the newest status. Raises Refused if the cluster has no shards."""
     if (status := shards.current_status(first)) is None:
         raise Refused(UNJOINED if is_unjoined(first) else NO_SHARDS)
@@ -100,30 +100,30 @@ def say(options: argparse.Namespace, text: str) -> None:
 
 def check_first(first: ClusterClient) -> None:
     """Raise Refused unless a cluster without shards can become the first one."""
-    _require(first, [*shard_checks.steps_to_shard(first, shard_checks.nodes_of(first))])
+    _require(first, [*shard_requirements.steps_to_shard(first, shard_requirements.nodes_of(first))])
 
 
 def check_new(first: ClusterClient, new: ClusterClient) -> None:
     """Raise Refused unless a cluster can become a further shard."""
     status = shards.current_status(first)
     own = shards.current_status(new)
-    ours = shard_checks.nodes_of(first)
-    theirs = shard_checks.nodes_of(new)
+    ours = shard_requirements.nodes_of(first)
+    theirs = shard_requirements.nodes_of(new)
     if own is None and status is not None and _is_at(status.named(new.name), new):
         raise Refused(LOST.format(name=new.name))
     if status is None and own is not None and _is_at(own.named(first.name), first):
         raise Refused(LOST.format(name=first.name))
     if own is not None and (status is None or not shards.belong_together(first, new)):
         raise Refused(f"{new.name} is a shard of another cluster")
-    steps = [] if own is not None else [*shard_checks.steps_to_shard(new, theirs)]
+    steps = [] if own is not None else [*shard_requirements.steps_to_shard(new, theirs)]
     if new.name == first.name or (status is not None and status.named(new.name)):
         steps.append(f"Start a cluster with another cluster.name: a shard is already named {new.name}.")
-    steps += shard_checks.steps_to_join(ours, theirs)
-    steps += shard_checks.steps_to_equal_access(first, new)
+    steps += shard_requirements.steps_to_join(ours, theirs)
+    steps += shard_requirements.steps_to_equal_access(first, new)
     _require(new, steps)
 
 
-def _is_at(shard: shards.Shard | None, cluster: ClusterClient) -> bool:
+def _is_at(shard: shards.ShardInfo | None, cluster: ClusterClient) -> bool:
     """Return whether the leader of a cluster has the address of a node of this shard."""
     address = (cluster.access.host, cluster.access.port)
     return shard is not None and any((each.host, each.port) == address for each in shard.members)
@@ -150,10 +150,10 @@ class Change:
         self.earlier = shard_plan.under_way(self.status)
         self.owners = shard_plan.after(shard_plan.owners(self.status), self.earlier)
         """Owners once the moves under way have ended."""
-        self.transfers: Sequence[Transfer] = ()
-        self._contents: dict[str, Contents] = {}
+        self.transfers: Sequence[SlotTransfer] = ()
+        self._contents: dict[str, ShardContents] = {}
 
-    def plan(self, transfers: Sequence[Transfer]) -> None:
+    def plan(self, transfers: Sequence[SlotTransfer]) -> None:
         """Show the transfers. Raises Refused if a shard is down or lost, or a target lacks memory."""
         self.transfers = transfers
         if self.status.moves:
@@ -179,11 +179,11 @@ class Change:
         names = {name for each in (*self.earlier, *self.transfers) for name in each[:2]}
         concerned = [shard for shard in self.status.shards if shard.name in names]
 
-        def read(shard: shards.Shard) -> Contents:
+        def read(shard: shards.ShardInfo) -> ShardContents:
             with shards.leader_of(shard, self._first.access, shards.ELECTION_S) as leader:
                 if is_lost(leader):
                     raise Refused(LOST.format(name=shard.name))
-                return Contents.read(leader)
+                return ShardContents.read(leader)
 
         with ThreadPoolExecutor(8) as pool:
             self._contents = dict(
@@ -252,7 +252,7 @@ class Change:
             ):
                 raise
 
-    def _watch(self, transfers: Sequence[Transfer]) -> Status:
+    def _watch(self, transfers: Sequence[SlotTransfer]) -> ShardingStatus:
         """Report the progress until none of these slots moves. Raises Refused if some have not arrived."""
         slots = _slots_of(transfers)
         with output.progress(self._options.quiet) as report:
@@ -268,19 +268,19 @@ class Change:
         return status
 
 
-def _slots_of(transfers: Sequence[Transfer]) -> int:
+def _slots_of(transfers: Sequence[SlotTransfer]) -> int:
     slots = 0
     for each in transfers:
         slots |= each.slots
     return slots
 
 
-def _missing(owners: shard_plan.Owners, transfers: Sequence[Transfer]) -> int:
+def _missing(owners: shard_plan.Owners, transfers: Sequence[SlotTransfer]) -> int:
     """Return the number of slots that their targets do not own."""
     return sum((each.slots & ~owners.get(each.target, 0)).bit_count() for each in transfers)
 
 
-def obstacle_of(status: Status, move: shards.Move) -> str:
+def obstacle_of(status: ShardingStatus, move: shards.MoveInfo) -> str:
     """Return why a move that has its turn does not go on; empty if it does."""
     down = [each.name for each in status.shards if each.name in (move.source, move.target) and not each.up]
     if move.state == "waiting":
@@ -288,7 +288,9 @@ def obstacle_of(status: Status, move: shards.Move) -> str:
     return f"{down[0]} has no leader, or cannot be reached" if down else move.obstacle
 
 
-def _progress(status: Status, moves: Sequence[shards.Move], total: int) -> tuple[str, float | None]:
+def _progress(
+    status: ShardingStatus, moves: Sequence[shards.MoveInfo], total: int
+) -> tuple[str, float | None]:
     left = sum(shards.count(move.slots) for move in moves)
     text = f"moving slots: {max(total - left, 0):,} of {total:,}"
     for move in status.moves:

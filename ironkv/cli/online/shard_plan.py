@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from ironkv.admin.client.shards import Status
+from ironkv.admin.client.shards import ShardingStatus
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.shard_map import bits_of, ranges_of, slots_in
 
@@ -13,7 +13,7 @@ Owners: TypeAlias = Mapping[str, int]
 """Slots of each shard by its name, in the order of the map."""
 
 
-class Transfer(NamedTuple):
+class SlotTransfer(NamedTuple):
     """Slots that go from one shard to another. The cluster divides them into moves."""
 
     source: str
@@ -21,19 +21,19 @@ class Transfer(NamedTuple):
     slots: int
 
 
-def owners(status: Status) -> Owners:
+def owners(status: ShardingStatus) -> Owners:
     return {shard.name: bits_of(shard.slots) for shard in status.shards}
 
 
-def under_way(status: Status) -> list[Transfer]:
+def under_way(status: ShardingStatus) -> list[SlotTransfer]:
     """Return the moves of a status, with one transfer for each source and target."""
     pairs: dict[tuple[str, str], int] = {}
     for move in status.moves:
         pairs[move.source, move.target] = pairs.get((move.source, move.target), 0) | bits_of(move.slots)
-    return [Transfer(*pair, slots) for pair, slots in pairs.items()]
+    return [SlotTransfer(*pair, slots) for pair, slots in pairs.items()]
 
 
-def after(before: Owners, transfers: Sequence[Transfer]) -> Owners:
+def after(before: Owners, transfers: Sequence[SlotTransfer]) -> Owners:
     """Return the owners once these transfers have ended."""
     result = dict(before)
     for source, target, slots in transfers:
@@ -42,14 +42,14 @@ def after(before: Owners, transfers: Sequence[Transfer]) -> Owners:
     return result
 
 
-def even(before: Owners) -> list[Transfer]:
+def even(before: Owners) -> list[SlotTransfer]:
     """Return the transfers of the fewest slots after which no shard has two more than another."""
     share, rest = divmod(SLOTS, len(before))
     largest_first = sorted(before, key=lambda name: -before[name].bit_count())
     return _to_sizes(before, {name: share + (rank < rest) for rank, name in enumerate(largest_first)})
 
 
-def emptied(before: Owners, name: str) -> list[Transfer]:
+def emptied(before: Owners, name: str) -> list[SlotTransfer]:
     """Return the transfers that give all slots of one shard to the smallest of the others."""
     sizes = {each: slots.bit_count() for each, slots in before.items() if each != name}
     for _ in range(before[name].bit_count()):
@@ -57,14 +57,16 @@ def emptied(before: Owners, name: str) -> list[Transfer]:
     return _to_sizes(before, {**sizes, name: 0})
 
 
-def moved(before: Owners, slots: int, target: str) -> list[Transfer]:
+def moved(before: Owners, slots: int, target: str) -> list[SlotTransfer]:
     """Return the transfers that bring these slots to one shard."""
     return [
-        Transfer(name, target, own & slots) for name, own in before.items() if name != target and own & slots
+        SlotTransfer(name, target, own & slots)
+        for name, own in before.items()
+        if name != target and own & slots
     ]
 
 
-def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[Transfer]:
+def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[SlotTransfer]:
     """Return the transfers to these numbers of slots. A shard gives its highest slots, so ranges stay few."""
     lacking = {name: sizes[name] - own.bit_count() for name, own in before.items()}
     transfers = []
@@ -75,5 +77,5 @@ def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[Transfer]:
                 given = spare[: lacking[target]]
                 spare = spare[lacking[target] :]
                 lacking[target] -= len(given)
-                transfers.append(Transfer(source, target, own & bits_of([(given[0], given[-1])])))
+                transfers.append(SlotTransfer(source, target, own & bits_of([(given[0], given[-1])])))
     return transfers

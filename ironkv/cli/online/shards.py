@@ -16,15 +16,15 @@ from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import ErrorReply, info
-from ironkv.admin.client.shards import Shard, Status
+from ironkv.admin.client.shards import ShardInfo, ShardingStatus
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage, confirm
 from ironkv.cli.local import sharding
 from ironkv.cli.local.directory import ClusterDirectory
-from ironkv.cli.online import connection, shard_changes, shard_checks, shard_plan
-from ironkv.cli.online.node_status import ANSWER_S
+from ironkv.cli.online import connection_options, shard_changes, shard_plan, shard_requirements
+from ironkv.cli.online.node_queries import ANSWER_S
 from ironkv.cli.online.shard_changes import Change, say, short
 from ironkv.errors import CommandError
 from ironkv.state.tables.shard_map import bits_of, format_ranges, format_slots, parse_ranges
@@ -49,7 +49,9 @@ def _slots(text: str) -> int:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
-    commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=arguments.Parser)
+    commands = parser.add_subparsers(
+        title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
+    )
     showing = add_command(commands, "status", "Show the shards, their slots, and the moves under way", run)
     adding = add_command(commands, "add", "Make an empty cluster a further shard, without slots", add)
     balancing = add_command(commands, "rebalance", "Move slots until all shards have equally many", rebalance)
@@ -66,7 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "without ADDRESS, it starts the nodes of a new shard on this machine."
     )
     adding.add_argument(
-        "address", nargs="?", type=connection.address, metavar="ADDRESS",
+        "address", nargs="?", type=connection_options.address, metavar="ADDRESS",
         help="HOST[:PORT] of any node of the new shard",
     )  # fmt: skip
     moving.add_argument("slots", type=_slots, metavar="SLOTS", help="numbers and ranges, such as 0-99,200")
@@ -93,7 +95,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             help="directory of a cluster from `ironkv cluster start`, in place of -h and -p",
         )  # fmt: skip
         arguments.add_json(each)
-        connection.add_options(each)
+        connection_options.add_options(each)
 
 
 def _directory(options: argparse.Namespace) -> ClusterDirectory | None:
@@ -101,7 +103,7 @@ def _directory(options: argparse.Namespace) -> ClusterDirectory | None:
 
 
 def _access(options: argparse.Namespace) -> Access:
-    given = connection.access(options)
+    given = connection_options.access_from(options)
     if (directory := _directory(options)) is None:
         return given
     local = sharding.access(directory)
@@ -111,10 +113,10 @@ def _access(options: argparse.Namespace) -> Access:
 @contextlib.contextmanager
 def _first(options: argparse.Namespace) -> Iterator[ClusterClient]:
     """Provide the leader of the first shard. Raises Refused if that shard is known to be lost."""
-    way = _access(options)
+    access = _access(options)
     directory = _directory(options)
-    nodes = [way] if directory is None else [node.access for node in directory.open().nodes]
-    with shards.first_leader(way) as first:
+    nodes = [access] if directory is None else [node.access for node in directory.open().nodes]
+    with shards.first_leader(access) as first:
         shard_changes.check_not_lost(first, nodes)
         yield first
 
@@ -124,8 +126,8 @@ def _first(options: argparse.Namespace) -> Iterator[ClusterClient]:
 
 def run(options: argparse.Namespace) -> int:
     """Show the status that the first shard has, or else that of the given node."""
-    way = _access(options)
-    with way.connect() as client:
+    access = _access(options)
+    with access.connect() as client:
         if (status := shards.status_of(client)) is None:
             client.call("RAFT", "STATUS")  # Redis does not know SHARDS either
             if shard_changes.is_unjoined(client):
@@ -134,10 +136,10 @@ def run(options: argparse.Namespace) -> int:
     if status is None:
         output.result(options, shard_changes.NO_SHARDS, ok=True, shards=[], moves=[])
         return 0
-    with contextlib.suppress(NoLeader), shards.leader_of(status.shards[0], way, ANSWER_S) as first:
+    with contextlib.suppress(NoLeader), shards.leader_of(status.shards[0], access, ANSWER_S) as first:
         status = shards.status_of(first) or status
     with ThreadPoolExecutor(8) as pool:
-        rows = [*pool.map(lambda shard: _described(shard, way), status.shards)]
+        rows = [*pool.map(lambda shard: _described(shard, access), status.shards)]
     moves = [
         {
             **asdict(each),
@@ -166,15 +168,15 @@ def run(options: argparse.Namespace) -> int:
     return exit_status.FAILED if problems else 0
 
 
-def _described(shard: Shard, way: Access) -> dict[str, Any]:
+def _described(shard: ShardInfo, access: Access) -> dict[str, Any]:
     leader = keys = memory = stopped = None
     lost = False
-    with contextlib.suppress(NoLeader), shards.leader_of(shard, way, ANSWER_S if shard.up else 0) as link:
+    with contextlib.suppress(NoLeader), shards.leader_of(shard, access, ANSWER_S if shard.up else 0) as link:
         node = NodeStatus("", "", 0, info(link.call("INFO", "memory", "keyspace", "cluster")))
         stopped = node.info.get("shard_stopped") or None
         lost = shard_changes.is_lost(link)
         leader = {"id": link.access.name, "host": link.access.host, "port": link.access.port}
-        keys = shard_checks.keys_by_database(node).get(0, 0)
+        keys = shard_requirements.keys_by_database(node).get(0, 0)
         memory = node.number("used_memory")
     return {
         "name": shard.name, "slots": format_ranges(shard.slots), "slot_count": shard.slot_count, "keys": keys,
@@ -198,7 +200,7 @@ def _print_shards(rows: Sequence[dict[str, Any]]) -> None:
     output.report(table)
 
 
-def _print_moves(moves: Sequence[shards.Move]) -> None:
+def _print_moves(moves: Sequence[shards.MoveInfo]) -> None:
     if not moves:
         return
     table = output.table("", ">move", "from", "to", "slots", "state", ">keys copied")
@@ -210,7 +212,7 @@ def _print_moves(moves: Sequence[shards.Move]) -> None:
     output.report(table)
 
 
-def _advice(status: Status, rows: Sequence[dict[str, Any]]) -> Iterator[str]:
+def _advice(status: ShardingStatus, rows: Sequence[dict[str, Any]]) -> Iterator[str]:
     for shard, row in zip(status.shards, rows, strict=True):
         if not shard.up and row["leader"] is not None and not row["lost"] and not row["stopped"]:
             yield (
@@ -263,7 +265,7 @@ def _add_running(options: argparse.Namespace, first: ClusterClient, new: Cluster
     say(options, f"{new.name} at {new.access.host}:{new.access.port} becomes a shard without slots.")
     say(options, f"Its users, functions and encoding limits are replaced by those of {first.name}.")
     for cluster in (new, first) if status is None else (new,):
-        if nodes := shard_checks.without_setting(cluster):
+        if nodes := shard_requirements.without_setting(cluster):
             say(options, shard_changes.NO_SETTING.format(name=cluster.name, nodes=", ".join(nodes)))
     if not options.dry_run:
         confirm(options, f"Add {new.name}?")
@@ -297,14 +299,14 @@ def rebalance(options: argparse.Namespace) -> int:
 
 
 def move(options: argparse.Namespace) -> int:
-    def plan(owners: shard_plan.Owners) -> list[shard_plan.Transfer]:
+    def plan(owners: shard_plan.Owners) -> list[shard_plan.SlotTransfer]:
         return shard_plan.moved(owners, options.slots, _known(options.to, owners))
 
     return _transfer(options, plan, f"{options.to} owns {short(format_slots(options.slots))}")
 
 
 def _transfer(
-    options: argparse.Namespace, plan: Callable[[shard_plan.Owners], list[shard_plan.Transfer]], goal: str
+    options: argparse.Namespace, plan: Callable[[shard_plan.Owners], list[shard_plan.SlotTransfer]], goal: str
 ) -> int:
     with _first(options) as first:
         change = Change(options, first)

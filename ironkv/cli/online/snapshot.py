@@ -9,7 +9,7 @@ from dataclasses import replace
 from ironkv.admin.client.connection import Client, ErrorReply, maps
 from ironkv.admin.client.shards import status_of
 from ironkv.cli import arguments, output
-from ironkv.cli.online.connection import access, add_options
+from ironkv.cli.online.connection_options import access_from, add_options
 
 TIMEOUT_S = 600.0
 
@@ -23,20 +23,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Take snapshots one at a time, because simultaneous ones would slow down the whole cluster."""
-    way = access(options)
-    nodes = {f"{way.host}:{way.port}": way}
-    with way.connect() as client:
+    access = access_from(options)
+    nodes = {f"{access.host}:{access.port}": access}
+    with access.connect() as client:
         members = maps(client.call("RAFT", "MEMBERS"))
         status = status_of(client) if options.all else None
     if options.all and status is not None and status.in_map:
         nodes = {
-            f"{shard.name}/{each.id}": replace(way, host=each.host, port=each.port, name=each.id)
+            f"{shard.name}/{each.id}": replace(access, host=each.host, port=each.port, name=each.id)
             for shard in status.shards
             for each in shard.members
         }
     elif options.all:
         nodes = {
-            each["id"]: replace(way, host=each["host"], port=each["port"], name=each["id"])
+            each["id"]: replace(access, host=each["host"], port=each["port"], name=each["id"])
             for each in members
         }
     taken = []

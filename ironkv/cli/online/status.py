@@ -16,16 +16,16 @@ from rich.table import Table
 from rich.text import Text
 
 from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.shards import count
+from ironkv.admin.client.shards import ONLY_SHARD, ShardInfo, count
 from ironkv.admin.diagnosis import shard_checks
 from ironkv.admin.diagnosis.findings import Level
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, fields, leader_of, refused_scripts, remark
 from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli import arguments, output
 from ironkv.cli.online import migrate
-from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.online.node_status import read_status
-from ironkv.cli.online.shard_status import read_shards
+from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.online.node_queries import read_status
+from ironkv.cli.online.shard_queries import read_shards
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",
@@ -38,27 +38,89 @@ NO_LEADER: Final = "there is no leader, so nothing can be written"
 STYLES: Final = {LEADER: "bold green", "follower": "", "unreachable": "bold red"}
 
 
-class Seen(NamedTuple):
-    """Result of one query: the nodes of the cluster, or of the queried shard and of all shards."""
+class ClusterView(NamedTuple):
+    """Result of one query of all nodes. A cluster without shards is shown as one shard without a name."""
 
     nodes: Sequence[NodeStatus]
+    """Nodes of the shard to which the queried node belongs."""
     shards: AllShards | None = None
 
     @classmethod
-    def through(cls, way: Access) -> Seen:
+    def through(cls, access: Access) -> ClusterView:
         """Query all nodes. Raises Unreachable."""
-        nodes = read_status(way)
-        return cls(nodes, read_shards(way, nodes))
+        nodes = read_status(access)
+        return cls(nodes, read_shards(access, nodes))
+
+    @property
+    def by_shard(self) -> Mapping[str, Sequence[NodeStatus]]:
+        """Nodes by the name of their shard, which may have been removed from the map."""
+        return {"": self.nodes} if self.shards is None else self.shards.nodes
+
+    @property
+    def in_map(self) -> Sequence[ShardInfo]:
+        """Shards that belong to the cluster."""
+        return [ONLY_SHARD] if self.shards is None else self.shards.status.shards
 
     def problems(self) -> list[str]:
-        return problems(self.nodes) if self.shards is None else _problems_of_shards(self.shards)
+        """Return the problems across the shards, and then those within each."""
+        found = self._findings(Level.TROUBLE)
+        for shard in self.in_map:
+            for problem in problems(self.by_shard[shard.name]):
+                if problem != NO_LEADER or shard.up:  # the findings have a line for a shard that is down
+                    found.append(_of_shard(shard.name, problem))
+        return found
+
+    def _findings(self, level: Level) -> list[str]:
+        if self.shards is None:
+            return []
+        return [each.text for each in shard_checks.state(self.shards) if each.level is level]
 
     def document(self) -> dict[str, Any]:
-        more = {} if self.shards is None else _document_of_shards(self.shards)
-        return {**document(self.nodes), **more}
+        """Return the status for --json. With shards, the fields of the queried shard are still at the top."""
+        result = {**document(self.nodes), "problems": self.problems()}
+        if self.shards is not None:
+            result["warnings"] = self._findings(Level.WARNING)
+            result["moves"] = len(self.shards.status.moves)
+            result["shards"] = [
+                {"shard": each.name, "slots": each.slot_count, **document(self.by_shard[each.name])}
+                for each in self.in_map
+            ]
+        return result
 
     def shown(self) -> Group:
-        return _shown(self.nodes) if self.shards is None else _shown_shards(self.shards)
+        """Return the table of the nodes, and the lines below it."""
+        slots = {each.name: f"{each.slot_count:,}" for each in self.in_map}
+        rows = []
+        notes = self._findings(Level.WARNING)
+        for name, nodes in self.by_shard.items():
+            leader = leader_of(nodes)
+            own = [_cells(node, leader) for node in nodes] or [{}]
+            own[0] |= {"shard": escape(name), "slots": slots.get(name, "none")}
+            rows += own
+            notes += [_of_shard(name, note) for note in _notes(nodes)]
+        if self.shards is not None and (moves := self.shards.status.moves):
+            moving = output.counted(sum(count(move.slots) for move in moves), "slot")
+            notes.append(f"{moving} still to move: `ironkv shards status` shows the progress")
+        verdict = self._verdict()
+        for note in notes:
+            verdict.append(f"\n! {note}", "yellow")
+        first_columns = () if self.shards is None else ("shard", ">slots")
+        return Group(_table(rows, *first_columns), verdict)
+
+    def _verdict(self) -> Text:
+        leaders = [leader for each in self.in_map if (leader := leader_of(self.by_shard[each.name]))]
+        if found := self.problems():
+            style = "yellow" if len(leaders) == len(self.in_map) else "bold red"
+            return Text("\n".join(f"! {each}" for each in found), style)
+        nodes = sum(len(self.by_shard[each.name]) for each in self.in_map)
+        if self.shards is not None:
+            return Text(f"✓ every shard has a leader, and all {nodes} nodes are healthy", "green")
+        healthy = f", and all {nodes} nodes are healthy" if nodes > 1 else " and is healthy"
+        return Text(f"✓ {leaders[0].id} leads in term {leaders[0].number('raft_term')}{healthy}", "green")
+
+
+def _of_shard(name: str, text: str) -> str:
+    return f"{name}: {text}" if name else text
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -73,33 +135,33 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show the nodes. Return 0 if there is a leader and every node is healthy, else 1."""
-    way = access(options)
+    access = access_from(options)
     if options.watch is not None:
-        return _watch(way, max(options.watch, 0.1), as_json=options.json)
-    seen = Seen.through(way)
+        return _watch(access, max(options.watch, 0.1), as_json=options.json)
+    view = ClusterView.through(access)
     if options.json:
-        output.as_json(seen.document())
+        output.as_json(view.document())
     else:
-        output.report(seen.shown())
-    return 0 if not seen.problems() else 1
+        output.report(view.shown())
+    return 0 if not view.problems() else 1
 
 
-def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
+def _watch(access: Access, every_s: float, *, as_json: bool) -> int:
     """Show the nodes again and again until Ctrl-C, then return the last exit status.
 
     If the queried node fails, another one is queried.
     """
-    known = [way]
+    known = [access]
     status = 1
     live = Live(console=output.out, auto_refresh=False) if output.out.is_terminal and not as_json else None
     try:
         with live or contextlib.nullcontext():
             while True:
-                seen, known, why = _read_again(known)
-                status = 1 if not seen.nodes or seen.problems() else 0
-                shown = seen.shown() if seen.nodes else Text(why, "bold red")
+                view, known, why = _read_again(known)
+                status = 1 if not view.nodes or view.problems() else 0
+                shown = view.shown() if view.nodes else Text(why, "bold red")
                 if as_json:
-                    output.as_json(seen.document())
+                    output.as_json(view.document())
                 elif live is not None:
                     live.update(shown, refresh=True)
                 else:
@@ -109,27 +171,26 @@ def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
         return status
 
 
-def _read_again(known: list[Access]) -> tuple[Seen, list[Access], str]:
+def _read_again(known: list[Access]) -> tuple[ClusterView, list[Access], str]:
     """Query the known nodes in turn until one answers.
 
     Returns the nodes, the nodes to query next time, and the reason if none answered.
     """
     why = ""
-    for way in known:
+    for access in known:
         try:
-            seen = Seen.through(way)
+            view = ClusterView.through(access)
         except Unreachable as error:
             why = why or str(error)
             continue
-        groups = [seen.nodes] if seen.shards is None else seen.shards.nodes.values()
-        nodes = [node for group in groups for node in group]
-        others = [_towards(way, node) for node in nodes if (node.host, node.port) != (way.host, way.port)]
-        return seen, [way, *others], ""
-    return Seen([]), known, why
-
-
-def _towards(way: Access, node: NodeStatus) -> Access:
-    return Access(node.host, node.port, way.user, way.password, way.context, way.sni)
+        others = [
+            access.for_node(node.host, node.port)
+            for nodes in view.by_shard.values()
+            for node in nodes
+            if (node.host, node.port) != (access.host, access.port)
+        ]
+        return view, [access, *others], ""
+    return ClusterView([]), known, why
 
 
 # -- problems and JSON
@@ -172,32 +233,6 @@ def document(nodes: Sequence[NodeStatus]) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _problems_of_shards(shards: AllShards) -> list[str]:
-    """Return the problems across the shards, and then those within each."""
-    found = _findings(shards, Level.TROUBLE)
-    down = {shard.name for shard in shards.status.shards if not shard.up}  # these have their line
-    for shard in shards.status.shards:
-        within = problems(shards.nodes[shard.name])
-        found += [f"{shard.name}: {each}" for each in within if each != NO_LEADER or shard.name not in down]
-    return found
-
-
-def _findings(shards: AllShards, level: Level) -> list[str]:
-    return [each.text for each in shard_checks.state(shards) if each.level is level]
-
-
-def _document_of_shards(shards: AllShards) -> dict[str, Any]:
-    return {
-        "problems": _problems_of_shards(shards),
-        "warnings": _findings(shards, Level.WARNING),
-        "moves": len(shards.status.moves),
-        "shards": [
-            {"shard": each.name, "slots": each.slot_count, **document(shards.nodes[each.name])}
-            for each in shards.status.shards
-        ],
-    }
-
-
 def lag(node: NodeStatus, leader: NodeStatus | None) -> int | None:
     """Return how many log entries a follower lacks on disk, as far as the leader knows; None if unknown."""
     if leader is None or node is leader:
@@ -218,20 +253,6 @@ def _is_database(name: str) -> bool:
 # -- table
 
 
-def _shown(nodes: Sequence[NodeStatus]) -> Group:
-    leader = leader_of(nodes)
-    found = problems(nodes)
-    if leader and not found:
-        others = f", and all {len(nodes)} nodes are healthy" if len(nodes) > 1 else " and is healthy"
-        healthy = f"✓ {leader.id} leads in term {leader.number('raft_term')}{others}"
-        verdict = Text(healthy, "green")
-    else:
-        verdict = Text("\n".join(f"! {each}" for each in found), "yellow" if leader else "bold red")
-    for note in _notes(nodes):
-        verdict.append(f"\n! {note}", "yellow")
-    return Group(_table([_cells(node, leader) for node in nodes]), verdict)
-
-
 def _notes(nodes: Sequence[NodeStatus]) -> list[str]:
     """Return what an operator should know, although it is no problem."""
     notes = []
@@ -242,31 +263,6 @@ def _notes(nodes: Sequence[NodeStatus]) -> list[str]:
     if (leader := leader_of(nodes)) and (moving := migrate.summary(leader.info)):
         notes.append(moving)
     return notes
-
-
-def _shown_shards(shards: AllShards) -> Group:
-    status = shards.status
-    rows = []
-    notes = _findings(shards, Level.WARNING)
-    for name, nodes in shards.nodes.items():
-        shard = status.named(name)
-        leader = leader_of(nodes)
-        own = [_cells(node, leader) for node in nodes] or [{}]
-        own[0] |= {"shard": escape(name), "slots": f"{shard.slot_count:,}" if shard else "none"}
-        rows += own
-        notes += [f"{name}: {note}" for note in _notes(nodes)]
-    if found := _problems_of_shards(shards):
-        has_leaders = len(shards.leaders) == len(status.shards)
-        verdict = Text("\n".join(f"! {each}" for each in found), "yellow" if has_leaders else "bold red")
-    else:
-        healthy = sum(len(shards.nodes[each.name]) for each in status.shards)
-        verdict = Text(f"✓ every shard has a leader, and all {healthy} nodes are healthy", "green")
-    if status.moves:
-        moving = output.counted(sum(count(move.slots) for move in status.moves), "slot")
-        notes.append(f"{moving} still to move: `ironkv shards status` shows the progress")
-    for note in notes:
-        verdict.append(f"\n! {note}", "yellow")
-    return Group(_table(rows, "shard", ">slots"), verdict)
 
 
 def _table(rows: Sequence[Mapping[str, str | Text]], *first: str) -> Table:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.admin.client.shards import Status
+from ironkv.admin.client.shards import ShardingStatus
 from ironkv.admin.diagnosis import cluster_checks, host_checks, shard_checks
 from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
@@ -70,7 +70,7 @@ async def judge(answers: Mapping[str, Awaitable[Facts]], stats: Facts) -> list[d
     nodes = await asyncio.gather(*(timed(member, answers[member["id"]]) for member in stats["nodes"]))
     found = [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
     if "shards" in stats:
-        status = Status.of({**stats["shards"], b"token": b""})
+        status = ShardingStatus.of({**stats["shards"], b"token": b""})
         found += shard_checks.judge(shard_checks.AllShards(status, {status.shard: nodes}))
     wrong = sorted((each for each in found if each.level is not Level.FINE), key=lambda each: -each.level)
     return [_plain(each) for each in wrong]

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ironkv.admin.archive.bucket import Bucket
+from ironkv.admin.archive.maintenance import RetentionPolicy
 from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.source import Source
-from ironkv.admin.archive.upkeep import Policy
 from ironkv.admin.archive.uploader import Uploader
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import ErrorReply, info
@@ -63,11 +63,11 @@ def restore(url: str, into: Path, *words: object) -> Ran:
 
 
 def uploader_of(
-    url: str, node: Node, policy: Policy | None = None, recipients: Sequence[Any] = ()
+    url: str, node: Node, policy: RetentionPolicy | None = None, recipients: Sequence[Any] = ()
 ) -> Uploader:
     archive = Archive(Bucket(url, create=True), recipients=recipients)
-    uploader = Uploader(archive, lambda: Source([Access(node.host, node.port)]), policy or Policy())
-    uploader.upkeep.wait_for_entries = uploader.upload
+    uploader = Uploader(archive, lambda: Source([Access(node.host, node.port)]), policy or RetentionPolicy())
+    uploader.maintenance.wait_for_entries = uploader.upload
     return uploader
 
 

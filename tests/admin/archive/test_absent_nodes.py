@@ -13,9 +13,9 @@ import pytest
 
 from ironkv.admin.archive import shards, source
 from ironkv.admin.archive.bucket import Bucket
+from ironkv.admin.archive.maintenance import RetentionPolicy
 from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.source import NodeError, Source
-from ironkv.admin.archive.upkeep import Policy
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.admin.archive.helpers import at_owner, mark_of, start_uploader
 
@@ -92,7 +92,7 @@ def test_uploader_leaves_old_nodes_that_still_answer(tmp_path: Path, monkeypatch
         )
         archive = Archive(Bucket(url, create=True))
         uploaders = shards.Uploaders(
-            archive, [first.access], lambda seeds, name: Source(seeds, shard=name), Policy()
+            archive, [first.access], lambda seeds, name: Source(seeds, shard=name), RetentionPolicy()
         )
         with closing(uploaders), ThreadPoolExecutor() as pool:
             running = pool.submit(uploaders.run, 0.05)

@@ -14,8 +14,8 @@ import pytest
 from ironkv.admin.archive import objects
 from ironkv.admin.archive.bucket import Bucket
 from ironkv.admin.archive.catalog import Point
+from ironkv.admin.archive.maintenance import RetentionPolicy
 from ironkv.admin.archive.objects import Archive, stamp_of
-from ironkv.admin.archive.upkeep import Policy
 from ironkv.errors import Fault
 from ironkv.state.machine import entry_codec
 from ironkv.storage.snapshots.store import Manifest
@@ -46,15 +46,15 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Sample:
     with Server() as node, node.connect() as client, pytest.MonkeyPatch.context() as patch:
         patch.setattr(objects, "OBJECT_BYTES", 200)
         client.call("SET", "counter", 0)
-        with closing(uploader_of(f"file://{path}", node, Policy(snapshot_every_s=0))) as uploader:
+        with closing(uploader_of(f"file://{path}", node, RetentionPolicy(snapshot_every_s=0))) as uploader:
             catch_up(uploader)
             for number in range(6):
                 client.call("MSET", f"key{number}", number, "last", number)
                 client.call("INCR", "counter")
                 catch_up(uploader)
                 if number == 2:
-                    patch.setattr(uploader.upkeep, "_join_segments", lambda *_: None)
-                    assert uploader.upkeep.do_chores(0) == []
+                    patch.setattr(uploader.maintenance, "_join_segments", lambda *_: None)
+                    assert uploader.maintenance.do_chores(0) == []
             assert uploader.position is not None
             uploader.archive.describe(uploader.position.entry)
         return Sample(path, state_of(node))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.cli.online import backup_shards, import_target
+from ironkv.cli.online import backup, import_target
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for
@@ -73,8 +73,8 @@ def import_keys(node: Node, path: Path) -> None:
 def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(import_target, "WHOLE_MAX", 50)
     flaws = ["so the snapshots are repeated"]
-    flaw_of = backup_shards.flaw_of
-    monkeypatch.setattr(backup_shards, "flaw_of", lambda files: flaws.pop() if flaws else flaw_of(files))
+    flaw_of = backup.flaw_of
+    monkeypatch.setattr(backup, "flaw_of", lambda files: flaws.pop() if flaws else flaw_of(files))
     url = f"file://{tmp_path}/archive"
 
     def archived() -> list[str]:

@@ -18,12 +18,12 @@ import pyrage
 import pytest
 import trustme
 
-from ironkv.admin.archive import source, upkeep
+from ironkv.admin.archive import maintenance, source
 from ironkv.admin.archive.bucket import Bucket, Unavailable
 from ironkv.admin.archive.catalog import Catalog, Point, Segment, shown_time
 from ironkv.admin.archive.encryption import encrypting
+from ironkv.admin.archive.maintenance import DAY_MS, HOUR_MS, RetentionPolicy
 from ironkv.admin.archive.objects import Archive
-from ironkv.admin.archive.upkeep import DAY_MS, HOUR_MS, Policy
 from ironkv.admin.archive.uploader import Uploader
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster, Node, Server, wait_for
@@ -180,7 +180,7 @@ def test_idle_cluster_writes_nothing_and_small_segments_are_joined(
         end = before.ranges[0].end
         reading = Archive(Bucket(url)).entries(before, begin.entry, end.entry)
         indexes = [next(reading).index]
-        assert uploader.upkeep.do_chores(end.time_ms + 2 * HOUR_MS) == []
+        assert uploader.maintenance.do_chores(end.time_ms + 2 * HOUR_MS) == []
         assert len(catalog_of(url).segments) <= 2
         assert indexes + [entry.index for entry in reading] == [*range(begin.entry + 1, end.entry + 1)]
     assert_restores_the_node(url, node)
@@ -188,8 +188,8 @@ def test_idle_cluster_writes_nothing_and_small_segments_are_joined(
 
 def test_two_uploaders_do_no_harm(url: str, node: Server, client: Client) -> None:
     with (
-        closing(uploader_of(url, node, Policy(0))) as one,
-        closing(uploader_of(url, node, Policy(0))) as other,
+        closing(uploader_of(url, node, RetentionPolicy(0))) as one,
+        closing(uploader_of(url, node, RetentionPolicy(0))) as other,
     ):
         for number in range(12):
             client.call("INCR", "a")
@@ -200,7 +200,7 @@ def test_two_uploaders_do_no_harm(url: str, node: Server, client: Client) -> Non
         catch_up(other)
         assert_restores_the_node(url, node)
         for uploader in (one, other):
-            assert uploader.upkeep.do_chores(1 << 42) == []
+            assert uploader.maintenance.do_chores(1 << 42) == []
     assert len(catalog_of(url).segments) <= 4
     assert_restores_the_node(url, node)
 
@@ -236,7 +236,7 @@ def test_lost_and_damaged_objects_are_noticed_while_it_runs(
             client.call("INCR", "a")
             catch_up(uploader)
         shutil.rmtree(tmp_path / "archive" / "snapshots")
-        assert uploader.upkeep.do_chores(0) == []
+        assert uploader.maintenance.do_chores(0) == []
         assert "has lost objects" in caplog.text
         for _ in range(5):
             catch_up(uploader)
@@ -244,7 +244,7 @@ def test_lost_and_damaged_objects_are_noticed_while_it_runs(
         catch_up(uploader)
         damaged = sorted((tmp_path / "archive" / "log").iterdir())[-3]
         damaged.write_bytes(b"junk")
-        assert uploader.upkeep.do_chores(1 << 42) == []
+        assert uploader.maintenance.do_chores(1 << 42) == []
         assert f"{damaged.name} is damaged" in caplog.text
     assert restore(url, tmp_path / "new").json["digest"] == state_of(node).digest.hex()
 
@@ -252,18 +252,18 @@ def test_lost_and_damaged_objects_are_noticed_while_it_runs(
 def test_old_objects_are_deleted_but_every_kept_point_stays(
     url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with closing(uploader_of(url, node, Policy(0, keep_days=1))) as uploader:
+    with closing(uploader_of(url, node, RetentionPolicy(0, keep_days=1))) as uploader:
         for _ in range(3):
             catch_up(uploader)
             assert uploader.position is not None
             wait_until_after(client, uploader.position.time_ms + 1)
             client.call("INCR", "a")
             catch_up(uploader)
-            assert uploader.upkeep.do_chores(1 << 42) == [], "a clock that is far ahead"
+            assert uploader.maintenance.do_chores(1 << 42) == [], "a clock that is far ahead"
         points = [each.point for each in catalog_of(url).snapshots]
         assert len(points) == 4
-        monkeypatch.setattr(upkeep, "DAY_MS", points[3].time_ms - points[2].time_ms + 1)
-        assert uploader.upkeep.do_chores(points[3].time_ms + DAY_MS) == []
+        monkeypatch.setattr(maintenance, "DAY_MS", points[3].time_ms - points[2].time_ms + 1)
+        assert uploader.maintenance.do_chores(points[3].time_ms + DAY_MS) == []
     catalog = catalog_of(url)
     assert [each.point for each in catalog.snapshots] == points[1:]
     assert catalog.segments[0].end.entry > points[1].entry
@@ -273,16 +273,16 @@ def test_old_objects_are_deleted_but_every_kept_point_stays(
 def test_objects_before_a_damaged_snapshot_are_kept(
     url: str, node: Server, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with closing(uploader_of(url, node, Policy(0, keep_days=1))) as uploader:
+    with closing(uploader_of(url, node, RetentionPolicy(0, keep_days=1))) as uploader:
         catch_up(uploader)
         client.call("INCR", "a")
         catch_up(uploader)
-        assert uploader.upkeep.do_chores(0) == []
+        assert uploader.maintenance.do_chores(0) == []
         (part,) = tmp_path.glob("archive/snapshots/*-periodic-*/*")
         part.write_bytes(b"junk")
-        monkeypatch.setattr(upkeep, "DAY_MS", 0)
+        monkeypatch.setattr(maintenance, "DAY_MS", 0)
         for _ in range(2):
-            assert uploader.upkeep.do_chores(1 << 42) == []
+            assert uploader.maintenance.do_chores(1 << 42) == []
     shutil.rmtree(part.parent)  # as the guide says
     assert_restores_the_node(url, node)
 
@@ -301,13 +301,13 @@ def test_archive_may_be_a_mount_point(url: str, node: Server, client: Client, tm
 def test_lack_of_temporary_space_is_named_and_stops_no_entry(
     url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with closing(uploader_of(url, node, Policy(0))) as uploader:
+    with closing(uploader_of(url, node, RetentionPolicy(0))) as uploader:
         catch_up(uploader)
         monkeypatch.setattr(source, "TemporaryFile", lambda prefix: open("/dev/full", "wb"))  # noqa: SIM115
         for _ in range(2):
             client.call("INCR", "a")
             catch_up(uploader)
-            (error,) = uploader.upkeep.do_chores(0)
+            (error,) = uploader.maintenance.do_chores(0)
             assert "TMPDIR" in str(error)
     assert_restores_the_node(url, node)
 
@@ -362,7 +362,7 @@ def test_empty_restored_or_set_back_cluster_cannot_write_to_the_archive(url: str
 def test_uploader_never_stops_without_a_word(url: str, node: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """litestream#1083."""
     with closing(uploader_of(url, node)) as uploader:
-        monkeypatch.setattr(uploader.upkeep, "do_chores", lambda now_ms: 1 // 0)
+        monkeypatch.setattr(uploader.maintenance, "do_chores", lambda now_ms: 1 // 0)
         with pytest.raises(ZeroDivisionError):
             uploader.run(0.01)
 
@@ -370,7 +370,7 @@ def test_uploader_never_stops_without_a_word(url: str, node: Server, monkeypatch
 def test_bucket_that_fails_a_snapshot_gets_it_later(
     url: str, node: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upkeep, "RETRY_S", 0.0)
+    monkeypatch.setattr(maintenance, "RETRY_S", 0.0)
     with closing(uploader_of(url, node)) as uploader:
         bucket = uploader.archive.bucket
         failures = [Unavailable("away")] * 2

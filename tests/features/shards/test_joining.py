@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import mapped
-from ironkv.cli.online.shard_checks import NodeAccess, access_differences
+from ironkv.cli.online.shard_requirements import NodeAccess, access_differences
 from ironkv.config import access
 from ironkv.config.settings import Settings
 from ironkv.config.validation import keys

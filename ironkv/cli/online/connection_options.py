@@ -119,7 +119,7 @@ def add_tls_options(option: Callable[..., object]) -> None:
     option("--key", metavar="FILE", help="private key of the client certificate")
 
 
-def access(options: argparse.Namespace) -> Access:
+def access_from(options: argparse.Namespace) -> Access:
     """Return the access that the parsed options describe. Raises Refused, OSError."""
     given = argparse.Namespace(**{**DEFAULTS, **vars(options)})
     password = given.password

@@ -8,10 +8,10 @@ from typing import Final
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
-from ironkv.admin.client.shards import Shard, Status, status_of
+from ironkv.admin.client.shards import ShardInfo, ShardingStatus, status_of
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus
 from ironkv.admin.diagnosis.shard_checks import AllShards
-from ironkv.cli.online.node_status import ANSWER_S, ask_node
+from ironkv.cli.online.node_queries import ANSWER_S, ask_node
 
 AT_ONCE: Final = 64
 """Maximum number of nodes that are queried at the same time."""
@@ -33,7 +33,7 @@ def read_shards(
         return None
     known: dict[str, Sequence[NodeStatus]] = {own: nodes}
 
-    def read(shards: Sequence[Shard]) -> None:
+    def read(shards: Sequence[ShardInfo]) -> None:
         with ThreadPoolExecutor(AT_ONCE) as pool:
             asked = {
                 shard.name: [
@@ -58,7 +58,7 @@ def read_shards(
     return AllShards(status, {**{each.name: known[each.name] for each in status.shards}, own: nodes})
 
 
-def _status(access: Access, nodes: Sequence[NodeStatus]) -> Status:
+def _status(access: Access, nodes: Sequence[NodeStatus]) -> ShardingStatus:
     """Ask the nodes of one shard for SHARDS STATUS, the best informed first. Raises Unreachable."""
     why = "no node answers"
     able = [node for node in nodes if "shard_name" in node.info]

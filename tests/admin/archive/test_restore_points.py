@@ -9,7 +9,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from ironkv.admin.archive.cuts import Excerpt, State, choose
+from ironkv.admin.archive.restore_points import LogExcerpt, ShardState, choose
 from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, bits_of
 from ironkv.state.tables.sharding import ImportState, Sharding
 from tests.profiles import scaled
@@ -95,19 +95,19 @@ class Run:
                 self.begins[slot].append(self.now)
         self.stages[sharding.name].append(Stage(sharding, periods | (arrived or {})))
 
-    def excerpt(self, name: str, first: int, cut: int) -> Excerpt:
+    def excerpt(self, name: str, first: int, cut: int) -> LogExcerpt:
         stages = self.stages[name]
-        excerpt = Excerpt(stages[first].sharding, State(first, stages[first].sharding))
+        excerpt = LogExcerpt(stages[first].sharding, ShardState(first, stages[first].sharding))
         for entry in range(first + 1, cut + 1):
             excerpt.extend(entry, stages[entry].sharding)
         return excerpt
 
 
-def check(run: Run, excerpts: dict[str, Excerpt], seen: Counter[str], *, is_whole: bool) -> None:
+def check(run: Run, excerpts: dict[str, LogExcerpt], seen: Counter[str], *, is_whole: bool) -> None:
     copies, unsure = choose(excerpts)
     assert sum(each.slots for each in copies) + unsure == bits_of(ALL_SLOTS), "each slot is chosen once"
     assert not (unsure and is_whole)
-    at_cuts = [run.stages[name][excerpt.cut.entry] for name, excerpt in excerpts.items()]
+    at_cuts = [run.stages[name][excerpt.point.entry] for name, excerpt in excerpts.items()]
     seen["unsure"] += bool(unsure)
     for copy, slot in product(copies, MOVING):
         if copy.slots >> slot & 1:
@@ -116,7 +116,7 @@ def check(run: Run, excerpts: dict[str, Excerpt], seen: Counter[str], *, is_whol
             assert min(each.ends for each in at_cuts) <= outdated, "it was outdated before the first cut"
             if is_whole:
                 assert period >= max(each.periods.get(slot, 0) for each in at_cuts), "another copy is newer"
-            if copy.state.entry != excerpts[copy.shard].cut.entry:
+            if copy.state.entry != excerpts[copy.shard].point.entry:
                 seen["released"] += 1
             elif copy.move is not None:
                 seen["frozen" if copy.move.source == copy.shard else "imported"] += 1
@@ -153,6 +153,6 @@ def test_undecided_slots_are_unsure_without_the_other_shard() -> None:
     known = ShardMap(b"a", (Shard("a", b"a", ALL_SLOTS), Shard("b", b"b"))).planned([("b", ((5, 5),))])
     frozen = Sharding("a", b"a", known, is_frozen=True)
     namesake = Sharding("b", b"other", known)
-    excerpts = {"a": Excerpt(frozen, State(1, frozen))}
+    excerpts = {"a": LogExcerpt(frozen, ShardState(1, frozen))}
     assert choose(excerpts).unsure == 1 << 5
-    assert choose({**excerpts, "b": Excerpt(namesake, State(1, namesake))}).unsure == 1 << 5
+    assert choose({**excerpts, "b": LogExcerpt(namesake, ShardState(1, namesake))}).unsure == 1 << 5

@@ -15,7 +15,7 @@ from ironkv.admin.client.shards import wait_for_level
 from ironkv.admin.diagnosis.host_checks import FULL
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.cli import output
-from ironkv.cli.online.node_status import read_status
+from ironkv.cli.online.node_queries import read_status
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import ranges_of, slots_in
@@ -160,7 +160,7 @@ def _proxies(access: Access, node: NodeStatus) -> list[str]:
     return [host.decode() for host in _PROXY.findall(listed)] if isinstance(listed, bytes) else []
 
 
-class Room(NamedTuple):
+class FreeMemory(NamedTuple):
     """Bytes that a node can still take, and the limit behind this number."""
 
     free: int
@@ -168,16 +168,16 @@ class Room(NamedTuple):
     limit: str
 
 
-class Contents(NamedTuple):
+class ShardContents(NamedTuple):
     """Size of a shard's data, and its room for more."""
 
     keys_by_slot: Sequence[int]
     bytes_by_slot: Sequence[float]
-    room: Room | None
+    room: FreeMemory | None
     """Least room among the nodes that answer, because each of them holds all data of the shard."""
 
     @classmethod
-    def read(cls, leader: ClusterClient) -> Contents:
+    def read(cls, leader: ClusterClient) -> ShardContents:
         """Query a shard. Raises Unreachable, ErrorReply."""
         keys_by_slot = [0] * SLOTS
         listed: Any = leader.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, SLOTS - 1)
@@ -186,7 +186,9 @@ class Contents(NamedTuple):
         return cls.of(keys_by_slot, _sizes(leader, keys_by_slot), nodes_of(leader))
 
     @classmethod
-    def of(cls, keys_by_slot: Sequence[int], sizes: Sequence[int], nodes: Sequence[NodeStatus]) -> Contents:
+    def of(
+        cls, keys_by_slot: Sequence[int], sizes: Sequence[int], nodes: Sequence[NodeStatus]
+    ) -> ShardContents:
         """Divide the memory that the nodes have measured among the slots, in proportion to `sizes`."""
         there = [node for node in nodes if not node.why and not node.loading]
         data = min((_counted(node) - node.number("used_memory_startup") for node in there), default=0)
@@ -225,12 +227,12 @@ def _counted(node: NodeStatus) -> int:
     return node.number("used_memory") - max(node.number("mem_not_counted_for_evict"), 0)
 
 
-def _rooms(node: NodeStatus) -> Iterator[Room]:
+def _rooms(node: NodeStatus) -> Iterator[FreeMemory]:
     if (limit := node.number("maxmemory")) > 0:
         highest = import_limit(limit, node.number("used_memory_startup"))
         what = f"the {output.size(highest)} up to which it imports (maxmemory is {output.size(limit)})"
-        yield Room(max(highest - _counted(node), 0), node.id, what)
+        yield FreeMemory(max(highest - _counted(node), 0), node.id, what)
     for field, what in (("host_memory_limit", "container"), ("total_system_memory", "machine")):
         if (limit := node.number(field)) > 0:
             free = max(int(FULL * limit) - node.number("used_memory_rss"), 0)
-            yield Room(free, node.id, f"{FULL:.0%} of the {output.size(limit)} of its {what}")
+            yield FreeMemory(free, node.id, f"{FULL:.0%} of the {output.size(limit)} of its {what}")

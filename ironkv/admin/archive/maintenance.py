@@ -1,7 +1,8 @@
-"""Upkeep: the chores of an archive, in a thread beside the uploader, so that they never delay an entry.
+"""Maintenance of an archive. It runs in a thread beside the uploader, so that it never delays an entry.
 
-Once a minute it lists the archive. It notices lost objects, joins small segments, takes a snapshot if one is
-due, and deletes what is too old. Each step is safe if the process is killed, or if another one does the same.
+Once a minute, the thread lists the archive. It notices lost objects, joins small segments, takes a snapshot
+if one is due, and deletes what the retention policy no longer needs. Each step is safe if the process is
+killed, or if another uploader does the same.
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ LOG_BYTES_MIN: Final = 64 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class RetentionPolicy:
+    """How often an archive gets a snapshot, and how long it keeps its objects."""
+
     snapshot_every_s: float = 86_400.0
     keep_days: int = 7
     """Days for which every point can be restored; 0: for ever."""
@@ -56,10 +59,12 @@ def persistently(request: Callable[[], None], stopping: threading.Event) -> None
     raise Stopped
 
 
-class Upkeep:
-    """Chores of one archive."""
+class ArchiveMaintenance:
+    """The periodic tasks of one archive, and their thread."""
 
-    def __init__(self, archive: Archive, source: Source, policy: Policy, stopping: threading.Event) -> None:
+    def __init__(
+        self, archive: Archive, source: Source, policy: RetentionPolicy, stopping: threading.Event
+    ) -> None:
         self._archive = archive
         self._bucket = archive.bucket
         self.source = source
@@ -74,7 +79,7 @@ class Upkeep:
         self._damaged: set[Segment | Snapshot] = set()
         self._whole: Snapshot | None = None
         """Last snapshot that was read without a fault."""
-        self._thread = threading.Thread(target=self._run, name="upkeep", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="maintenance", daemon=True)
         self._error: BaseException | None = None
 
     def start(self) -> None:
@@ -100,7 +105,7 @@ class Upkeep:
         try:
             while not self._stopping.is_set():
                 for error in self.do_chores(time.time_ns() // 1_000_000):
-                    log.warning("upkeep has failed, and is repeated in a minute: %s", error)
+                    log.warning("maintenance has failed, and is repeated in a minute: %s", error)
                 self._stopping.wait(EVERY_S)
         except Stopped:
             pass

@@ -1,12 +1,13 @@
-"""Cuts: which shard's copy of each slot a restore takes, when each shard is cut at its own point.
+"""Restore points: which shard's copy of each slot a restore takes.
 
-Between two cuts a slot may have moved. Then both shards have its keys, or the source has released it while
-the target's cut precedes the import. A restore takes the newest complete copy. If a shard has released the
-slot, that may be the copy which it had just before. A frozen slot takes no write, so this copy is the one
+Each shard is restored to a point in its own log, and these points are not at exactly the same moment. A slot
+may have moved in between. Then both shards have its keys. Or neither has: the source has released the slot,
+and the target's point precedes the import. A restore takes the newest complete copy. If a shard has released
+the slot, that may be the copy which it had just before. A frozen slot takes no write, so this copy is the one
 that the target was to receive.
 
-The chosen copy is the slot's true state at some moment between the first and the last cut. If the known
-states cannot prove that, the slot is *unsure*. This module does no I/O.
+The chosen copy is the slot's true state at some moment between the first and the last point. If the known
+states cannot prove that, the slot is *unsure*, and the restore is refused. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from ironkv.state.tables.shard_map import ALL_SLOTS, Move, ShardMap, bits_of
 from ironkv.state.tables.sharding import Sharding
 
 
-class State(NamedTuple):
+class ShardState(NamedTuple):
     """Place of a shard in its cluster after an entry of its log."""
 
     entry: int
@@ -27,31 +28,31 @@ class State(NamedTuple):
 
 
 @dataclass(slots=True)
-class Excerpt:
-    """What is known of one shard's log, without a gap from `earliest` to `cut`."""
+class LogExcerpt:
+    """What is known of one shard's log, without a gap from `earliest` to the restore `point`."""
 
     earliest: Sharding
-    cut: State
-    releases: list[tuple[State, int]] = field(default_factory=list)
+    point: ShardState
+    releases: list[tuple[ShardState, int]] = field(default_factory=list)
     """Last state before each loss of slots, with these slots."""
 
     def extend(self, entry: int, sharding: Sharding) -> None:
-        """Move the cut to the next entry."""
-        before = self.cut.sharding
+        """Move the restore point to the next entry."""
+        before = self.point.sharding
         if sharding.map is not before.map and (lost := before.owned_bits & ~sharding.owned_bits):
-            self.releases.append((self.cut, lost))
-        self.cut = State(entry, sharding)
+            self.releases.append((self.point, lost))
+        self.point = ShardState(entry, sharding)
 
-    def prepend(self, earlier: Excerpt) -> None:
+    def prepend(self, earlier: LogExcerpt) -> None:
         """Add an excerpt that ends where this one begins."""
         self.earliest = earlier.earliest
         self.releases = earlier.releases + self.releases
 
 
-class Copy(NamedTuple):
+class SlotCopy(NamedTuple):
     """All keys of some slots, as a shard had them in a state."""
 
-    state: State
+    state: ShardState
     slots: int
     move: Move | None = None
     """Move for which the slots are frozen or imported; None if they are served."""
@@ -61,18 +62,18 @@ class Copy(NamedTuple):
         return self.state.sharding.name
 
 
-class Choice(NamedTuple):
+class ChosenCopies(NamedTuple):
     """Copies that share no slot, and the remaining slots."""
 
-    copies: list[Copy]
+    copies: list[SlotCopy]
     unsure: int
 
 
-def choose(excerpts: Mapping[str, Excerpt]) -> Choice:
+def choose(excerpts: Mapping[str, LogExcerpt]) -> ChosenCopies:
     """Return the newest copy of each slot. The excerpts are of one cluster, by the names of the shards."""
     copies = [copy for excerpt in excerpts.values() for copy in _copies(excerpt)]
     imported = [each.move for each in copies if each.move is not None and each.move.target == each.shard]
-    chosen: list[Copy] = []
+    chosen: list[SlotCopy] = []
     left = bits_of(ALL_SLOTS)
     unsure = 0
     # Versions order the copies, because a slot has one owner in each. Only within a move they do not.
@@ -86,32 +87,32 @@ def choose(excerpts: Mapping[str, Excerpt]) -> Choice:
             chosen.append(copy._replace(slots=slots))
         else:
             unsure |= slots
-    return Choice(chosen, unsure | left)
+    return ChosenCopies(chosen, unsure | left)
 
 
-def rank(known: ShardMap, excerpts: Mapping[str, Excerpt]) -> tuple[bool, int]:
+def rank(known: ShardMap, excerpts: Mapping[str, LogExcerpt]) -> tuple[bool, int]:
     """Return a key by which newer maps sort later.
 
     If the first shard was set back, it has counted some versions twice. No shard has followed it from a map
     that it had lost, so such a map is the newer one, whatever the versions say.
     """
-    cuts = (each.cut.sharding for each in excerpts.values())
-    first = next((each for each in cuts if each.is_first), None)
+    states = (each.point.sharding for each in excerpts.values())
+    first = next((each for each in states if each.is_first), None)
     is_lost = first is not None and first.has_had(known.version, known.digest) is False
     return is_lost, known.version
 
 
-def _copies(excerpt: Excerpt) -> Iterator[Copy]:
+def _copies(excerpt: LogExcerpt) -> Iterator[SlotCopy]:
     for state, slots in excerpt.releases:
-        yield Copy(state, slots, state.sharding.move)
-    sharding = excerpt.cut.sharding
+        yield SlotCopy(state, slots, state.sharding.move)
+    sharding = excerpt.point.sharding
     undecided = bits_of(sharding.move.slots) if sharding.move is not None and sharding.is_undecided else 0
-    yield Copy(excerpt.cut, sharding.owned_bits & ~undecided)
+    yield SlotCopy(excerpt.point, sharding.owned_bits & ~undecided)
     if undecided:
-        yield Copy(excerpt.cut, undecided, sharding.move)
+        yield SlotCopy(excerpt.point, undecided, sharding.move)
 
 
-def _is_newest(copy: Copy, excerpts: Mapping[str, Excerpt]) -> bool:
+def _is_newest(copy: SlotCopy, excerpts: Mapping[str, LogExcerpt]) -> bool:
     """Return False if the other shard of a move may have served the slots before its excerpt begins."""
     move = copy.move
     known = copy.state.sharding.map
