@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli.online import shard_plan
-from ironkv.cli.online.shard_plan import Owners, SlotTransfer
+from ironkv.cli.online.shard_plan import Owners, PlannedTransfer
 from ironkv.cli.online.shard_requirements import ShardContents
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.shard_map import bits_of, format_slots
@@ -28,7 +28,7 @@ def maps(draw: st.DrawFn) -> Owners:
     return owners
 
 
-def sizes_after(before: Owners, transfers: list[SlotTransfer]) -> dict[str, int]:
+def sizes_after(before: Owners, transfers: list[PlannedTransfer]) -> dict[str, int]:
     assert all(each.slots and not each.slots & ~before[each.source] for each in transfers)
     assert not {each.source for each in transfers} & {each.target for each in transfers}
     sizes = {name: slots.bit_count() for name, slots in shard_plan.after(before, transfers).items()}

@@ -28,11 +28,12 @@ SSH = """\
 import sys
 from pathlib import Path
 from ironkv.testing import surroundings, wait_for
-from ironkv.admin.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, NodeFileSettings
 name, *command = sys.argv[1:]
 assert command == ["systemctl", "restart", f"ironkv@{{name}}"], command
 directory = Path({directory!r})
-node = Node(Settings.read(directory / "config" / f"{{name}}.toml"), directory, environment=surroundings())
+settings = NodeFileSettings.read(directory / "config" / f"{{name}}.toml")
+node = Node(settings, directory, environment=surroundings())
 assert node.stop(), "it did not run"
 node.start()
 wait_for(lambda: (facts := node.facts()) is not None and facts.all["loading"] == "0", "it serves")

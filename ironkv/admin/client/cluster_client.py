@@ -89,7 +89,7 @@ class ClusterClient:
     other shards. That also works through a proxy, if the leader's address cannot be reached from here, and
     for a user who may not run RAFT STATUS.
 
-    `patience_s` limits the search of each call, and `answer_s` the wait for each reply. With a patience of 0,
+    `patience_s` limits the search of each call, and `answer_s` the wait for each reply. With `patience_s=0`,
     a call asks each known node once, and sends its commands once.
     """
 
@@ -163,7 +163,7 @@ class ClusterClient:
         commands that error is raised, and `outcome_of` recognizes it. A caller that then begins again passes
         the same `attempts`, so that the lost leaders are still counted.
 
-        Raises NoLeader when the patience is over, and ErrorReply if two leaders were lost or a node refuses
+        Raises NoLeader after `patience_s`, and ErrorReply if two leaders were lost or a node refuses
         RAFT STATUS or SELECT. Raises OSError or ProtocolFault if the first node of all cannot be used.
         """
         attempts = attempts or CommandAttempts()

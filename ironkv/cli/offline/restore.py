@@ -26,8 +26,8 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.restore_steps import (
     NEWEST,
     Limit,
-    LogSection,
     NewShard,
+    ReplaySection,
     replay,
     sections_of_archive,
     with_journal,
@@ -116,7 +116,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> LogSection:
+def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> ReplaySection:
     """Open the backup or the archive of one shard, and the journal. Raises Refused, Fault, OSError."""
     keys = backups.identities(options)
     if isinstance(options.file, str):
@@ -125,7 +125,7 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Lo
         for problem in catalog.problems():  # none of them concerns this point
             print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
     else:
-        section = LogSection(partial(backups.opened, options.file, keys))
+        section = ReplaySection(partial(backups.opened, options.file, keys))
     # The header is needed now, and standard input cannot be opened a second time.
     assert callable(section.start)
     backup = stack.enter_context(section.start())
@@ -140,7 +140,7 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Lo
     return section
 
 
-def _plan(options: argparse.Namespace, section: LogSection) -> NewShard:
+def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     """Return the new cluster for one log. If it is the log of a shard, the options say what it becomes."""
     if not (options.rejoin or options.unsharded):
         refuse_shard = partial(one_shard.check, options=options)

@@ -31,8 +31,8 @@ from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.cli.offline.restore_steps import (
     NEWEST,
     Limit,
-    LogSection,
     NewShard,
+    ReplaySection,
     replay,
     section_of_directory,
     sections_of_archive,
@@ -57,7 +57,7 @@ class ShardLog(NamedTuple):
 
     where: str
     """Path or URL, for messages."""
-    sections: list[LogSection]
+    sections: list[ReplaySection]
     """Sections without a gap, oldest first. The last one ends at the shard's restore point."""
     warning: str = ""
 
@@ -164,7 +164,7 @@ def _of_folder(folder: Path, keys: Keys, stack: ExitStack) -> list[ShardLog]:
         if path.is_dir():
             section = section_of_directory(stack.enter_context(OfflineNode(path)))
         else:
-            section = LogSection(partial(backups.opened, path, keys))
+            section = ReplaySection(partial(backups.opened, path, keys))
         logs.append(ShardLog(str(path), [section]))
     return logs
 
@@ -209,7 +209,7 @@ def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> ShardLog:
 # -- choosing
 
 
-def _survey(section: LogSection, report: Report) -> tuple[StateMachine, restore_points.LogExcerpt | None]:
+def _survey(section: ReplaySection, report: Report) -> tuple[StateMachine, restore_points.LogExcerpt | None]:
     """Replay a section. Return its last state, and which slots the shard has owned; None without shards."""
     excerpt: restore_points.LogExcerpt | None = None
 

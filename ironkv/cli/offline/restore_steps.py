@@ -46,7 +46,7 @@ NEWEST: Final = Limit()
 # -- reading
 
 
-class LogSection(NamedTuple):
+class ReplaySection(NamedTuple):
     """Part of a shard's log: a state, and the entries after it."""
 
     start: OpenBackup | OfflineNode
@@ -58,23 +58,23 @@ class LogSection(NamedTuple):
     entries: Callable[[], Iterable[Entry]] = tuple
 
 
-def section_of_directory(node: OfflineNode) -> LogSection:
+def section_of_directory(node: OfflineNode) -> ReplaySection:
     """Return all entries of a stopped node. The unconfirmed ones become committed, as in `ironkv recover`."""
     if node.journal.hard is not None and node.journal.hard.recovering:
         raise Refused(f"{node.path} is recovering and lacks entries: use another node's directory")
     first, last = node.reach
-    return LogSection(node, first, last, partial(node.entries, first + 1, last))
+    return ReplaySection(node, first, last, partial(node.entries, first + 1, last))
 
 
-def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> list[LogSection]:
+def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> list[ReplaySection]:
     """Return a section for each snapshot up to a point, oldest first and without a gap. Raises OutOfReach."""
     newest, last = catalog.plan(*limit)
     snapshots = next(one.snapshots for one in catalog.ranges if newest in one.snapshots)
     snapshots = snapshots[: snapshots.index(newest) + 1]
 
-    def section(snapshot: Snapshot, last: int) -> LogSection:
+    def section(snapshot: Snapshot, last: int) -> ReplaySection:
         first = snapshot.point.entry
-        return LogSection(
+        return ReplaySection(
             lambda: nullcontext(archive.backup(snapshot)),
             first,
             last,
@@ -85,7 +85,7 @@ def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> lis
     return [*map(section, snapshots, ends)]
 
 
-def with_journal(backup: LogSection, header: Header, node: OfflineNode, limit: Limit) -> LogSection:
+def with_journal(backup: ReplaySection, header: Header, node: OfflineNode, limit: Limit) -> ReplaySection:
     """Return a backup with the committed entries of a stopped node that follow it. Raises Refused."""
     manifest = header.manifest
     journal = node.journal
@@ -106,7 +106,7 @@ def with_journal(backup: LogSection, header: Header, node: OfflineNode, limit: L
         raise Refused(f"{node.path} is committed only up to {node.committed}: {limit.entry} is out of reach")
     last = min(limit.entry, node.committed)
     entries = partial(node.entries, manifest.index + 1, last)
-    return LogSection(backup.start, manifest.index, last, lambda: _until(entries(), limit))
+    return ReplaySection(backup.start, manifest.index, last, lambda: _until(entries(), limit))
 
 
 def _until(entries: Iterable[Entry], limit: Limit) -> Iterator[Entry]:
@@ -114,7 +114,7 @@ def _until(entries: Iterable[Entry], limit: Limit) -> Iterator[Entry]:
 
 
 def replay(
-    section: LogSection,
+    section: ReplaySection,
     report: Report,
     last: int = UNLIMITED,
     on_state: Callable[[StateMachine], None] = lambda machine: None,
@@ -153,7 +153,7 @@ class NewShard(NamedTuple):
     """Its `cluster.name`."""
     nodes: dict[str, Path]
     """Directory of each node by its id."""
-    state: LogSection | MakeState
+    state: ReplaySection | MakeState
     """A section whose last state is taken as it is, or a function that makes the state."""
     joinable: bool = False
     """Whether a single node is to be a cluster that other nodes can join."""
@@ -190,9 +190,9 @@ def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShar
     return written
 
 
-def _make_snapshot(state: LogSection | MakeState, path: Path, report: Report) -> Manifest:
+def _make_snapshot(state: ReplaySection | MakeState, path: Path, report: Report) -> Manifest:
     """Write a state as the only snapshot of a new LMDB environment in `path`."""
-    if not isinstance(state, LogSection):
+    if not isinstance(state, ReplaySection):
         machine, term = state(report)
     elif state.last > state.first or isinstance(state.start, OfflineNode):
         machine, term = replay(state, report)

@@ -21,7 +21,7 @@ from ironkv.admin.client.shards import ShardingStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import shard_plan, shard_requirements
-from ironkv.cli.online.shard_plan import SlotTransfer
+from ironkv.cli.online.shard_plan import PlannedTransfer
 from ironkv.cli.online.shard_requirements import ShardContents
 from ironkv.state.tables.shard_map import bits_of, format_slots
 
@@ -150,10 +150,10 @@ class Change:
         self.earlier = shard_plan.under_way(self.status)
         self.owners = shard_plan.after(shard_plan.owners(self.status), self.earlier)
         """Owners once the moves under way have ended."""
-        self.transfers: Sequence[SlotTransfer] = ()
+        self.transfers: Sequence[PlannedTransfer] = ()
         self._contents: dict[str, ShardContents] = {}
 
-    def plan(self, transfers: Sequence[SlotTransfer]) -> None:
+    def plan(self, transfers: Sequence[PlannedTransfer]) -> None:
         """Show the transfers. Raises Refused if a shard is down or lost, or a target lacks memory."""
         self.transfers = transfers
         if self.status.moves:
@@ -252,7 +252,7 @@ class Change:
             ):
                 raise
 
-    def _watch(self, transfers: Sequence[SlotTransfer]) -> ShardingStatus:
+    def _watch(self, transfers: Sequence[PlannedTransfer]) -> ShardingStatus:
         """Report the progress until none of these slots moves. Raises Refused if some have not arrived."""
         slots = _slots_of(transfers)
         with output.progress(self._options.quiet) as report:
@@ -268,14 +268,14 @@ class Change:
         return status
 
 
-def _slots_of(transfers: Sequence[SlotTransfer]) -> int:
+def _slots_of(transfers: Sequence[PlannedTransfer]) -> int:
     slots = 0
     for each in transfers:
         slots |= each.slots
     return slots
 
 
-def _missing(owners: shard_plan.Owners, transfers: Sequence[SlotTransfer]) -> int:
+def _missing(owners: shard_plan.Owners, transfers: Sequence[PlannedTransfer]) -> int:
     """Return the number of slots that their targets do not own."""
     return sum((each.slots & ~owners.get(each.target, 0)).bit_count() for each in transfers)
 

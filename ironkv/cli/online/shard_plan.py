@@ -13,7 +13,7 @@ Owners: TypeAlias = Mapping[str, int]
 """Slots of each shard by its name, in the order of the map."""
 
 
-class SlotTransfer(NamedTuple):
+class PlannedTransfer(NamedTuple):
     """Slots that go from one shard to another. The cluster divides them into moves."""
 
     source: str
@@ -25,15 +25,15 @@ def owners(status: ShardingStatus) -> Owners:
     return {shard.name: bits_of(shard.slots) for shard in status.shards}
 
 
-def under_way(status: ShardingStatus) -> list[SlotTransfer]:
+def under_way(status: ShardingStatus) -> list[PlannedTransfer]:
     """Return the moves of a status, with one transfer for each source and target."""
     pairs: dict[tuple[str, str], int] = {}
     for move in status.moves:
         pairs[move.source, move.target] = pairs.get((move.source, move.target), 0) | bits_of(move.slots)
-    return [SlotTransfer(*pair, slots) for pair, slots in pairs.items()]
+    return [PlannedTransfer(*pair, slots) for pair, slots in pairs.items()]
 
 
-def after(before: Owners, transfers: Sequence[SlotTransfer]) -> Owners:
+def after(before: Owners, transfers: Sequence[PlannedTransfer]) -> Owners:
     """Return the owners once these transfers have ended."""
     result = dict(before)
     for source, target, slots in transfers:
@@ -42,14 +42,14 @@ def after(before: Owners, transfers: Sequence[SlotTransfer]) -> Owners:
     return result
 
 
-def even(before: Owners) -> list[SlotTransfer]:
+def even(before: Owners) -> list[PlannedTransfer]:
     """Return the transfers of the fewest slots after which no shard has two more than another."""
     share, rest = divmod(SLOTS, len(before))
     largest_first = sorted(before, key=lambda name: -before[name].bit_count())
     return _to_sizes(before, {name: share + (rank < rest) for rank, name in enumerate(largest_first)})
 
 
-def emptied(before: Owners, name: str) -> list[SlotTransfer]:
+def emptied(before: Owners, name: str) -> list[PlannedTransfer]:
     """Return the transfers that give all slots of one shard to the smallest of the others."""
     sizes = {each: slots.bit_count() for each, slots in before.items() if each != name}
     for _ in range(before[name].bit_count()):
@@ -57,16 +57,16 @@ def emptied(before: Owners, name: str) -> list[SlotTransfer]:
     return _to_sizes(before, {**sizes, name: 0})
 
 
-def moved(before: Owners, slots: int, target: str) -> list[SlotTransfer]:
+def moved(before: Owners, slots: int, target: str) -> list[PlannedTransfer]:
     """Return the transfers that bring these slots to one shard."""
     return [
-        SlotTransfer(name, target, own & slots)
+        PlannedTransfer(name, target, own & slots)
         for name, own in before.items()
         if name != target and own & slots
     ]
 
 
-def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[SlotTransfer]:
+def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[PlannedTransfer]:
     """Return the transfers to these numbers of slots. A shard gives its highest slots, so ranges stay few."""
     lacking = {name: sizes[name] - own.bit_count() for name, own in before.items()}
     transfers = []
@@ -77,5 +77,5 @@ def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[SlotTransfer]:
                 given = spare[: lacking[target]]
                 spare = spare[lacking[target] :]
                 lacking[target] -= len(given)
-                transfers.append(SlotTransfer(source, target, own & bits_of([(given[0], given[-1])])))
+                transfers.append(PlannedTransfer(source, target, own & bits_of([(given[0], given[-1])])))
     return transfers

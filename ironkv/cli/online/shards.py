@@ -299,14 +299,16 @@ def rebalance(options: argparse.Namespace) -> int:
 
 
 def move(options: argparse.Namespace) -> int:
-    def plan(owners: shard_plan.Owners) -> list[shard_plan.SlotTransfer]:
+    def plan(owners: shard_plan.Owners) -> list[shard_plan.PlannedTransfer]:
         return shard_plan.moved(owners, options.slots, _known(options.to, owners))
 
     return _transfer(options, plan, f"{options.to} owns {short(format_slots(options.slots))}")
 
 
 def _transfer(
-    options: argparse.Namespace, plan: Callable[[shard_plan.Owners], list[shard_plan.SlotTransfer]], goal: str
+    options: argparse.Namespace,
+    plan: Callable[[shard_plan.Owners], list[shard_plan.PlannedTransfer]],
+    goal: str,
 ) -> int:
     with _first(options) as first:
         change = Change(options, first)
