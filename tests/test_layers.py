@@ -7,6 +7,7 @@ only the type checker sees do not count for these rules, but they do for cycles.
 from __future__ import annotations
 
 import ast
+import re
 import sys
 from collections.abc import Mapping
 from functools import cache
@@ -94,6 +95,8 @@ CYCLE_MAX = 3
 """Maximum files that import each other, imports for types included."""
 PROTOCOL_MAX = 15
 """Maximum members of a protocol."""
+SHARED_NAMES_MAX = 25
+"""Maximum class names that occur in several files."""
 
 # Pure: no I/O, no clock, no awaiting. C code that only computes is allowed.
 PURE = (
@@ -184,6 +187,16 @@ def test_modules_are_found() -> None:
 
 def test_there_are_few_packages() -> None:
     assert len(list(PACKAGE.glob("*/__init__.py"))) <= PACKAGES_MAX
+
+
+def test_few_class_names_occur_in_several_files() -> None:
+    """A name with several meanings misleads readers and searches. A leading underscore does not help."""
+    files: dict[str, set[str]] = {}
+    for path in modules():
+        for name in re.findall(r"^ *class _?(\w+)[(:\[]", path.read_text(), re.MULTILINE):
+            files.setdefault(name, set()).add(name_of(path))
+    shared = {name: sorted(found) for name, found in files.items() if len(found) > 1}
+    assert len(shared) <= SHARED_NAMES_MAX, shared
 
 
 def test_imports_point_one_way() -> None:
