@@ -8,20 +8,20 @@ https://redis.io/docs/latest/develop/use/keyspace-notifications/
 from __future__ import annotations
 
 from ironkv.features.pubsub.pubsub import PubSub
-from ironkv.resp.keyspace_events import ALL
+from ironkv.resp.keyspace_events import ALL, UNANNOUNCED
 from ironkv.resp.positions import EVENTS
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.observers import EVERY_KEY, Observer
 from ironkv.state.types.value_types import CLASS_OF
 
 
-class Notifications(Feature):
+class Notifications(Feature, Observer):
     """Publisher of keyspace events."""
 
     def __init__(self, server: Server, pubsub: PubSub) -> None:
         super().__init__(server)
-        self._listeners = self.group.listeners
         self._pubsub = pubsub
         self._events: frozenset[bytes] = frozenset()
         self._by_key = self._by_event = False
@@ -43,11 +43,13 @@ class Notifications(Feature):
 
     def _connect(self) -> None:
         if self._events and (self._by_key or self._by_event) and self._pubsub.heard:
-            self._listeners.add(self._on_event)
+            self.keyspace.observers.add(self, keys=EVERY_KEY)
         else:
-            self._listeners.remove(self._on_event)
+            self.keyspace.observers.remove(self)
 
-    def _on_event(self, database: Database, event: bytes, key: bytes) -> None:
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        if event == UNANNOUNCED:
+            return  # it must not take a position either: nodes of version 0.3 have no such events
         index = database.keyspace.applied_index
         # Events are counted before they are selected, so that positions do not depend on this node's setting.
         self._part = self._part + 2 if index == self._index else 0

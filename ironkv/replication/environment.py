@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from ironkv.errors import Fault, NotAvailable
 from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
+from ironkv.state.keyspace.observers import Cause
 from ironkv.system import clock
 
 if TYPE_CHECKING:
@@ -83,8 +84,7 @@ class Environment:
 
         def adopt() -> None:
             group.end_hold(group.redirects.no_quorum())  # the thread reads the state that is replaced
-            group.keyspace.adopt(keyspace)
-            group.events.state_replaced()
+            group.keyspace.adopt(keyspace, Cause.SNAPSHOT)
             group.machine.applied = manifest.index
             group.machine.set_suspect(0)
             if manifest.membership[0]:

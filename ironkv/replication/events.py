@@ -8,7 +8,6 @@ from typing import Generic, ParamSpec
 from ironkv.replication.batch import Batch
 from ironkv.replication.peers import wire
 from ironkv.state.commands.table import Args
-from ironkv.state.keyspace.keyspace import Database
 
 P = ParamSpec("P")
 
@@ -35,7 +34,10 @@ class Event(Generic[P]):
 
 
 class GroupEvents:
-    """Events of a group. All of them happen on the event loop."""
+    """Events of a group. All of them happen on the event loop.
+
+    Changes of the state are not among them: the keyspace reports these (`state.keyspace.observers`).
+    """
 
     def __init__(self) -> None:
         self.role_changed: Event[[]] = Event()
@@ -50,10 +52,6 @@ class GroupEvents:
         """`Group.is_serving` may have changed. This can happen while an entry is being applied."""
         self.state_suspect: Event[[]] = Event()
         """The state may differ from that of the other replicas: nothing may rely on it any longer."""
-        self.state_replaced: Event[[]] = Event()
-        """A snapshot has replaced the state, without events for single keys."""
-        self.database_replacing: Event[[Database, Database | None]] = Event()
-        """A command is about to empty a database, or to replace its contents by those of the second one."""
         self.submitted: Event[[Sequence[Args | int], int]] = Event()
         """Writes have joined a batch: (the commands, the database of the first one).
 

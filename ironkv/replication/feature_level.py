@@ -41,7 +41,7 @@ class FeatureLevel(ReplyReceiver):
         if not keyspace.stamp_ms and group.driver.settled:  # no batch was ever logged
             members &= known.keys()
         levels = {member: known.get(member, feature_level.LOWEST) for member in sorted(members)}
-        keyspace.outdated_members = tuple(member for member, level in levels.items() if level < wanted)
+        keyspace.note_outdated_members(member for member, level in levels.items() if level < wanted)
         common = min([wanted, *levels.values()])
         if common > keyspace.feature_level:
             group.submit_item(self, Effects([[FEATURE_LEVEL, common]]), FREE)

@@ -35,7 +35,6 @@ from ironkv.replication.redirects import Redirects
 from ironkv.replication.scheduler import Scheduler
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import Args
-from ironkv.state.keyspace.listeners import Listeners
 from ironkv.state.machine.items import Deferred, Item
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables import feature_level
@@ -85,8 +84,6 @@ class Group:
         self.machine = StateMachine()
         self.machine.on_suspicion = self.events.serving_changed
         self.keyspace = self.machine.keyspace
-        self.keyspace.before_replace = self.events.database_replacing
-        self.listeners = Listeners(self.keyspace)
         self.leading = False
         """Whether this node accepts writes, because it leads as far as it knows."""
         self.loading = True

@@ -30,6 +30,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.directory import DataDirectory
@@ -161,7 +162,7 @@ class Persistence:
         self._request_at = self._busy_until = self._saved_ms = 0.0
         self._started_ms = self._env.wall_ms()
         self._saved_changes = self._begun_changes = 0
-        """Values of `Keyspace.changes` when the newest snapshot began, and when the current one did."""
+        """Values of `counters.changes` when the newest snapshot began, and when the current one did."""
 
     def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
         """Return the fault with advice for the operator about the entry."""
@@ -233,7 +234,7 @@ class Persistence:
         if not self._snapshotting.begin(self._env.driver.applied_term, checked=checked):
             return False
         self.compaction.begun(self._env.steady_ms())
-        self._begun_changes = self._machine.keyspace.changes
+        self._begun_changes = self._machine.keyspace.counters.changes
         log.info("taking a snapshot at entry %d", self._machine.applied)
         self._arm()
         return True
@@ -263,7 +264,7 @@ class Persistence:
         """Encode and decode the state, as a restart from a snapshot would (DEBUG RELOAD)."""
         self._snapshotting.abandon()
         keyspace = self._machine.keyspace
-        keyspace.adopt(slot_codec.reread(keyspace))
+        keyspace.adopt(slot_codec.reread(keyspace), Cause.RELOAD)
 
     def save(self) -> ReplyFuture:
         """Take a snapshot of the applied state. Raises CommandError.
@@ -427,7 +428,7 @@ class Persistence:
         """Note that the state is now that of this snapshot."""
         self.compaction.recovered(manifest.index, self.snapshots.view()["bytes_used"])
         self._saved_ms = manifest.taken_ms
-        self._saved_changes = self._machine.keyspace.changes
+        self._saved_changes = self._machine.keyspace.counters.changes
 
     def _install(self, manifest: Manifest, keyspace: Keyspace) -> None:
         if self._env.install(manifest, keyspace):
@@ -482,7 +483,7 @@ class Persistence:
             saved_s=int(self._saved_ms / 1000),
             last_save_s=int((self._saved_ms or self._started_ms) / 1000),
             error=snapshotting.error,
-            changes_since=self._machine.keyspace.changes - self._saved_changes,
+            changes_since=self._machine.keyspace.counters.changes - self._saved_changes,
             lacking=self.lacking,
             journal_waits=self.writer.full,
         )

@@ -16,6 +16,7 @@ from ironkv.errors import Fault
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import EntryKind
 from ironkv.replication.group import Group
+from ironkv.state.keyspace.observers import Cause
 from ironkv.storage.journal import AFTER_A_LOSS
 from ironkv.storage.snapshots.store import Damaged, Manifest
 from ironkv.system.progress import progress
@@ -88,6 +89,7 @@ class Recovery:
         if newest is not None:
             for done in self._load(newest):
                 yield "loading the snapshot", loaded * done
+            machine.keyspace.report_new_state(Cause.START)
         self._reconcile(newest)
         persistence.members = [machine.membership]
         known = min(max(journal.commit, machine.applied), journal.last_index)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.directory import replacing
 from ironkv.storage.flush import sync_directory
@@ -134,7 +135,7 @@ class StateRefetch:
         if copy.applied != machine.applied or not env.may_replace_state():
             env.run_later(PAUSE_MS, lambda: self._replay(copy))
             return
-        machine.keyspace.adopt(copy.keyspace)
+        machine.keyspace.adopt(copy.keyspace, Cause.REFETCH)
         self._copy = None
         self.active = False
         machine.set_suspect(copy.suspect_index)

@@ -21,5 +21,8 @@ ALL: Final = "g$lshzxetda"
 LETTERS: Final = f"A{ALL}nocKEm"
 """All letters of notify-keyspace-events, in the order in which Redis shows them."""
 
-UNTOUCHED: Final = frozenset((b"xgroup-createconsumer", b"xgroup-delconsumer"))
-"""Events that WATCH ignores: Redis reports them, but does not count the key as modified."""
+UNANNOUNCED: Final = b""
+"""Event for a change that Redis does not announce, such as a BITFIELD that only lengthens its string."""
+
+UNTOUCHED: Final = frozenset((b"xgroup-createconsumer", b"xgroup-delconsumer", UNANNOUNCED))
+"""Events that WATCH and client-side caching ignore, because Redis does not count the key as modified."""

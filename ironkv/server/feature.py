@@ -8,6 +8,7 @@ Any number of features may use these:
     a client's reply    `Client.observe_next_reply`
     settings            `server.live_settings.apply_and_watch`
     periodic work       `group.cron.every`
+    changes of state    `keyspace.observers.add` (`state.keyspace.observers`)
     events              `group.events`, and those of `server.clients`
 
 Each of these has one owner, and refuses a second one with SecondOwner:

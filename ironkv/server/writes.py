@@ -186,8 +186,8 @@ class Writes:
         count_noops, reply = command.noop_check
         keyspace = self._group.keyspace
         database = keyspace.database(client.db_index)
-        hits = keyspace.hits
-        misses = keyspace.misses
+        hits = keyspace.counters.hits
+        misses = keyspace.counters.misses
         began = perf_counter_ns()
         try:
             count = count_noops(database, requests)
@@ -198,8 +198,8 @@ class Writes:
             return 0
         finally:
             # They count reads only.
-            keyspace.hits = hits
-            keyspace.misses = misses
+            keyspace.counters.hits = hits
+            keyspace.counters.misses = misses
         if count:
             command.usage.took(perf_counter_ns() - began, count)
             client.answer(reply)  # as any other reply; only its repetitions are encoded in bulk

@@ -9,8 +9,8 @@ import pytest
 from ironkv.state.commands.acl import acl
 from ironkv.state.commands.scripting import eval, function_libraries
 from ironkv.state.commands.scripting.effects import LIBRARIES, SCRIPT, apply_effects
-from ironkv.state.keyspace import keyspace
 from ironkv.state.rdb.payload import dump_libraries
+from ironkv.state.tables import scripts
 from ironkv.state.tables.feature_level import SIZE_LIMITS
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
@@ -23,8 +23,8 @@ def _small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(acl, "USERS_BYTES", LIMIT)
     monkeypatch.setattr(function_libraries, "LIBRARIES_BYTES", LIMIT)
     monkeypatch.setattr(eval, "LOADED_SCRIPTS_BYTES", LIMIT)
-    monkeypatch.setattr(keyspace, "LOADED_SCRIPTS_BYTES", LIMIT)
-    monkeypatch.setattr(keyspace, "EVALUATED_SCRIPTS_BYTES", LIMIT)
+    monkeypatch.setattr(scripts, "LOADED_SCRIPTS_BYTES", LIMIT)
+    monkeypatch.setattr(scripts, "EVALUATED_SCRIPTS_BYTES", LIMIT)
 
 
 def library(name: str, size: int) -> bytes:
@@ -56,7 +56,7 @@ def test_users_are_limited_also_in_pipelines_and_transactions(cluster: Cluster, 
     for extra in ("PING", "EVAL return 0"):
         assert ABOVE in str(leader.client().ask("MULTI", user("c"), extra, "EXEC")[-1][0])
     assert leader.client().ask(user("a", 10), user("c")) == [b"OK", b"OK"]
-    assert {len(node.keyspace.users) for node in cluster.advance(100).nodes.values()} == {3}
+    assert {len(node.keyspace.tables.users) for node in cluster.advance(100).nodes.values()} == {3}
 
 
 def test_older_level_applies_as_before_and_its_state_can_be_reduced(make_cluster: Maker) -> None:
@@ -70,7 +70,7 @@ def test_older_level_applies_as_before_and_its_state_can_be_reduced(make_cluster
     cluster.levels.clear()
     cluster.boot().elect()
     node = cluster.advance(2_000).leader()
-    assert (node.keyspace.feature_level, len(node.keyspace.scripts)) == (SIZE_LIMITS, 4)
+    assert (node.keyspace.feature_level, len(node.keyspace.tables.scripts.texts)) == (SIZE_LIMITS, 4)
     replies = node.client().ask(user("e", 1), "ACL SETUSER a on", user("b", 3_000), "ACL DELUSER c")
     assert ABOVE in replies[0]
     assert replies[1:] == [b"OK", b"OK", 1]
@@ -92,7 +92,7 @@ def test_libraries_are_limited_on_every_path(node: VirtualNode) -> None:
         client.call(b"FUNCTION", b"LOAD", library(name, 4_000))
     loaded, refused = client.call(b"EXEC")
     assert (loaded, ABOVE in str(refused)) == (b"c", True)
-    assert [each.name for each in node.keyspace.libraries] == [b"b", b"c"]
+    assert [each.name for each in node.keyspace.tables.libraries] == [b"b", b"c"]
 
 
 def test_libraries_above_the_limit_work_and_can_be_reduced(node: VirtualNode) -> None:
@@ -115,13 +115,13 @@ def test_loaded_scripts_are_refused_and_evaluated_ones_make_room(
     assert [client.call(b"EVAL", script(number), b"0") for number in range(2, 6)] == [2, 3, 4, 5]
     assert ABOVE in client.call(b"SCRIPT", b"LOAD", script(5))
     for node in cluster.advance(100).nodes.values():
-        assert [*node.keyspace.scripts] == [sha_of(script(number)) for number in (0, 1, 4, 5)]
+        assert [*node.keyspace.tables.scripts.texts] == [sha_of(script(number)) for number in (0, 1, 4, 5)]
 
 
 def test_scripts_of_a_migration_beyond_the_limit_count_as_evaluated(node: VirtualNode) -> None:
     effects = [[SCRIPT, sha_of(script(number)), script(number), True] for number in range(6)]
     apply_effects(node.keyspace.database(0), [b"EFFECTS", effects], 0)
-    assert [*node.keyspace.scripts.values()] == [script(number) for number in (0, 1, 4, 5)]
+    assert [*node.keyspace.tables.scripts.texts.values()] == [script(number) for number in (0, 1, 4, 5)]
 
 
 def test_refused_libraries_do_not_stay_in_memory(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:

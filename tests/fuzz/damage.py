@@ -42,7 +42,7 @@ def good() -> dict[str, list[bytes]]:
     ]
     record, _ = codec.encode_entry(entry, 1)
     keyspace = Keyspace()
-    keyspace.scripts = {b"a" * 40: b"return 1"}
+    keyspace.tables.scripts.texts = {b"a" * 40: b"return 1"}
     manifest = Manifest(120, 3, 100, 5, b"d" * 16, (80, Configuration(frozenset({"a", "b"}))))
     whole = msgpack.packb((0, [b"k", b"n"], [b"v", (b"list", b"quicklist", [b"1", b"2"])], [0, 99]))
     pieces = msgpack.packb((1, b"k", b"hash", b"listpack", 99))

@@ -811,9 +811,9 @@ PLANTS: Final = (
     ),
     Plant(
         "a snapshot lacks the sessions",
-        "state/keyspace/slot_codec.py",
-        "if keyspace.sessions.reply_limits:",
-        "if False:",
+        "state/tables/sessions.py",
+        "if contents.reply_limits else {}",
+        "if False else {}",
         SESSIONS,
     ),
     Plant(
@@ -1179,8 +1179,8 @@ PLANTS: Final = (
     Plant(
         "random choices differ between replicas",
         "state/keyspace/keyspace.py",
-        "self._rng = random.Random(self.applied_index)",
-        "self._rng = random.Random()",
+        "random.Random(self.applied_index)",
+        "random.Random()",
         STATE,
     ),
     Plant(
@@ -1555,14 +1555,14 @@ PLANTS: Final = (
     Plant(
         "V2: libraries have no limit in total",
         "state/commands/scripting/function_libraries.py",
-        "    _check_size(db.keyspace.libraries, libraries, flush=flush)\n",
+        "    _check_size(db.keyspace.tables.libraries, libraries, flush=flush)\n",
         "",
         (SHARDS, *SIZE_LIMITS),
     ),
     Plant(
         "V2: users have no limit in total",
         "state/commands/acl/acl.py",
-        "        _check_size(keyspace.users, user)\n",
+        "        _check_size(keyspace.tables.users, user)\n",
         "        pass\n",
         SIZE_LIMITS,
     ),
@@ -1756,8 +1756,8 @@ PLANTS: Final = (
     Plant(
         "shards, M10: only the leader knows of the freeze",
         "state/machine/shards/effects.py",
-        "is_frozen=True))",
-        "is_frozen=not keyspace.for_others))",
+        "is_frozen=True)",
+        "is_frozen=not keyspace.for_others)",
         (SHARDS,),
     ),
     Plant(
@@ -1773,14 +1773,14 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M12: commands list and count arriving keys",
-        "state/keyspace/keyspace.py",
+        "state/keyspace/database.py",
         "else self.keyspace.sharding.owned\n",
         "else _ALL_OWNED\n",
         (SHARDS,),
     ),
     Plant(
         "shards, M12: arriving and frozen keys are evicted",
-        "state/keyspace/keyspace.py",
+        "state/keyspace/database.py",
         "else self.keyspace.sharding.served\n",
         "else _ALL_OWNED\n",
         (SHARDS,),

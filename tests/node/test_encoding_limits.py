@@ -172,7 +172,7 @@ def test_encoding_limits_are_equal_on_all_nodes(cluster: Cluster) -> None:
     cluster.settle()
     digests = {slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}
     assert len(digests) == 1
-    assert {node.keyspace.encoding_limits for node in cluster.nodes.values()} == {
+    assert {node.keyspace.tables.encoding_limits for node in cluster.nodes.values()} == {
         EncodingLimits(hash_entries=1)
     }
     follower = next(node for node in cluster.nodes.values() if node is not leader)
@@ -202,12 +202,12 @@ def test_snapshots_keep_encoding_limits() -> None:
     one = Keyspace()
     other = Keyspace()
     usual = slot_codec.encode_globals(one)
-    one.encoding_limits = EncodingLimits(list_size=7, stream_bytes=0)
+    one.tables.encoding_limits = EncodingLimits(list_size=7, stream_bytes=0)
     assert slot_codec.encode_globals(one) != usual
     slot_codec.decode_globals(other, slot_codec.encode_globals(one))
-    assert other.encoding_limits == one.encoding_limits
+    assert other.tables.encoding_limits == one.tables.encoding_limits
     slot_codec.decode_globals(other, usual)
-    assert other.encoding_limits == DEFAULT
+    assert other.tables.encoding_limits == DEFAULT
 
 
 def test_encoding_limits_are_separate_for_each_keyspace(leader_pair: tuple[VirtualNode, VirtualNode]) -> None:

@@ -61,7 +61,7 @@ def test_fields_are_freed_without_clients(cluster: Cluster, leader: VirtualNode)
         database = node.keyspace.database(0)
         assert len(database) == 1
         assert database.field_deadlines.by_name == {}
-        assert node.keyspace.expired_fields == 3
+        assert node.keyspace.counters.expired_fields == 3
     digests = {slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}
     assert len(digests) == 1
     info = leader.client().ask("INFO stats")[0]

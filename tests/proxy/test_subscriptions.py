@@ -9,6 +9,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.proxy import feeds, link
+from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -235,11 +236,11 @@ def test_snapshot_that_jumps_over_messages(make_cluster: Maker) -> None:
     proxy = VirtualProxy(cluster)
     app = proxy.client()
     app.ask("SUBSCRIBE a")
-    cluster.nodes["node1"].group.events.state_replaced()
+    cluster.nodes["node1"].keyspace.report_new_state(Cause.SNAPSHOT)
     cluster.settle()
     assert feeds_at(cluster) == ["node2", "node3"]
     for name in ("node2", "node3"):
-        cluster.nodes[name].group.events.state_replaced()
+        cluster.nodes[name].keyspace.report_new_state(Cause.SNAPSHOT)
     cluster.settle()
     assert app.is_closed
 

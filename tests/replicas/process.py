@@ -14,6 +14,7 @@ import msgpack
 from ironkv.resp.replies import encode
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 
@@ -69,7 +70,7 @@ class Replica:
         for (index, slot), held in slots.items():
             slot_codec.decode_slot(new.database(index), slot, held)
         self.machine = StateMachine()
-        self.machine.keyspace.adopt(new)
+        self.machine.keyspace.adopt(new, Cause.SNAPSHOT)
         self.machine.applied = applied
         return "loaded"
 

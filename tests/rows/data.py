@@ -144,7 +144,7 @@ class Data:
         if named := {*keys}:
             self._changed |= named
             return
-        self.keyspace.clear()
+        self.keyspace.flush()
         while self.keyspace.sweep(1 << 20):
             pass
         self._changed = {*self._originals}

@@ -152,7 +152,7 @@ class Trial:
         data.restore(self._args)
         # Freeing a value that the request replaces is paid for by the writes that have made the value.
         replaced = [*map(data.stored, {*self._args})]
-        changes = data.keyspace.changes
+        changes = data.keyspace.counters.changes
         elements = self._elements()
         self._runs += 1
         if self._runs > 1 and data.small is not None:
@@ -163,7 +163,9 @@ class Trial:
         reply = self._handle()
         size = len(encode(reply, 2))
         took_ns = thread_time_ns() - began
-        self._has_deleted = self._row.deletes and (data.keyspace.changes != changes or not self._has_keys)
+        self._has_deleted = self._row.deletes and (
+            data.keyspace.counters.changes != changes or not self._has_keys
+        )
         removed = max(0, elements - self._elements())
         self._note_write()
         del replaced

@@ -103,8 +103,8 @@ def outcome(make_cluster: Maker, seed: int) -> list[Any]:
         [*map(replies, clients)],
         {name: (usage.count, usage.unfinished, usage.failed) for name, usage in usages.items()},
         (
-            node.keyspace.hits,
-            node.keyspace.misses,
+            node.keyspace.counters.hits,
+            node.keyspace.counters.misses,
             node.server.statistics.commands_processed,
             node.server.statistics.bytes_out,
         ),

@@ -76,7 +76,7 @@ class AppendOnlyReading:
             except Corrupt as error:
                 raise type(error)(f"{each.name} {error}") from None
         keyspace = self._machine.keyspace
-        self.libraries = [library.text for library in keyspace.libraries]
+        self.libraries = [library.text for library in keyspace.tables.libraries]
         self.keys = sum(map(len, keyspace.used()))
 
     def __iter__(self) -> Iterator[file.RdbKey]:

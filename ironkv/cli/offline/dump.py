@@ -28,6 +28,7 @@ from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.shards.effects import SHARD
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.registry import TABLES
 
 NO_LIMIT = 1 << 62
 BIGGEST = 10
@@ -194,8 +195,9 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
                 file=sys.stderr,
             )
         if options.keys is None and options.db is None:
-            for library in machine.keyspace.libraries:
-                sys.stdout.buffer.write(encode([b"FUNCTION", b"LOAD", b"REPLACE", library.text]))
+            for each in TABLES:
+                for command in each.as_commands(machine.keyspace.tables.contents(each)):
+                    sys.stdout.buffer.write(encode(command))
         _as_commands(key_listing.keys(machine.keyspace, options.db, pattern))
     elif options.keys is not None or options.format == "csv":
         _keys(key_listing.keys(machine.keyspace, options.db, pattern), options)

@@ -103,7 +103,7 @@ def run(options: argparse.Namespace) -> int:
         machine = node.state(_index(node, options), report)
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(time.time()))}
         aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
-        libraries = [library.text for library in machine.keyspace.libraries]
+        libraries = [library.text for library in machine.keyspace.tables.libraries]
         version = _version(machine.keyspace, options)
         if (sharding := machine.keyspace.sharding) is not None:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)

@@ -70,7 +70,7 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
         return
     keep_slots(keyspace, sharding.owned_bits)
     if options.unsharded:
-        keyspace.set_sharding(None)
+        keyspace.sharding = None
         return
     if sharding.is_first and options.cluster != sharding.name:
         raise Refused(
@@ -96,7 +96,7 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
     assert isinstance(packed, bytes)
     if (running := status.named(sharding.name)) is not None and running.up:
         raise Refused(f"{sharding.name} still has a leader: stop all of its nodes, and wait a few seconds")
-    keyspace.set_sharding(rejoined(sharding, decode_map(packed)))
+    keyspace.sharding = rejoined(sharding, decode_map(packed))
 
 
 def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
@@ -120,7 +120,7 @@ def enter_history(keyspace: Keyspace, reply: Any) -> None:
     packed_map, packed_histories = reply
     new = rejoined(keyspace.sharding, decode_map(packed_map))
     keyspace.feature_level = max(keyspace.feature_level, SHARD_HISTORIES)
-    keyspace.set_sharding(replace(new, histories=_decode_histories(packed_histories)))
+    keyspace.sharding = replace(new, histories=_decode_histories(packed_histories))
 
 
 def rejoined(old: Sharding, current: ShardMap) -> Sharding:

@@ -373,7 +373,7 @@ def _second_pass(
         shared.install(machine.keyspace)
         sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
         machine.keyspace.feature_level = max(machine.keyspace.feature_level, SHARD_HISTORIES)
-        machine.keyspace.set_sharding(sharding)
+        machine.keyspace.sharding = sharding
         return machine, term
 
     shards = dict(zip(names, new_map.shards, strict=True))

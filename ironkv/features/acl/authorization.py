@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import Final
+from typing import Any, Final
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.stale_logins import StaleLogins
@@ -26,6 +26,9 @@ from ironkv.state.commands.acl.permissions import Denial, Permissions, Reason, p
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.admin.config import is_logged_item
 from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
 from ironkv.state.tables.users import DEFAULT_NAME, User
 
 log = logging.getLogger(__name__)
@@ -96,14 +99,14 @@ class _GavePassword(State):
     """State of a client that has authenticated while the node was loading."""
 
 
-class Authorizer(Feature):
+class Authorizer(Feature, Observer):
     """Sets the user of each client, and its guard."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self.accounts = Accounts(self.keyspace, lambda: self.settings.server.passwords)
         self.stale_logins = StaleLogins(server, self.accounts)
-        self.keyspace.on_users = self._users_changed
+        self.keyspace.observers.add(self, tables=[Tables.users])
         self._is_loading = self.group.loading
         self.login_failed: Event[[Client, bytes]] = Event()
         """A client has given a wrong password for the user of this name."""
@@ -161,6 +164,9 @@ class Authorizer(Feature):
         permissions = None if user is None else permissions_of(user)
         if guard is None or guard.permissions is not permissions:
             client.enter(Guard(permissions))
+
+    def table_changed(self, table: Table[Any]) -> None:
+        self._users_changed()
 
     def _users_changed(self) -> None:
         """Apply changed users to all clients, after a log entry or a snapshot."""

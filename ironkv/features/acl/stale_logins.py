@@ -15,12 +15,13 @@ from ironkv.resp.quoting import decode_text
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
 from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.tables.users import DEFAULT_NAME, User
 
 log = logging.getLogger(__name__)
 
 
-class StaleLogins:
+class StaleLogins(Observer):
     """Users of this node before and after their newest change."""
 
     def __init__(self, server: Server, accounts: Accounts) -> None:
@@ -30,7 +31,7 @@ class StaleLogins:
         self._doubts: list[Callable[[], bool]] = [lambda: server.catch_up.is_behind]
         self._before: dict[bytes, User] = {}
         self._after: dict[bytes, User] = {}
-        self._group.events.state_replaced.subscribe(self._close)
+        self._group.keyspace.observers.add(self)
 
     def add_doubt(self, is_late: Callable[[], bool]) -> None:
         """Register a function that tells, at each change of users, whether this node may have been late."""
@@ -39,10 +40,14 @@ class StaleLogins:
     def on_change(self) -> None:
         """Handle a change of the users."""
         self._before = self._after
-        self._after = dict(self._group.keyspace.users)
+        self._after = dict(self._group.keyspace.tables.users)
         if (default := self._accounts.user(DEFAULT_NAME)) is not None:
             self._after[DEFAULT_NAME] = default  # with the passwords of the settings
         if not self._group.loading and any(is_late() for is_late in self._doubts):
+            self._close()
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if replacement.cause is Cause.SNAPSHOT:  # this node has skipped entries, which may have changed users
             self._close()
 
     def _close(self) -> None:

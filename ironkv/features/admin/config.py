@@ -85,9 +85,7 @@ class ConfigCommands(Feature):
     @serves("CONFIG|RESETSTAT")
     def config_resetstat(self, client: Client, args: Args) -> Reply:
         """Reset the statistics of this node."""
-        keyspace = self.keyspace
-        keyspace.expired = keyspace.expired_fields = keyspace.evicted = keyspace.swept = 0
-        keyspace.hits = keyspace.misses = 0
+        self.keyspace.counters.reset()
         self.group.stats.reset()
         self.server.statistics.reset()
         for command in every():

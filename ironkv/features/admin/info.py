@@ -138,12 +138,12 @@ class Info(Feature):
         yield "instantaneous_input_kbps", f"{bytes_in / 1024:.2f}"
         yield "instantaneous_output_kbps", f"{bytes_out / 1024:.2f}"
         yield "rejected_connections", statistics.connections_rejected
-        yield "expired_keys", self.keyspace.expired
-        yield "expired_subkeys", self.keyspace.expired_fields
-        yield "evicted_keys", self.keyspace.evicted
+        yield "expired_keys", self.keyspace.counters.expired
+        yield "expired_subkeys", self.keyspace.counters.expired_fields
+        yield "evicted_keys", self.keyspace.counters.evicted
         yield "client_query_buffer_limit_disconnections", statistics.query_buffer_disconnections
-        yield "keyspace_hits", self.keyspace.hits
-        yield "keyspace_misses", self.keyspace.misses
+        yield "keyspace_hits", self.keyspace.counters.hits
+        yield "keyspace_misses", self.keyspace.counters.misses
         yield "total_forks", 0
         yield "latest_fork_usec", 0
         yield "total_error_replies", sum(statistics.errors.values())

@@ -188,7 +188,7 @@ class RdbTransfer:
     def _add_libraries(self, keyspace: Keyspace) -> None:
         assert self._writer is not None
         if self._options.has_functions:
-            for library in keyspace.libraries:
+            for library in keyspace.tables.libraries:
                 self._writer.add_library(library.text)
 
     def _convert(self) -> Iterator[Work | None]:

@@ -6,7 +6,7 @@ queue for each of its keys, in log order. While the client waits, the leader log
 
     at once      When a command that fills one of the keys joins a batch. The retry follows directly behind
                  it in the same batch, so that no other client comes between.
-    afterwards   When the listener reports any other change of one of the keys.
+    afterwards   When the keyspace reports any other change of one of the keys.
 
 A client has at most one attempt in progress. With two, it could pop two elements, and one of them would be
 lost. XREAD does not write, so its attempts are not logged: it is a deferred reply, or is answered from the
@@ -37,6 +37,7 @@ from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import READ, SHORT_REQUEST, WRITE, Args, Command, Filled, Key, command_named
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import Deferred
 from ironkv.state.slots import slot_of
 from ironkv.state.types.streams import Stream
@@ -60,7 +61,7 @@ ATTEMPTS_MAX: Final = 1_000
 """Maximum number of waiting clients tried per key at a time."""
 
 
-class Blocking(Feature):
+class Blocking(Feature, Observer):
     """Blocked clients, by key."""
 
     def __init__(self, server: Server, authorizer: Authorizer, memory: ClientMemory) -> None:
@@ -79,7 +80,6 @@ class Blocking(Feature):
         self.route(self._run_read, lambda each: each.blocks and each.route is READ)
         self.group.events.stepped_down.subscribe(self._give_up)
         self.group.events.state_suspect.subscribe(self._give_up)
-        self.group.events.database_replacing.subscribe(self._on_replacing)
 
     # -- start waiting
 
@@ -291,7 +291,7 @@ class Blocking(Feature):
         self.server.clients.blocked(waiter.client)
         for key in waiter.keys:
             self.queues.setdefault((waiter.database, key), {})[waiter] = None
-        self.group.listeners.add(self._on_event, self.queues)
+        self.keyspace.observers.add(self, keys=self.queues)
         self.group.events.submitted.subscribe(self._retry_blocked)
         self.server.clients.flushing.subscribe(self._serve)
         if waiter.until_ms is not None:
@@ -330,7 +330,7 @@ class Blocking(Feature):
                 if not queue:
                     del self.queues[db_key]
         if not self.queues:
-            self.group.listeners.remove(self._on_event)
+            self.keyspace.observers.remove(self)
             self.group.events.submitted.unsubscribe(self._retry_blocked)
             self.server.clients.flushing.unsubscribe(self._serve)
             self.ready.clear()
@@ -401,15 +401,18 @@ class Blocking(Feature):
 
     # -- serving
 
-    def _on_event(self, database: Database, event: bytes, key: bytes) -> None:
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         """Note that a key has changed."""
         db_key = database.index, key
         if db_key in self.queues:
             self.ready[db_key] = None
 
-    def _on_replacing(self, database: Database, other: Database | None) -> None:
-        """Mark all keys of a database as changed before it is replaced."""
-        self.ready.update({db_key: None for db_key in self.queues if db_key[0] == database.index})
+    def keys_replaced(self, replacement: Replacement) -> None:
+        """Note that any key of these databases may have changed."""
+        if replacement.cause not in (Cause.FLUSH, Cause.SWAP):
+            return  # `send_back` handles moves, and no other cause gives a waiting client an element
+        indexes = {database.index for database in replacement.databases}
+        self.ready.update({db_key: None for db_key in self.queues if db_key[0] in indexes})
 
     def _serve(self) -> None:
         """Retry the waiters of all changed keys."""

@@ -48,7 +48,7 @@ class CountedMemory:
         self._tolerance = 0
         """Bytes by which a measurement may differ without changing `_rest`; 0 before the first one."""
         self._clears = 0
-        """Value of `Keyspace.clears` when a measurement was last forced."""
+        """Value of `KeyspaceCounters.clears` when a measurement was last forced."""
 
     def bytes(self, share: float = USUAL) -> int:
         """Return the bytes in use. They are measured again if that takes at most `share` of the time."""
@@ -57,8 +57,8 @@ class CountedMemory:
 
     def notice_clears(self) -> None:
         """Make the next call measure if the last measurement is older than a FLUSHALL."""
-        if self._clears != self._keyspace.clears:
-            self._clears = self._keyspace.clears
+        if self._clears != self._keyspace.counters.clears:
+            self._clears = self._keyspace.counters.clears
             process_memory.forget()
 
     def of_process(self, share: float) -> int:

@@ -85,7 +85,8 @@ class Defragmenter:
         group = self._server.group
         keyspace = self._keyspace
         now_s = group.cron.now_s
-        changes = keyspace.changes + keyspace.expired + keyspace.expired_fields + keyspace.clears
+        counters = keyspace.counters
+        changes = counters.changes + counters.expired + counters.expired_fields + counters.clears
         is_quiet = abs(changes - self._changes) <= QUIET
         self._changes = changes
         # A snapshot in progress may still hold deleted keys.

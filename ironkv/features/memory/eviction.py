@@ -98,7 +98,7 @@ class Eviction(ReplyReceiver):
         self._measured: int | None = None
         """Memory in use at the last measurement, in bytes."""
         self._clears = 0
-        """Value of `Keyspace.clears` at the last measurement."""
+        """Value of `KeyspaceCounters.clears` at the last measurement."""
         self._growth = GROWTH_FIRST
         self._logged = self._freed = 0
         """Bytes of the applied entries and of the evicted keys since the last measurement."""
@@ -110,7 +110,6 @@ class Eviction(ReplyReceiver):
         """Whether the policies allowed no key at the last attempt."""
         self._key_bytes = 256.0
         """Average size of the last evicted keys."""
-        group.keyspace.make_accesses = self._make_accesses
 
     # -- settings
 
@@ -123,11 +122,9 @@ class Eviction(ReplyReceiver):
         names |= {int(database): policy for database, policy in zip(words, words, strict=True)}
         chooser.policies = [POLICIES[name] for name in names.values()]
         chooser.samples = limits.maxmemory_samples
+        self._keyspace.record_accesses(self._make_accesses)
         for database in self._keyspace.used():
-            accesses = self._make_accesses(database.index)
-            if type(accesses) is not type(database.accesses):
-                database.accesses = accesses
-            elif isinstance(database.accesses, AccessFrequencies):
+            if isinstance(database.accesses, AccessFrequencies):
                 database.accesses.tune(limits.lfu_log_factor, limits.lfu_decay_time)
         self._exhausted = False
         self.check()
@@ -184,7 +181,7 @@ class Eviction(ReplyReceiver):
     def _measure(self) -> None:
         keyspace = self._keyspace
         memory = self._memory
-        self._clears = keyspace.clears
+        self._clears = keyspace.counters.clears
         memory.notice_clears()
         counted = memory.of_few_keys()
         self._is_counted = counted is not None
@@ -243,7 +240,7 @@ class Eviction(ReplyReceiver):
         excess = self._used - self._limits.maxmemory
         if self.pending or excess <= 0 or not self._memory.measurements:
             return
-        if self._clears != self._keyspace.clears:
+        if self._clears != self._keyspace.counters.clears:
             return  # FLUSHALL has made room, and the next measurement tells how much
         if self._group.driver.transferring:
             return  # the next leader continues

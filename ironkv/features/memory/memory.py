@@ -146,13 +146,13 @@ class NodeMemory(Feature):
         yield "maxmemory_policy", limits.maxmemory_policy
         yield "mem_not_counted_for_evict", usage.buffers
         yield "lazyfree_pending_objects", keyspace.cleared_keys()
-        yield "lazyfreed_objects", keyspace.swept
-        of_scripts = sum(map(len, keyspace.scripts.values()))
-        of_libraries = sum(len(library.text) for library in keyspace.libraries)
+        yield "lazyfreed_objects", keyspace.counters.swept
+        of_scripts = sum(map(len, keyspace.tables.scripts.texts.values()))
+        of_libraries = sum(len(library.text) for library in keyspace.tables.libraries)
         yield "used_memory_scripts_eval", of_scripts
-        yield "number_of_cached_scripts", len(keyspace.scripts)
-        yield "number_of_functions", keyspace.libraries.functions
-        yield "number_of_libraries", len(keyspace.libraries)
+        yield "number_of_cached_scripts", len(keyspace.tables.scripts.texts)
+        yield "number_of_functions", keyspace.tables.libraries.functions
+        yield "number_of_libraries", len(keyspace.tables.libraries)
         yield "used_memory_functions", of_libraries
         yield from _sized("used_memory_scripts", of_scripts + of_libraries)
 

@@ -359,7 +359,7 @@ class RedisImporter(Feature, ReplyReceiver):
         """
         keyspace = self.keyspace
         draft = Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)
-        draft.migration = None  # these writes come from the source, so the draft must not refuse them
+        draft.ignore_migration()  # these writes come from the source, so the draft must not refuse them
         logged: list[Args | int] = []
         for item in items:
             if isinstance(item, int) or item[0] != b"FUNCTION":

@@ -79,16 +79,15 @@ class PartWrites:
                 cost += cost_of_state(row, Sizes(db, UNKNOWN), args)
             if not take(cost):
                 return False
-            draft.applying = True
             try:
-                source_commands.apply(db, [*args], draft.now_ms)
+                with draft.writing():
+                    source_commands.apply(db, [*args], draft.now_ms)
             except MemoryError:
                 return False
             except Exception:
                 # This write will fail again when the part is applied, and stop the migration with a proper
                 # message. The writes behind it will never run, so they need no memory.
                 break
-            draft.applying = False
             if draft.packing_due:
                 draft.pack_oldest()
         return True

@@ -40,6 +40,7 @@ from ironkv.state.commands.containers import wrong_subcommand
 from ironkv.state.commands.costs.meter import check_local
 from ironkv.state.commands.patterns import match_ns, matcher
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.observers import Observer
 from ironkv.state.machine.items import Deferred
 
 Audience: TypeAlias = dict[bytes, dict[Client, bool]]
@@ -65,7 +66,7 @@ _LINK_HEADS: Final = {
 """The same for a subscription link, whose messages have three more items for their position."""
 
 
-class PubSub(Feature):
+class PubSub(Feature, Observer):
     """Subscriptions and delivery on this node."""
 
     def __init__(self, server: Server) -> None:
@@ -90,7 +91,7 @@ class PubSub(Feature):
         """The value of `heard` has changed."""
         self.published: Event[[bytes, bytes]] = Event()
         """A client of this node has published (channel, message). Shard channels are not reported."""
-        self.keyspace.on_message = self._on_logged
+        self.keyspace.observers.add(self)
         self.route(self._run_publish, lambda command: command.publishes)
 
     # -- subscribing
@@ -281,7 +282,7 @@ class PubSub(Feature):
         if self.published.callbacks and not sharded:
             self.published(channel, message)
 
-    def _on_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
+    def message_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
         """Deliver a message of the entry that is being applied. Every node does this for its own clients."""
         index = self.keyspace.applied_index
         if self.group.is_replay(index):  # the message is from before this node's restart

@@ -27,6 +27,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 
 log = logging.getLogger(__name__)
 
@@ -34,14 +35,14 @@ NAME_MAX: Final = 64
 """Maximum bytes of a subscriber's name."""
 
 
-class SubscriptionLinkCommands(Feature):
+class SubscriptionLinkCommands(Feature, Observer):
     """Node's side of subscription links: their commands, and closing them when a message is missing."""
 
     def __init__(self, server: Server, pubsub: PubSub) -> None:
         super().__init__(server)
         self._pubsub = pubsub
         pubsub.exchange.missed.subscribe(lambda: self._close_all("missed messages of another node"))
-        self.group.events.state_replaced.subscribe(lambda: self._close_all("skipped entries by a snapshot"))
+        self.keyspace.observers.add(self)
         self.group.events.state_suspect.subscribe(lambda: self._close_all("a state that may be wrong"))
 
     @serves("IRONKV|FEED")
@@ -83,6 +84,10 @@ class SubscriptionLinkCommands(Feature):
                 self._pubsub.counts.change(kind, name, subscriber, 1)
             self._pubsub.hold_until_counted(client)
         return OK
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if replacement.cause is Cause.SNAPSHOT:
+            self._close_all("skipped entries by a snapshot")
 
     def _close_all(self, reason: str) -> None:
         """Close all subscription links, because this node may have failed to deliver a message."""

@@ -92,8 +92,8 @@ class CrashReports(Feature):
                 group.links.send_frame(leader, wire.script_crash(sha, report))
 
     def _is_logged(self, sha: bytes, report: bytes) -> bool:
-        keyspace = self.keyspace
-        return report in (keyspace.refused_scripts.get(sha), keyspace.allowed_scripts.get(sha))
+        scripts = self.keyspace.tables.refused_scripts
+        return report in (scripts.refused.get(sha), scripts.allowed.get(sha))
 
     def _describe_cluster(self) -> None:
         """Update the crash reporter's description of the other members if it has changed."""

@@ -317,7 +317,7 @@ class Runner:
                 return ScriptResult(self, call, refusal, context, None)
         value: Reply
         self.context = context
-        encoding_limits.active = db.keyspace.encoding_limits
+        encoding_limits.active = db.keyspace.tables.encoding_limits
         try:
             if isinstance(original, Transaction):
                 value = execute(

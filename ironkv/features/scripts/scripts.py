@@ -171,7 +171,7 @@ class Scripts(Feature):
     def function_stats(self, client: Client, args: Args) -> Reply:
         """Describe the functions and the running script of this node, without waiting for that script."""
         busy = self.running
-        libraries = self.keyspace.libraries
+        libraries = self.keyspace.tables.libraries
         shown: Reply = None
         if busy is not None:
             shown = {b"name": busy.name, b"command": list(busy.args), b"duration_ms": busy.took_ms}

@@ -100,8 +100,8 @@ class SessionManager(Feature):
 
     @reports("stats")
     def _info(self) -> Fields:
-        yield "ironkv_sessions", len(self.keyspace.sessions.reply_limits)
-        yield "ironkv_sessions_bytes", self.keyspace.sessions.bytes
+        yield "ironkv_sessions", len(self.keyspace.tables.sessions.reply_limits)
+        yield "ironkv_sessions_bytes", self.keyspace.tables.sessions.bytes
         yield "ironkv_resumed_runs", self.resumed
 
     def _unavailable(self) -> NotAvailable | None:
@@ -158,7 +158,7 @@ class SessionManager(Feature):
 
         With a plain limit, one user could fill the table, and no proxy would get a session any more.
         """
-        sessions = self.keyspace.sessions
+        sessions = self.keyspace.tables.sessions
         if len(sessions.reply_limits) + self._in_flight.total() < SESSIONS_MAX:
             return True
         if self.keyspace.feature_level < FAIR_SESSIONS:
@@ -175,7 +175,7 @@ class SessionManager(Feature):
 
     def _least_needed(self, user: bytes) -> bytes | None:
         """Return the longest idle session that a user has opened and no other user has used, or None."""
-        sessions = self.keyspace.sessions
+        sessions = self.keyspace.tables.sessions
         if user not in self._replaceable:  # sort once for each check, and not for each new session
             opened = [session for session, opener in sessions.openers.items() if opener == user]
             opened.sort(key=lambda session: self._active_at_ms.get(session, inf))
@@ -199,7 +199,7 @@ class SessionManager(Feature):
 
     def _note_use(self, session: bytes, user: bytes) -> None:
         self._active_at_ms[session] = self.group.scheduler.steady_ms()
-        if self.keyspace.sessions.openers.get(session, user) != user:
+        if self.keyspace.tables.sessions.openers.get(session, user) != user:
             self._shared.add(session)
 
     def _end_idle(self) -> None:
@@ -210,7 +210,7 @@ class SessionManager(Feature):
         self._recorded.drop_finished()
         self._replaceable.clear()
         group = self.group
-        sessions = self.keyspace.sessions.reply_limits
+        sessions = self.keyspace.tables.sessions.reply_limits
         if not sessions or self._unavailable():
             return
         now_ms = group.scheduler.steady_ms()
@@ -230,7 +230,7 @@ class SessionManager(Feature):
 
     def _end(self, sessions: list[bytes]) -> None:
         """Log the end of sessions."""
-        openers = [self.keyspace.sessions.openers.get(session) for session in sessions]
+        openers = [self.keyspace.tables.sessions.openers.get(session) for session in sessions]
 
         def ended(reply: Reply) -> None:
             self._in_flight.update(openers)
@@ -263,7 +263,7 @@ class SessionManager(Feature):
         # may have told the sender meanwhile that nothing has happened.
         if term != group.driver.core.term:
             return NotAvailable(f"NOTLEADER the run is for term {term}, and this is {group.driver.core.term}")
-        reply_limit = self.keyspace.sessions.reply_limits.get(ticket.session)
+        reply_limit = self.keyspace.tables.sessions.reply_limits.get(ticket.session)
         if reply_limit is None:
             return NO_SESSION if self._has_applied_earlier_terms else group.redirects.no_quorum()
         if ticket.session in self._ending:
@@ -294,7 +294,7 @@ class SessionManager(Feature):
         if (error := self._unavailable()) is not None:
             done(error)
             return
-        if ticket.session in self.keyspace.sessions.reply_limits:
+        if ticket.session in self.keyspace.tables.sessions.reply_limits:
             fences = self._fences.setdefault(ticket.session, {})
             fences[user] = max(ticket.number, fences.get(user, 0))
             self._note_use(ticket.session, user)
@@ -316,7 +316,7 @@ class SessionManager(Feature):
 
     def _kept(self, ticket: Ticket, user: bytes) -> Reply:
         """Return the kept replies of a group. An empty list promises that nothing has happened."""
-        sessions = self.keyspace.sessions
+        sessions = self.keyspace.tables.sessions
         if ticket.session not in sessions.reply_limits:
             return NO_SESSION
         newest = sessions.newest(ticket)

@@ -208,7 +208,7 @@ class Distribution:
                 if digest not in held and size < PIECE_BYTES:
                     names.add(library.name)
                     size += library.size
-        self._check_room(size)
+        self._check_room(size + len(state.further))
         return state.encode_only(with_users=with_users, libraries=names)
 
     def _check_room(self, size: int) -> None:

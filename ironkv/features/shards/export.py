@@ -32,6 +32,7 @@ from ironkv.replication.group import ITEM_MAX
 from ironkv.server.admission import Need
 from ironkv.state.commands.admin.memory import slot_bytes
 from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import commands_of
 from ironkv.state.machine.shards import parts
 from ironkv.state.machine.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
@@ -138,7 +139,7 @@ class _Setback:
     """Whether the slots were frozen at the failure. They stay frozen until the first shard ends `move`."""
 
 
-class Export:
+class Export(Observer):
     """The source's side of slot moves. It does nothing unless this node leads the source of a running move.
 
     `on_freezing` is called whenever `freezing` changes.
@@ -161,7 +162,7 @@ class Export:
         directory.on(PartAck, self._on_ack)
         directory.export_progress.provide(self.progress)
         own.group.events.state_suspect.subscribe(self._abandon)
-        own.group.events.state_replaced.subscribe(self._abandon)
+        own.group.keyspace.observers.add(self)
 
     def progress(self) -> MoveProgress | None:
         """Return the progress of the running export, or None if this node is not exporting."""
@@ -230,6 +231,10 @@ class Export:
 
     def _frozen_at_ms(self) -> int:
         return self._group.keyspace.stamp_ms if self._own.sharding.is_frozen else 0
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if replacement.cause is Cause.SNAPSHOT:  # the backlog lacks the writes of the skipped entries
+            self._abandon()
 
     def _abandon(self) -> None:
         self._group.events.batch_applied.unsubscribe(self._on_applied)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
@@ -27,8 +27,11 @@ from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.observers import Observer
 from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.shard_map import format_ranges
+from ironkv.state.tables.table import Table
 
 if TYPE_CHECKING:
     from ironkv.features.acl.stale_logins import StaleLogins
@@ -54,7 +57,7 @@ class Neighbours(NamedTuple):
     stale_logins: StaleLogins
 
 
-class Shards(Feature):
+class Shards(Feature, Observer):
     """The entry point of the feature.
 
     It exists on every node, and creates a `ShardNode` when one is needed.
@@ -66,10 +69,13 @@ class Shards(Feature):
         self.node: ShardNode | None = None
         """None while the cluster has no shards."""
         self.unjoined = Unjoined(server.clients)
-        self.keyspace.on_sharding = self._follow
+        self.keyspace.observers.add(self, tables=[Tables.sharding])
         self.group.events.serving_changed.subscribe(self._follow)
         self.route(self._run_founding, lambda command: command.founds_shard)
         self.wrap(self._run_shared, lambda command: command.for_all_shards)
+
+    def table_changed(self, table: Table[Any]) -> None:
+        self._follow()
 
     def _follow(self) -> None:
         if self.keyspace.sharding is not None and not self.group.loading:

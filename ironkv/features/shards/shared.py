@@ -144,7 +144,7 @@ class SharedCommands:
         return future
 
     def _user_of(self, request: SharedRequest) -> User | None:
-        return None if request.user is None else self._own.group.keyspace.users.get(request.user)
+        return None if request.user is None else self._own.group.keyspace.tables.users.get(request.user)
 
     def _send(self, asked: _Asked) -> None:
         """Send a request under a new number.
@@ -288,7 +288,7 @@ class FirstShardCommands:
         accepts a library that it already has. Only a second copy from the same shard is a true repetition,
         which Redis refuses unless it has the option REPLACE.
         """
-        texts = {library.text for library in self._server.group.keyspace.libraries}
+        texts = {library.text for library in self._server.group.keyspace.tables.libraries}
         self._loaded -= {each for each in self._loaded if each[1] not in texts}
         if find(args).name != "FUNCTION|LOAD":
             return None

@@ -34,6 +34,7 @@ from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.observers import EVERY_KEY, Cause, Observer, Replacement
 from ironkv.state.types.field_expiry import NEVER
 
 EVICTED_SHARE: Final = 1024
@@ -44,7 +45,7 @@ STALE_SPARE: Final = 64
 """Outdated deadlines that the heap may always hold."""
 
 
-class Tracking(Feature):
+class Tracking(Feature, Observer):
     """Tracking of all clients: the keys that each client may have cached, and the prefixes of BCAST."""
 
     def __init__(self, server: Server) -> None:
@@ -64,9 +65,8 @@ class Tracking(Feature):
         """Keys that have changed since the last `_flush`, for BCAST -> the client that changed them."""
         self._emptied_at = -1
         """Index of the entry that last replaced a database."""
+        self.keyspace.observers.add(self)
         events = self.group.events
-        events.database_replacing.subscribe(self._on_replacing)
-        events.state_replaced.subscribe(self.invalidate_all)
         events.state_suspect.subscribe(self.invalidate_all)
         events.role_changed.subscribe(self._on_role_change)
         self.group.cron.every(0.0, self._ask_for_tick)
@@ -187,11 +187,9 @@ class Tracking(Feature):
             self._clear()
 
     def _listen(self) -> None:
-        """Listen to the keyspace only while there is something to invalidate."""
-        if self._table or self._prefixes:
-            self.group.listeners.add(self._on_event)
-        else:
-            self.group.listeners.remove(self._on_event)
+        """Observe single keys only while there is something to invalidate, because that slows all writes."""
+        keys = EVERY_KEY if self._table or self._prefixes else None
+        self.keyspace.observers.add(self, keys=keys)
 
     def _clear(self) -> None:
         self._table.clear()
@@ -258,7 +256,7 @@ class Tracking(Feature):
 
     # -- changes
 
-    def _on_event(self, database: Database, event: bytes, key: bytes) -> None:
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         is_tracked = key in self._table
         if not (is_tracked or self._prefixes) or event in UNTOUCHED:
             return
@@ -320,12 +318,17 @@ class Tracking(Feature):
         if self.group.leader() is None:  # this node may miss changes from now on
             self.invalidate_all()
 
-    def _on_replacing(self, database: Database, other: Database | None) -> None:
-        index = self.keyspace.applied_index
-        is_first = self._emptied_at != index
-        if self.clients and (is_first or self._table or self._changed):  # FLUSHALL replaces several databases
-            self._emptied_at = index
+    def keys_replaced(self, replacement: Replacement) -> None:
+        # After the other causes, no client has cached anything that is wrong: a suspect state and a frozen
+        # slot have already invalidated all keys.
+        if replacement.cause is Cause.SNAPSHOT:
             self.invalidate_all()
+        elif replacement.cause in (Cause.FLUSH, Cause.SWAP):
+            index = self.keyspace.applied_index
+            is_first_of_entry = self._emptied_at != index
+            if self.clients and (is_first_of_entry or self._table or self._changed):
+                self._emptied_at = index
+                self.invalidate_all()
 
     def invalidate_all(self) -> None:
         """Invalidate all keys of all clients."""

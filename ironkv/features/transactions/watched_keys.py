@@ -11,6 +11,7 @@ from ironkv.server.client import Client
 from ironkv.server.states import State
 from ironkv.state.commands.table import Key
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.observers import Observer, Replacement
 from ironkv.state.slots import slot_of
 from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 
@@ -37,15 +38,13 @@ class Watch:
         """True if a key has changed, or may have. EXEC must not run the transaction."""
 
 
-class WatchedKeys:
+class WatchedKeys(Observer):
     """Watches of all clients on this node."""
 
     def __init__(self, group: Group) -> None:
         self._keyspace = group.keyspace
-        self._listeners = group.listeners
         self._by_key: dict[Key, list[Watch]] = {}
         group.events.stepped_down.subscribe(self._invalidate_all)
-        group.events.database_replacing.subscribe(self._on_replacing)
 
     def add(self, watch: Watch, database: Database, keys: Iterable[bytes], now_ms: int) -> None:
         """Watch more keys of a database. `now_ms` is the time of the client's read."""
@@ -60,7 +59,7 @@ class WatchedKeys:
                 if type(value) is ExpiringHash and not watch.keys[key]:
                     next_ms = value.deadlines.next_ms(now_ms)
                     watch.fields_expire_at_ms = min(watch.fields_expire_at_ms, next_ms)
-        self._listeners.add(self._on_event, self._by_key)
+        self._keyspace.observers.add(self, keys=self._by_key)
 
     def forget(self, watch: Watch) -> None:
         for key in watch.keys:
@@ -70,7 +69,7 @@ class WatchedKeys:
                 if not watching:
                     del self._by_key[key]
         if not self._by_key:
-            self._listeners.remove(self._on_event)
+            self._keyspace.observers.remove(self)
 
     def invalidate(self, is_lost: Callable[[bytes], bool]) -> None:
         """Mark the keys for which `is_lost` returns True as changed: this node will miss their changes."""
@@ -85,7 +84,7 @@ class WatchedKeys:
             for watch in watching:
                 watch.dirty = True
         self._by_key.clear()
-        self._listeners.remove(self._on_event)
+        self._keyspace.observers.remove(self)
 
     def expires_at_ms(self, watch: Watch) -> int:
         """Return the earliest expiry time of the keys and fields that were alive at WATCH; 0 for never."""
@@ -101,26 +100,30 @@ class WatchedKeys:
 
     # -- changes of keys
 
-    def _on_event(self, database: Database, event: bytes, name: bytes) -> None:
-        key = database.index, name
-        for watch in self._by_key.get(key, ()):
-            if event == b"expired" and watch.keys[key]:
-                watch.keys[key] = False
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        db_key = database.index, key
+        for watch in self._by_key.get(db_key, ()):
+            if event == b"expired" and watch.keys[db_key]:
+                watch.keys[db_key] = False
             elif event not in UNTOUCHED:
                 watch.dirty = True
 
-    def _on_replacing(self, database: Database, other: Database | None) -> None:
-        """Mark the changed watches before a database is replaced by `other` or emptied."""
+    def keys_replaced(self, replacement: Replacement) -> None:
+        """Mark the watches of the keys that a flush or a swap has removed or brought, as Redis does."""
+        keys_before = replacement.keys_before
+        if keys_before is None:
+            return  # a leader installs no snapshot, and `invalidate` handles the slots that move away
         for key, watching in self._by_key.items():
             index, name = key
-            if index != database.index:
+            if index not in keys_before:
                 continue
-            is_here = name in database.values[slot_of(name)]
-            comes = other is not None and name in other.values[slot_of(name)]
+            slot = slot_of(name)
+            has_existed = name in keys_before[index][slot]
+            exists = name in self._keyspace.database(index).values[slot]
             for watch in watching:
-                if watch.keys[key] and not comes:
+                if watch.keys[key] and not exists:  # it had expired, so its removal is no change
                     watch.keys[key] = False
-                elif is_here or comes:
+                elif has_existed or exists:
                     watch.dirty = True
 
 

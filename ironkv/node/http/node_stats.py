@@ -57,10 +57,10 @@ def collect_stats(node: Node) -> dict[str, Any]:
             {"db": database.index, "keys": database.key_count(), "expires": database.deadline_count()}
             for database in node.keyspace.used()
         ],
-        "hits": node.keyspace.hits,
-        "misses": node.keyspace.misses,
-        "expired": node.keyspace.expired,
-        "evicted": node.keyspace.evicted,
+        "hits": node.keyspace.counters.hits,
+        "misses": node.keyspace.counters.misses,
+        "expired": node.keyspace.counters.expired,
+        "evicted": node.keyspace.counters.evicted,
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
         "archives": [each._asdict() for each in node.features.archives.marks.status()],

@@ -184,7 +184,7 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
                 accesses.note(slot, key)
         else:
             db.set(key, value)
-    db.keyspace.changes += len(calls)
+    db.keyspace.counters.changes += len(calls)
     return [OK] * len(calls)
 
 
@@ -201,7 +201,7 @@ def _set_each_until(db: Database, calls: list[tuple[bytes, bytes, SetOptions]]) 
         raise CommandError("a key has expired already")  # so the calls run one by one
     for (key, value, _), deadline_ms in zip(calls, deadlines, strict=True):
         db.set_until(key, value, deadline_ms)
-    keyspace.changes += len(calls)
+    keyspace.counters.changes += len(calls)
     return [OK] * len(calls)
 
 
@@ -221,7 +221,7 @@ def _push(db: Database, calls: list[Args], *, left: bool) -> list[Reply]:
     items = list_at(db, key)
     if items is None:
         items = new_list(db, key)
-    db.keyspace.changes += len(calls)
+    db.keyspace.counters.changes += len(calls)
     length = len(items)
     push = items.push_left if left else items.push_right
     words = [args[2] for args in calls]
@@ -248,7 +248,7 @@ def _pop(db: Database, calls: list[Args], *, left: bool) -> list[Reply]:
     if items is None:
         return [None] * wanted
     taken: list[Reply] = [*(items.take_left(wanted) if left else items.take_right(wanted))]
-    db.keyspace.changes += len(taken)
+    db.keyspace.counters.changes += len(taken)
     if not len(items):
         db.remove(key)
         taken += [None] * (wanted - len(taken))
@@ -266,13 +266,13 @@ def _add_members(db: Database, calls: list[Args]) -> list[Reply]:
         db.set(key, members)
     add = members.add
     added: list[Reply] = [1 if add(args[2]) else 0 for args in calls]
-    db.keyspace.changes += added.count(1)
+    db.keyspace.counters.changes += added.count(1)
     return added
 
 
 def _set_fields(db: Database, calls: list[Args]) -> list[Reply]:
     put = find_or_make_hash(db, calls[0][1]).set
-    db.keyspace.changes += len(calls)
+    db.keyspace.counters.changes += len(calls)
     return [1 if put(field, value) else 0 for _, _, field, value in calls]
 
 
@@ -280,7 +280,7 @@ def _score_members(db: Database, calls: list[Args]) -> list[Reply]:
     scores = [real(args[2]) for args in calls]  # raises CommandError if there is an option in this place
     members = find_or_make_zset(db, calls[0][1])
     before = [members.set(args[3], score) for args, score in zip(calls, scores, strict=True)]
-    db.keyspace.changes += sum(map(ne, before, scores))
+    db.keyspace.counters.changes += sum(map(ne, before, scores))
     return [1 if each is None else 0 for each in before]
 
 

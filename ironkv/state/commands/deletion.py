@@ -10,10 +10,10 @@ def delete(db: Database, key: bytes) -> bool:
     """Remove a key as DEL does. Return whether it existed and had not expired."""
     if not db.remove(key):
         return False
-    if db.keyspace.listener is not None:
+    if db.keyspace.observers.want_keys:
         db.notify(b"del", key)
     else:
-        db.keyspace.changes += 1
+        db.keyspace.counters.changes += 1
     return True
 
 

@@ -70,10 +70,10 @@ def hset(db: Database, args: Args, now_ms: int) -> Reply:
         added = 1 if hash_.set(args[2], args[3]) else 0
     else:
         added = hash_.set_all(args[2:])
-    if db.keyspace.listener is not None:
+    if db.keyspace.observers.want_keys:
         db.notify(b"hset", args[1])
     else:
-        db.keyspace.changes += 1
+        db.keyspace.counters.changes += 1
     return added
 
 

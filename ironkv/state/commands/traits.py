@@ -113,7 +113,7 @@ class Traits:
     checks_first: bool = False
     """WRITE: whether the handler begins with all checks that a script needs."""
     counts_changes: bool = False
-    """WRITE: whether it often changes nothing, and `Keyspace.changes` counts all that it does change.
+    """WRITE: whether it often changes nothing, and `KeyspaceCounters.changes` counts all that it does change.
 
     A script's call of it is logged only after a change. Any other write is logged whenever it succeeds.
     """

@@ -1,12 +1,15 @@
-"""The keyspace: 16 databases of typed values with deadlines.
+"""The keyspace: 16 databases of typed values with deadlines, and the tables beside them.
 
 Guarantees
     A key is expired for all replicas from the same entry on. A draft never changes the keyspace below it.
+    Observers learn of every change.
 
 Reading order
-    keyspace            the databases, with their invariants
+    keyspace            the whole state, its time, and what concerns several databases
+    database            the keys of one database, the rules of expiry, and the invariants
+    observers           how the parts of a node learn of changes
     draft               a private view on which a script runs
-    listeners           how a node learns of changes
     slot_codec          the image of a slot in a snapshot, and digests
+    counters            statistics; these are not replicated
     accesses, victims   which keys are evicted first; this is not replicated
 """

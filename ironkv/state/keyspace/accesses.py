@@ -12,7 +12,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import repeat
-from typing import Final
+from typing import Final, TypeAlias
 
 from ironkv.state.slots import SLOTS
 
@@ -259,3 +259,7 @@ class AccessFrequencies(_Records):
     def set_frequency(self, slot: int, key: bytes, frequency: int) -> None:
         """Set the counter of a key."""
         self._of(slot)[key] = self._renewed[frequency]
+
+
+Accesses: TypeAlias = AccessTimes | AccessFrequencies
+"""The records of one database."""

@@ -17,14 +17,13 @@ from __future__ import annotations
 
 import random
 from binascii import crc_hqx
-from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Any, ClassVar, cast
 
 from ironkv.state.expiry import ExpiryIndex
-from ironkv.state.keyspace.keyspace import DATABASES, EVERY_KEY, Database, Keyspace
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import BRACE, SLOTS, slot_of
-from ironkv.state.tables.libraries import Libraries
+from ironkv.state.tables.registry import Tables
 from ironkv.state.types.field_expiry import Deadlines, ExpiringHash, LiveFields
 from ironkv.state.types.overlay import layered
 from ironkv.state.types.packing import PackedValue
@@ -190,40 +189,26 @@ class Draft(Keyspace):
 
         `stamp_ms` and `entry` are the timestamp and the index of the log entry that will carry the effects.
         """
+        super().__init__(Tables(below=below.tables), below.read_rng)
         self.below = below
-        self.migration = below.migration
-        self.sharding = below.sharding
         self.now_ms = stamp_ms
         self.stamp_ms = stamp_ms if below.migration is None else below.stamp_ms
         self.applied_index = entry
-        self.forked: dict[int, Value] = {}
-        """Structures that belong to this draft only, by identity."""
-        self.logged_form = None
-        self.has_chosen = False
-        """True after a write has made a random choice."""
-        self.met_unlogged_expiry = False
-        """True if a command met an expired key and the expiry is not logged yet."""
-        self._read_rng = below._read_rng
-        self.changes = self.clears = self.expired = self.expired_fields = self.evicted = self.swept = 0
-        self.hits = self.misses = 0
-        self.pending_free = []
-        self.unpacked = OrderedDict()
-        self.packing_due = False
-        self.databases = [None] * DATABASES
-        self.scripts = below.scripts
-        self.evaluated = below.evaluated
-        self.refused_scripts = below.refused_scripts.copy()
-        self.allowed_scripts = below.allowed_scripts.copy()
         self.reported_scripts = below.reported_scripts
-        self.libraries = below.libraries
-        self.encoding_limits = below.encoding_limits
-        self.feature_level = below.feature_level
         self.outdated_members = below.outdated_members
-        self.users = below.users.copy()
-        self.applying = self.for_others = self.scripted = False
-        self.heard = EVERY_KEY
-        self.on_sharding = None
-        self.before_write = self.listener = self.on_message = self.on_users = self.before_replace = None
+        self.forked: dict[int, Value] = {}
+        """Structures that belong to this draft only, by their `id`. A write may change these in place."""
+        self.has_chosen = False
+        """Whether a write has made a random choice, which the replicas would not repeat."""
+        self.met_unlogged_expiry = False
+        """Whether a command has taken a key for expired although no entry says so yet.
+
+        The batch must then be logged even without effects, or the key could return with the next leader.
+        """
+
+    def ignore_migration(self) -> None:
+        """Accept the writes that a migration refuses, because the migration itself is about to run them."""
+        self.migration = None
 
     def close(self) -> None:
         """Free the copies at once. The draft must not be used any more.
@@ -241,7 +226,7 @@ class Draft(Keyspace):
     def rng(self) -> random.Random:
         """The random generator for writes. Replicas do not repeat its choices, see `has_chosen`."""
         self.has_chosen = True
-        return self._read_rng
+        return self.read_rng
 
     def database(self, index: int) -> Database:
         database = self.databases[index]
@@ -251,13 +236,3 @@ class Draft(Keyspace):
 
     def used(self) -> list[Database]:
         return [self.database(database.index) for database in self.below.used()]
-
-    def own_scripts(self) -> tuple[dict[bytes, bytes], dict[bytes, None]]:
-        if self.scripts is self.below.scripts:
-            self.scripts, self.evaluated = self.scripts.copy(), self.evaluated.copy()
-        return self.scripts, self.evaluated
-
-    def own_libraries(self) -> Libraries:
-        if self.libraries is self.below.libraries:
-            self.libraries = Libraries(self.libraries)
-        return self.libraries

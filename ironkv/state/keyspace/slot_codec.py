@@ -18,7 +18,7 @@ and no random numbers. The state outside the slots has an image of its own (`enc
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from hashlib import blake2b, sha1
+from hashlib import blake2b
 from io import BytesIO
 from itertools import compress, groupby
 from typing import Any, Final
@@ -27,13 +27,8 @@ from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import SLOTS
-from ironkv.state.tables.encoding_limits import EncodingLimits
-from ironkv.state.tables.feature_level import LOWEST, check_supported
-from ironkv.state.tables.libraries import Libraries, Library
-from ironkv.state.tables.migration import Migration
-from ironkv.state.tables.sessions import Sessions
+from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.sharding import Sharding
-from ironkv.state.tables.users import User
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.packing import IMMUTABLE, PackedValue, from_encoded
 from ironkv.state.types.value_types import TYPES_BY_STORED_NAME, VALUE_TYPES, stored_name, type_of
@@ -63,7 +58,6 @@ _unpack_whole: Final = unpacker_of(
     tuple[int, list[bytes], list[bytes | tuple[bytes, bytes, Packed]], list[int]]
 )
 """Decodes a part with complete keys, but leaves the items of each value encoded."""
-_unpack_sharding: Final = unpacker_of(Sharding)
 
 
 # -- encoding
@@ -355,66 +349,14 @@ class ItemReader:
 
 
 def encode_globals(keyspace: Keyspace) -> bytes:
-    """Encode the state outside the slots as a msgpack map.
-
-    Scripts are in the order in which they were loaded, followed by the digests of those that only EVAL has
-    sent. Two lists of pairs (SHA-1, report) name the scripts that ended a node: the refused and the allowed
-    ones.
-
-    The rest is present only if needed: libraries, encoding limits that differ from the defaults, a feature
-    level above the lowest, a migration in progress, sessions, and the slots of a shard. Users (by name) are
-    present if the default user was changed or is not the only one.
-    """
-    found: dict[bytes, Any] = {b"scripts": list(keyspace.scripts.values())}
-    if keyspace.evaluated:
-        found[b"evaluated"] = list(keyspace.evaluated)
-    if len(keyspace.libraries):
-        found[b"libraries"] = [library.plain() for library in keyspace.libraries]
-    if chosen := keyspace.encoding_limits.chosen():
-        found[b"thresholds"] = {name.encode(): value for name, value in chosen.items()}
-    if users := keyspace.users:
-        found[b"users"] = [users[name].plain() for name in sorted(users)]
-    if keyspace.refused_scripts or keyspace.allowed_scripts:
-        found[b"refused scripts"] = [
-            sorted(keyspace.refused_scripts.items()),
-            sorted(keyspace.allowed_scripts.items()),
-        ]
-    if keyspace.feature_level > LOWEST:
-        found[b"feature level"] = keyspace.feature_level
-    if keyspace.migration is not None:
-        found[b"migration"] = keyspace.migration.plain()
-    if keyspace.sessions.reply_limits:
-        found[b"sessions"] = keyspace.sessions.plain()
-    if keyspace.sharding is not None:
-        found[b"sharding"] = keyspace.sharding.packed()
-    return _pack(found)
+    """Return the image of the tables: a msgpack map with the fields of all of them (`Table.to_fields`)."""
+    return _pack(keyspace.tables.to_fields())
 
 
 def decode_globals(keyspace: Keyspace, image: bytes) -> None:
-    """Decode the result of `encode_globals` into a keyspace. Raises Fault if it is not valid."""
+    """Load the tables of a keyspace from the result of `encode_globals`. Raises Fault if it is not valid."""
     try:
-        found = _unpack_map(image)
-        level = found.pop(b"feature level", LOWEST)
-        check_supported(level)
-        keyspace.feature_level = level
-        keyspace.scripts = {sha1(body).hexdigest().encode(): body for body in found.pop(b"scripts")}
-        keyspace.evaluated = dict.fromkeys(found.pop(b"evaluated", []))
-        keyspace.libraries = Libraries(map(Library.from_plain, found.pop(b"libraries", [])))
-        chosen = {name.decode(): value for name, value in found.pop(b"thresholds", {}).items()}
-        keyspace.encoding_limits = EncodingLimits(**chosen)
-        users = map(User.from_plain, found.pop(b"users", []))
-        keyspace.users = {user.name: user for user in users}
-        refused, allowed = found.pop(b"refused scripts", ((), ()))
-        keyspace.refused_scripts = dict(refused)
-        keyspace.allowed_scripts = dict(allowed)
-        migration = found.pop(b"migration", None)
-        keyspace.migration = None if migration is None else Migration.from_plain(migration)
-        keyspace.sessions = Sessions.from_plain(found.pop(b"sessions", ((), ())))
-        keyspace.sharding = _unpack_sharding(found.pop(b"sharding")) if b"sharding" in found else None
-        if found:
-            raise Fault(
-                f"the state holds {min(found)!r}, which this version does not know: upgrade this node"
-            )
+        keyspace.tables.load(_unpack_map(image))
     except (ValueError, TypeError, LookupError, UnpackError, Mismatch) as error:
         raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
 
@@ -422,8 +364,7 @@ def decode_globals(keyspace: Keyspace, image: bytes) -> None:
 def sharding_in(image: bytes) -> Sharding | None:
     """Return only the sharding in a result of `encode_globals`, which may be of a newer version."""
     try:
-        found = _unpack_map(image).get(b"sharding")
-        return None if found is None else _unpack_sharding(found)
+        return Tables.sharding.from_fields(_unpack_map(image))
     except (ValueError, TypeError, UnpackError, Mismatch) as error:
         raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
 

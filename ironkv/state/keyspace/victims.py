@@ -53,7 +53,7 @@ Victims: TypeAlias = dict[Database, list[bytes]]
 """Keys to evict, by database."""
 
 
-class _Sample:
+class _EvictionSample:
     """Examined keys of all databases with the same order, and their scores."""
 
     def __init__(self) -> None:
@@ -125,7 +125,7 @@ class VictimChooser:
 
         Databases whose policies have different orders give up keys in proportion to their sizes.
         """
-        samples: dict[str, _Sample] = {}
+        samples: dict[str, _EvictionSample] = {}
         databases = self._evictable()
         chooses = any(policy.order != "random" for _, policy in databases)
         wanted = max(self.samples * count * 2 // 5, count, EXAMINED_MIN) if chooses else count
@@ -137,7 +137,7 @@ class VictimChooser:
             self._slot = slots.stop % SLOTS
             left -= len(slots)
             for database, policy in databases:
-                examined += samples.setdefault(policy.order, _Sample()).add(database, policy, slots)
+                examined += samples.setdefault(policy.order, _EvictionSample()).add(database, policy, slots)
             self._slot_keys = max(examined, 1) / (SLOTS - left)
         found: Victims = {}
         # Rounding at random keeps the proportions also if `count` is small.

@@ -63,7 +63,7 @@ class Application:
             find_handler = slot_fence.fenced(find_handler)
             is_checked = True
         keyspace.applying = True
-        encoding_limits.active = keyspace.encoding_limits
+        encoding_limits.active = keyspace.tables.encoding_limits
         try:
             for calls, together in split_into_bulks(untyped) if len(items) >= BULK_MIN else [(untyped, None)]:
                 if together is not None and not is_checked and self._apply_bulk(together, database, calls):
@@ -94,26 +94,16 @@ class Application:
             encoding_limits.active = encoding_limits.DEFAULT
 
     def _apply_bulk(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
-        """Apply calls of one command at once, without events. Return False if nothing was changed."""
+        """Apply calls of one command at once. Return False, without a change, if they must run singly."""
         keyspace = self._keyspace
-        listener = self._keyspace.listener
-        if listener is not None:
-            command = TABLE[calls[0][0]]
-            if command.keys == ONE_KEY:
-                keys = [args[1] for args in calls]
-            else:
-                keys = [key for args in calls for key in command.key_args(args)]
-            if any(map(keyspace.heard.__contains__, zip(repeat(database.index), keys))):
-                return False
-        keyspace.listener = None
+        if keyspace.observers.want_keys and _is_observed(database, calls):
+            return False  # a bulk handler reports no events
         try:
             self.replies += together(database, calls)
-        except CommandError:  # each command runs alone then, so that each gets its own reply
+        except CommandError:  # each call needs its own reply then
             return False
-        except Exception as error:  # partly applied, and replicas may differ
+        except Exception as error:  # some calls may have taken effect, and other replicas may have succeeded
             raise self._fault(error) from error
-        finally:
-            keyspace.listener = listener
         if keyspace.packing_due:
             keyspace.pack_oldest()
         return True
@@ -137,6 +127,17 @@ class Application:
 
     def _fault(self, error: Exception) -> Fault:
         return Fault(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")
+
+
+def _is_observed(database: Database, calls: list[Args]) -> bool:
+    """Return whether an observer has asked for a key of these calls of one command."""
+    command = TABLE[calls[0][0]]
+    if command.keys == ONE_KEY:
+        keys = [args[1] for args in calls]
+    else:
+        keys = [key for args in calls for key in command.key_args(args)]
+    observed = database.keyspace.observers.keys
+    return any(map(observed.__contains__, zip(repeat(database.index), keys)))
 
 
 def _writes(items: list[Any]) -> list[Any]:

@@ -22,6 +22,7 @@ from ironkv.state.machine.items import Effects, Item
 from ironkv.state.machine.receipts import Receipt, keep
 from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.feature_level import FAIR_SESSIONS
+from ironkv.state.tables.registry import Tables
 
 PURGE_MAX: Final = 1_000
 """Maximum expired keys freed per entry: enough to keep up, too few to block the event loop."""
@@ -100,19 +101,20 @@ class StateMachine:
         keyspace.advance(stamp_ms)
         keyspace.applied_index = index
         keyspace.applying = True
-        encoding_limits.active = keyspace.encoding_limits
+        encoding_limits.active = keyspace.tables.encoding_limits
         keyspace.purge(PURGE_MAX)
         application = Application(keyspace, self.handlers, stamp_ms)
         self.replies = application.replies
         application.apply(items)
         self.replies = None
         self.failures += application.failures
-        is_fair = keyspace.feature_level >= FAIR_SESSIONS
-        if receipts:
-            results = None if application.failed_effects else _logged_only(items, application.replies)
-            keep(keyspace.sessions, receipts, results, stamp_ms, is_fair=is_fair)
-        if receipts or stamp_ms >= keyspace.sessions.due_ms:
-            keyspace.sessions.trim(stamp_ms, is_fair=is_fair)
+        if receipts or stamp_ms >= keyspace.tables.sessions.due_ms:
+            is_fair = keyspace.feature_level >= FAIR_SESSIONS
+            with keyspace.tables.changing(Tables.sessions) as sessions:
+                if receipts:
+                    results = None if application.failed_effects else _logged_only(items, application.replies)
+                    keep(sessions, receipts, results, stamp_ms, is_fair=is_fair)
+                sessions.trim(stamp_ms, is_fair=is_fair)
         if application.failed_effects:
             self.failed_effects += application.failed_effects
             self.set_suspect(index)

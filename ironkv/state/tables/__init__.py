@@ -1,9 +1,15 @@
 """Tables: the replicated state outside the keys.
 
-users, libraries      ACL users and function libraries; `size_limits` bounds both
-encoding_limits       the sizes at which a value changes its encoding
-feature_level         which commands and results all members can apply
-sessions              the replies that let a request be sent again and happen once
-migration             the Redis server that the cluster follows
-sharding, shard_map   the slots of this shard, and of all others
+Reading order
+    table                      what each table must provide
+    registry                   the list of all tables, and the two ways to change one
+
+The tables
+    scripts, refused_scripts   the script cache, and the scripts that have crashed a node
+    users, libraries           ACL users and function libraries; `size_limits` bounds these and the scripts
+    encoding_limits            the sizes at which a value changes its encoding
+    feature_level              which commands and results all members can apply
+    sessions                   the replies that let a request be sent again and happen once
+    migration                  the Redis server that the cluster follows
+    sharding, shard_map        the slots of this shard, and of all others
 """

@@ -11,6 +11,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields
 from typing import Final
 
+from ironkv.state.tables.table import Table, TableFields
+
 NO_BOUND: Final = 1 << 62
 LIST_NODE_BYTES: Final = (4096, 8192, 16_384, 32_768, 65_536)
 """Bytes of a list node for list-max-listpack-size -1 to -5."""
@@ -76,3 +78,20 @@ DEFAULT: Final = EncodingLimits()
 
 active = DEFAULT
 """Limits of the keyspace to which an entry is being applied."""
+
+
+class EncodingLimitsTable(Table[EncodingLimits]):
+    """The encoding limits. A snapshot has only those that differ from the defaults."""
+
+    for_all_shards = True
+
+    def empty(self) -> EncodingLimits:
+        return DEFAULT
+
+    def to_fields(self, contents: EncodingLimits) -> TableFields:
+        chosen = {name.encode(): value for name, value in contents.chosen().items()}
+        return {b"thresholds": chosen} if chosen else {}
+
+    def from_fields(self, fields: TableFields) -> EncodingLimits:
+        chosen = fields.pop(b"thresholds", {})
+        return EncodingLimits(**{name.decode(): value for name, value in chosen.items()})

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.errors import Fault
+from ironkv.state.tables.table import Table, TableFields
 
 LOWEST: Final = 1
 """Level of a state that does not contain one."""
@@ -57,3 +58,19 @@ def check_supported(level: int) -> None:
             f"the cluster uses feature level {level}, this version of IronKV supports {LEVEL}: "
             "upgrade this node"
         )
+
+
+class FeatureLevelTable(Table[int]):
+    """The level in use. A handler checks it if a newer version changes the handler's result."""
+
+    def empty(self) -> int:
+        return LOWEST
+
+    def to_fields(self, contents: int) -> TableFields:
+        return {b"feature level": contents} if contents > LOWEST else {}
+
+    def from_fields(self, fields: TableFields) -> int:
+        """Return the level of a snapshot. Raises Fault if this version does not support it."""
+        level: int = fields.pop(b"feature level", LOWEST)
+        check_supported(level)
+        return level

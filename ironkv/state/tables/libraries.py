@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.state.tables.size_limits import ENTRY_BYTES
+from ironkv.state.tables.table import Table, TableFields
 
 
 class Function(NamedTuple):
@@ -128,3 +129,27 @@ class Libraries:
         self._by_name[library.name] = library
         for function in library.functions:
             self._functions.setdefault(function.name.lower(), (library, function))
+
+
+class LibrariesTable(Table[Libraries]):
+    """The function libraries. As in Redis, FLUSHALL keeps them."""
+
+    for_all_shards = True
+    blocks_migration = "it has function libraries. See FUNCTION FLUSH"
+
+    def empty(self) -> Libraries:
+        return Libraries()
+
+    def to_fields(self, contents: Libraries) -> TableFields:
+        if not contents:
+            return {}
+        return {b"libraries": [library.plain() for library in contents]}
+
+    def from_fields(self, fields: TableFields) -> Libraries:
+        return Libraries(map(Library.from_plain, fields.pop(b"libraries", [])))
+
+    def copy(self, contents: Libraries) -> Libraries:
+        return Libraries(contents)
+
+    def as_commands(self, contents: Libraries) -> Iterable[list[bytes]]:
+        return [[b"FUNCTION", b"LOAD", b"REPLACE", library.text] for library in contents]

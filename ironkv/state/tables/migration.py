@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final
 
+from ironkv.state.tables.table import Table, TableFields
+
 NO_EXPIRY_MS: Final = 1
 """Time of the state during a migration: no deadline is at or before it, so only the source expires keys."""
 
@@ -77,3 +79,17 @@ class Migration:
             number, host.decode(), port, user.decode(), password.decode(), is_sealed, tls, Phase(phase),
             token, replid.decode(), offset, database, keys, error.decode(),
         )  # fmt: skip
+
+
+class MigrationTable(Table[Migration | None]):
+    """The migration in progress, or None. During one, only the source writes and expires keys."""
+
+    def empty(self) -> Migration | None:
+        return None
+
+    def to_fields(self, contents: Migration | None) -> TableFields:
+        return {} if contents is None else {b"migration": contents.plain()}
+
+    def from_fields(self, fields: TableFields) -> Migration | None:
+        plain = fields.pop(b"migration", None)
+        return None if plain is None else Migration.from_plain(plain)

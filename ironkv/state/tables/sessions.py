@@ -30,6 +30,8 @@ from itertools import chain
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from ironkv.state.tables.table import Table, TableFields
+
 KEPT_BYTES: Final = 32 << 20
 """Bytes of all kept replies above which some are dropped. Changing it needs a feature level."""
 KEPT_MS: Final = 300_000
@@ -286,3 +288,20 @@ class Sessions:
 
 def _size(replies: list[Kept]) -> int:
     return REPLY_BYTES * len(replies) + sum(map(len, filter(None, replies)))
+
+
+class SessionsTable(Table[Sessions]):
+    """The sessions and their kept replies."""
+
+    def empty(self) -> Sessions:
+        return Sessions()
+
+    def to_fields(self, contents: Sessions) -> TableFields:
+        return {b"sessions": contents.plain()} if contents.reply_limits else {}
+
+    def from_fields(self, fields: TableFields) -> Sessions:
+        return Sessions.from_plain(fields.pop(b"sessions", ((), ())))
+
+    def copy(self, contents: Sessions) -> Sessions:
+        """Return no sessions. Nothing reads those of a draft, and a true copy could take `KEPT_BYTES`."""
+        return Sessions()

@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from ironkv.message_pack import pack_fast
+from ironkv.message_pack import pack_fast, unpacker_of
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.shard_map import (
     MAP_DIGEST_BYTES,
@@ -33,6 +33,7 @@ from ironkv.state.tables.shard_map import (
     ranges_of,
     table_of,
 )
+from ironkv.state.tables.table import Table, TableFields
 
 PAST_MAPS: Final = 8_192
 """Number of earlier maps whose digests the first shard keeps. Changing it needs a new feature level."""
@@ -251,3 +252,21 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         if self.move in newer.moves:
             return replace(self, map=newer)
         return replace(self, map=newer, is_frozen=False, imported=None)
+
+
+_unpack_sharding: Final = unpacker_of(Sharding)
+
+
+class ShardingTable(Table[Sharding | None]):
+    """The place of this shard in its cluster, or None in a cluster without shards, which serves all slots."""
+
+    def empty(self) -> Sharding | None:
+        return None
+
+    def to_fields(self, contents: Sharding | None) -> TableFields:
+        return {} if contents is None else {b"sharding": contents.packed()}
+
+    def from_fields(self, fields: TableFields) -> Sharding | None:
+        if b"sharding" not in fields:
+            return None
+        return _unpack_sharding(fields.pop(b"sharding"))

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from ironkv.message_pack import pack
 from ironkv.state.tables.size_limits import ENTRY_BYTES
+from ironkv.state.tables.table import Table, TableFields
 
 DEFAULT_NAME: Final = b"default"
 READ: Final = 1
@@ -143,3 +144,24 @@ def _texts(items: Iterable[Any]) -> tuple[bytes, ...]:
 EVERYTHING: Final = Selector(all_commands=True, all_keys=True, all_channels=True)
 DEFAULT_USER: Final = User(DEFAULT_NAME, enabled=True, nopass=True, root=EVERYTHING)
 """The user of a new connection until the default user is changed."""
+
+
+class UsersTable(Table[dict[bytes, User]]):
+    """The users by name. The default user has an entry only once it differs from `DEFAULT_USER`."""
+
+    for_all_shards = True
+
+    def empty(self) -> dict[bytes, User]:
+        return {}
+
+    def to_fields(self, contents: dict[bytes, User]) -> TableFields:
+        if not contents:
+            return {}
+        return {b"users": [contents[name].plain() for name in sorted(contents)]}
+
+    def from_fields(self, fields: TableFields) -> dict[bytes, User]:
+        users = map(User.from_plain, fields.pop(b"users", []))
+        return {user.name: user for user in users}
+
+    def copy(self, contents: dict[bytes, User]) -> dict[bytes, User]:
+        return contents.copy()

@@ -297,8 +297,8 @@ def test_acl_log(leader: VirtualNode) -> None:
 def test_loading_nodes_reject_commands_that_need_permissions(leader: VirtualNode) -> None:
     """Every new client is then the default user, whose password the node does not know yet."""
     leader.client().ask("ACL SETUSER default resetpass >pw")
-    users = dict(leader.keyspace.users)
-    leader.keyspace.users.clear()
+    users = dict(leader.keyspace.tables.users)
+    leader.keyspace.tables.users.clear()
     leader.load_again()
     stranger = leader.client()
     for line in (
@@ -310,8 +310,7 @@ def test_loading_nodes_reject_commands_that_need_permissions(leader: VirtualNode
     assert (began, queued[:8], ended[:10]) == (b"OK", "-LOADING", "-EXECABORT")
     assert stranger.ask("ECHO a", "ACL WHOAMI", "CLIENT SETNAME me") == [b"a", b"default", b"OK"]
     assert b"loading:1" in stranger.ask("INFO persistence")[0]
-    leader.keyspace.users.update(users)
-    leader.keyspace.notify_users()
+    leader.keyspace.tables.users = users
     leader.group.serve()
     assert stranger.ask("PING", "AUTH pw", "PING") == [NOAUTH, b"OK", b"PONG"]
 
@@ -322,16 +321,15 @@ def test_outdated_passwords_are_rejected_after_recovery(leader: VirtualNode) -> 
     A loading node does not check the passwords that the log gave to users, because they may be outdated.
     """
     leader.client().ask("ACL SETUSER default resetpass >pw", "ACL SETUSER bob on >old ~* +@all")
-    users = dict(leader.keyspace.users)
+    users = dict(leader.keyspace.tables.users)
     leader.settings.server.requirepass = "setting"
-    del leader.keyspace.users[b"default"]
+    del leader.keyspace.tables.users[b"default"]
     leader.load_again()
     early = leader.client()
     bob = leader.client()
     assert early.ask("ECHO a", "AUTH setting", "ECHO a") == [NOAUTH, b"OK", b"a"]
     assert bob.ask("AUTH bob old") == ["-LOADING Redis is loading the dataset in memory"]
-    leader.keyspace.users.update(users)
-    leader.keyspace.notify_users()
+    leader.keyspace.tables.users = users
     leader.group.serve()
     assert early.ask("PING", "AUTH setting") == [
         NOAUTH,

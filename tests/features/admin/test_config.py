@@ -114,7 +114,7 @@ def test_invalid_encoding_limits_are_rejected_as_in_redis(
 ) -> None:
     args = [b"CONFIG", b"SET", *line.encode().split()]
     assert session.ask(args) == oracle.ask(args)
-    assert session.node.keyspace.encoding_limits == EncodingLimits()
+    assert session.node.keyspace.tables.encoding_limits == EncodingLimits()
 
 
 def test_redirect_mode_is_shown_as_an_enabled_cluster(session: Session) -> None:
@@ -287,4 +287,4 @@ def test_config_commands_reply_as_in_redis(session: Session, oracle: Oracle, lin
 def test_resetstat_resets_the_counters(session: Session) -> None:
     session.do("GET missing")
     assert session.do("CONFIG RESETSTAT") == b"OK"
-    assert session.node.server.statistics.commands_processed == session.node.keyspace.misses == 0
+    assert session.node.server.statistics.commands_processed == session.node.keyspace.counters.misses == 0

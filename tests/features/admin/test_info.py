@@ -236,7 +236,7 @@ def test_hits_and_misses_are_counted_as_in_redis(session: Session, oracle: Oracl
         oracle.ask(args)
         theirs = sections(meaning(oracle.ask([b"INFO", b"stats"])))["Stats"]
         counted = theirs["keyspace_hits"], theirs["keyspace_misses"]
-        assert (str(keyspace.hits), str(keyspace.misses)) == counted, args
+        assert (str(keyspace.counters.hits), str(keyspace.counters.misses)) == counted, args
 
 
 def test_info_keyspace_shows_keys_and_their_average_ttl(session: Session) -> None:

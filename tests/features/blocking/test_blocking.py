@@ -282,7 +282,7 @@ def test_client_unblock_wakes_blocked_clients(leader: VirtualNode, line: str) ->
         assert reply in told if told else reply == "-UNBLOCKED client unblocked via CLIENT UNBLOCK"
     assert other.ask(f"CLIENT UNBLOCK {id_}", "CLIENT UNBLOCK 99999") == [0, 0]
     assert leader.features.blocking.queues == {}
-    assert leader.keyspace.listener is None
+    assert not leader.keyspace.observers.want_keys
 
 
 def test_client_pause_delays_writes(leader: VirtualNode) -> None:

@@ -334,7 +334,7 @@ def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pyte
     monkeypatch.setattr(sessions, "IDLE_MS", -9_000)
     cluster.elect("node3")
     cluster.advance(4_000).wires["node1", "node2"].clear()
-    assert not cluster.leader().group.keyspace.sessions.reply_limits
+    assert not cluster.leader().group.keyspace.tables.sessions.reply_limits
     cluster.heal()
     cluster.advance(500)
     assert client.take() == [f"-{UNKNOWN}"]

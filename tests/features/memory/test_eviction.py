@@ -124,8 +124,8 @@ def test_leader_makes_room_and_all_replicas_stay_equal(
     cluster.advance(1_000)
     nodes = cluster.nodes.values()
     assert len({slot_codec.digest_of_keyspace(node.keyspace) for node in nodes}) == 1
-    assert [node.keyspace.evicted for node in nodes] == [4_000 - keys_of(leader)] * 3
-    assert f"evicted_keys:{leader.keyspace.evicted}" in str(client.ask("INFO stats"))
+    assert [node.keyspace.counters.evicted for node in nodes] == [4_000 - keys_of(leader)] * 3
+    assert f"evicted_keys:{leader.keyspace.counters.evicted}" in str(client.ask("INFO stats"))
     before = leader.driver.core.last_index
     cluster.advance(5_000)
     assert leader.driver.core.last_index <= before + 2, "an idle leader evicts nothing more"
@@ -157,7 +157,7 @@ def test_limit_close_to_the_memory_in_use(
         assert add() == b"OK"
         count += 1
     assert 100 < count < 1_000
-    assert leader.keyspace.evicted == 0
+    assert leader.keyspace.counters.evicted == 0
     replies = [add() for _ in range(count)]
     if policy == "noeviction":
         cluster.advance(1_000)
@@ -188,13 +188,13 @@ def test_new_leader_continues(cluster: Cluster, leader: VirtualNode, gauge: Gaug
     limit(cluster, "allkeys-lfu")
     fill(leader.client(), 1_000)
     follower = cluster.followers()[0]
-    evicted = follower.keyspace.evicted
+    evicted = follower.keyspace.counters.evicted
     assert evicted > 0
     cluster.crash(leader.id)
     successor = cluster.elect()
     assert fill(successor.client(), 1_000, "n") == [b"OK"] * 1_000
     cluster.advance(1_000)
-    assert successor.keyspace.evicted > evicted + 900
+    assert successor.keyspace.counters.evicted > evicted + 900
     assert keys_of(successor) <= KEYS
 
 
@@ -340,7 +340,7 @@ def test_events_and_watch_notice_evictions(cluster: Cluster, leader: VirtualNode
     fill(client, 400, "n")
     cluster.advance(500)
     evicted = [key for kind, _, key in listener.take() if kind == b"message"]
-    assert len(evicted) == leader.keyspace.evicted
+    assert len(evicted) == leader.keyspace.counters.evicted
     assert not {*old}.isdisjoint(evicted)
     assert watcher.ask("EXEC") == [None]
 

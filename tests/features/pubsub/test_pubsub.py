@@ -312,16 +312,16 @@ def test_every_node_sends_keyspace_notifications(cluster: Cluster) -> None:
 def test_the_keyspace_listener_exists_only_while_needed(client: Client) -> None:
     keyspace = client.node.keyspace
     other = subscriber(client, "SUBSCRIBE __keyevent@0__:set")
-    assert keyspace.listener is None
+    assert not keyspace.observers.want_keys
     client.ask("CONFIG SET notify-keyspace-events E$")
-    assert keyspace.listener is not None
+    assert keyspace.observers.want_keys
     other.ask("UNSUBSCRIBE")
-    assert keyspace.listener is None
+    assert not keyspace.observers.want_keys
     other.ask("SSUBSCRIBE a")
-    assert keyspace.listener is None
+    assert not keyspace.observers.want_keys
     other.ask("PSUBSCRIBE *")
-    assert keyspace.listener is not None
+    assert keyspace.observers.want_keys
     client.ask("CONFIG SET notify-keyspace-events KE")
-    assert keyspace.listener is None
+    assert not keyspace.observers.want_keys
     client.ask("CONFIG SET notify-keyspace-events A")
-    assert keyspace.listener is None
+    assert not keyspace.observers.want_keys

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.resp.positions import EVENTS, LOG
+from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Client, Cluster, Maker
 
 
@@ -87,7 +88,7 @@ def test_link_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_
 
 def test_link_is_closed_when_a_snapshot_skips_entries(cluster: Cluster) -> None:
     client = open_link(cluster, "node3", "SUBSCRIBE a")
-    client.node.group.events.state_replaced()
+    client.node.keyspace.report_new_state(Cause.SNAPSHOT)
     cluster.settle()
     assert client.transport.closed
 

@@ -46,10 +46,10 @@ def test_reported_script_is_refused_at_once_and_then_on_all_nodes(cluster: Clust
     sender = cluster.leader().id
     report(cluster, told, sender)
     assert refuses(told.keyspace)
-    assert told.keyspace.refused_scripts == {}, "the log does not hold it yet"
+    assert told.keyspace.tables.refused_scripts.refused == {}, "the log does not hold it yet"
     cluster.advance(1_000)
     for node in cluster.nodes.values():
-        assert node.keyspace.refused_scripts == {SHA: REPORT}
+        assert node.keyspace.tables.refused_scripts.refused == {SHA: REPORT}
         assert node.keyspace.reported_scripts == {}
 
 
@@ -82,7 +82,9 @@ def test_restarted_node_shares_its_saved_report(make_cluster: Maker) -> None:
     cluster.boot()
     assert refuses(cluster.nodes["node2"].keyspace)
     cluster.advance(3_000)
-    assert all(node.keyspace.refused_scripts == {SHA: REPORT} for node in cluster.nodes.values())
+    assert all(
+        node.keyspace.tables.refused_scripts.refused == {SHA: REPORT} for node in cluster.nodes.values()
+    )
     assert not file.exists()
 
 
@@ -94,10 +96,10 @@ def test_snapshots_keep_refused_and_allowed_scripts() -> None:
     local.do(f"IRONKV REFUSE-SCRIPT {'a' * 40} how")
     local.do(f"IRONKV ALLOW-SCRIPT {'a' * 40}")
     slot_codec.decode_globals(other, slot_codec.encode_globals(local.keyspace))
-    assert other.refused_scripts == {SHA: b"why"}
-    assert other.allowed_scripts == {b"a" * 40: b"how"}
+    assert other.tables.refused_scripts.refused == {SHA: b"why"}
+    assert other.tables.refused_scripts.allowed == {b"a" * 40: b"how"}
     slot_codec.decode_globals(other, usual)
-    assert other.refused_scripts == other.allowed_scripts == {}
+    assert other.tables.refused_scripts.refused == other.tables.refused_scripts.allowed == {}
 
 
 @pytest.mark.parametrize("line", ["IRONKV ALLOW-SCRIPT x", f"IRONKV ALLOW-SCRIPT {'a' * 40}"])

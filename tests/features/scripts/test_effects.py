@@ -59,7 +59,7 @@ def test_script_flush_in_a_transaction_with_a_script_is_replicated(
     (sha,) = ask(client, ["SCRIPT", "LOAD", "return 5"])
     ask(client, ["MULTI"], ["EVAL", "return 1", "0"], ["SCRIPT", "FLUSH"], ["EXEC"])
     cluster.advance(200)
-    assert all(sha not in node.keyspace.scripts for node in cluster.nodes.values())
+    assert all(sha not in node.keyspace.tables.scripts.texts for node in cluster.nodes.values())
 
 
 def test_allow_script_in_a_transaction_with_a_script_is_replicated(
@@ -70,7 +70,7 @@ def test_allow_script_in_a_transaction_with_a_script_is_replicated(
     assert ask(client, ["IRONKV", "REFUSE-SCRIPT", sha, "why"]) == [b"OK"]
     ask(client, ["MULTI"], ["IRONKV", "ALLOW-SCRIPT", sha], ["EVAL", "return 1", "0"], ["EXEC"])
     cluster.advance(200)
-    assert not any(node.keyspace.refused_scripts for node in cluster.nodes.values())
+    assert not any(node.keyspace.tables.refused_scripts.refused for node in cluster.nodes.values())
 
 
 def test_key_persisted_by_a_script_does_not_expire(cluster: Cluster, leader: VirtualNode) -> None:

@@ -127,7 +127,7 @@ def test_oldest_scripts_of_eval_are_evicted(cluster: Cluster, leader: VirtualNod
     cluster.settle()
     client.take()
     assert client.ask(f"SCRIPT EXISTS {shas[0]} {shas[1]} {shas[2]} {shas[501]}") == [[0, 0, 1, 1]]
-    assert len(leader.keyspace.scripts) == 501
+    assert len(leader.keyspace.tables.scripts.texts) == 501
     assert slot_codec.digest_of_keyspace(slot_codec.reread(leader.keyspace)) == slot_codec.digest_of_keyspace(
         leader.keyspace
     )

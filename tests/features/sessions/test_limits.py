@@ -158,7 +158,7 @@ def test_user_who_holds_most_replies_loses_first(cluster: Cluster, monkeypatch: 
     blocked = login(cluster, "app").send(head(cluster, session, 2, 1), "BLPOP jobs 0")
     for number in range(3, 40):
         run(cluster, "greedy", session, number, f"SET k {'x' * 200} GET")
-    assert cluster.leader().group.keyspace.sessions.bytes <= 5_000
+    assert cluster.leader().group.keyspace.tables.sessions.bytes <= 5_000
     assert not blocked.transport.closed
     cluster.elect("node2")
     assert [resume(cluster, "app", session, number) for number in (1, 2)] == [[b":1\r\n"], []]
@@ -231,7 +231,7 @@ def test_user_whose_only_reply_was_dropped_still_holds_its_run(monkeypatch: pyte
 def test_level_3_logs_and_keeps_no_user_of_a_session(make_cluster: Maker) -> None:
     cluster = boot(make_cluster, 3)
     run(cluster, "app", open_session(cluster, "greedy"), 1, "INCR n")
-    assert len(cluster.leader().group.keyspace.sessions.plain()) == 2
+    assert len(cluster.leader().group.keyspace.tables.sessions.plain()) == 2
 
 
 # -- the table of sessions
@@ -252,7 +252,7 @@ def test_user_who_has_opened_most_sessions_loses_first(
         resume(cluster, "greedy", session, 1)
     *opened, refused = [open_session(cluster, "app") for _ in range(4)]
     assert refused.startswith("-ERR")
-    assert {*cluster.leader().group.keyspace.sessions.reply_limits} == {
+    assert {*cluster.leader().group.keyspace.tables.sessions.reply_limits} == {
         session.encode() for session in (written, read, others[-1], *opened)
     }
 

@@ -203,7 +203,7 @@ def test_entry_holds_no_more_replies_than_replicas_can_keep(
             f"IRONKV SESSION-RUN {sender.session} {core.term} {slot} 1 2", "GET big", "INCR n"
         )
     cluster.settle()
-    assert 20_000 < cluster.leader().group.keyspace.sessions.bytes < 30_000
+    assert 20_000 < cluster.leader().group.keyspace.tables.sessions.bytes < 30_000
 
 
 def test_replies_that_wait_for_a_receipt_count_as_memory_of_the_client(cluster: Cluster) -> None:

@@ -68,11 +68,11 @@ def test_shard_that_lacks_a_revocation_changes_nothing(
     first.ask(ADA, "ACL SETUSER bob")
     shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
     first.ask("ACL SETUSER ada resetpass >new")
-    applied = first.leader().keyspace.changes, parts_of(first).own.shared
+    applied = first.leader().keyspace.counters.changes, parts_of(first).own.shared
     ada = as_user(second).send(command)
     shards.advance(2_200)
     assert ada.take() == ["-TRYAGAIN this node does not have the current users of the cluster"]
-    assert (first.leader().keyspace.changes, parts_of(first).own.shared) == applied
+    assert (first.leader().keyspace.counters.changes, parts_of(first).own.shared) == applied
 
 
 @pytest.mark.parametrize(("meanwhile", "reply"), [("bob", b"OK"), ("ada resetpass", STALE.wire)])
@@ -88,7 +88,7 @@ def test_request_is_repeated_when_its_node_catches_up_unless_its_user_has_change
     shards.passes = lambda envelope, to: True
     shards.advance(1_000)
     assert ada.take() == [reply if reply == b"OK" else reply.decode().strip()]
-    assert (b"eve" in first.leader().keyspace.users) == (reply == b"OK")
+    assert (b"eve" in first.leader().keyspace.tables.users) == (reply == b"OK")
 
 
 @pytest.mark.parametrize("fault", ["cut off", "frozen", "none"])
@@ -113,7 +113,7 @@ def test_shard_that_has_skipped_a_deletion_closes_the_connections_of_that_user(
         for node in second.nodes.values() if fault == "frozen" else ():
             node.resume()
     shards.advance(4_000)
-    assert second.leader().keyspace.users == first.leader().keyspace.users
+    assert second.leader().keyspace.tables.users == first.leader().keyspace.tables.users
     assert ada.transport.aborted == (fault != "none")
     assert bob.ask("PING") == [b"PONG"]
 

@@ -38,7 +38,7 @@ def replica() -> Replica:
     """Return a further shard that owns slot A."""
     replica = Replica()
     shards = InMap("one", b"1", ((0, A - 1), (A + 1, 16383))), InMap("two", b"2", ((A, A),))
-    replica.keyspace.set_sharding(Sharding("two", b"2", ShardMap(b"1", shards)))
+    replica.keyspace.sharding = Sharding("two", b"2", ShardMap(b"1", shards))
     return replica
 
 
@@ -68,8 +68,8 @@ def test_foreign_key_stops_the_transfer(replica: Replica, keys: list[object], te
 
 
 def test_further_shard_keeps_the_functions_of_the_first(replica: Replica) -> None:
-    replica.keyspace.libraries = Libraries([Library(b"lib", b"text", ())])
+    replica.keyspace.tables.libraries = Libraries([Library(b"lib", b"text", ())])
     replica.follow()
-    assert len(replica.keyspace.libraries) == 1
+    assert len(replica.keyspace.tables.libraries) == 1
     part = Received(EffectKind.COMMANDS, [0, 9, 0, [[b"FUNCTION", b"FLUSH"], 0, [b"DEL", b"a"]]])
     assert _without_functions(part) == [0, 9, 0, [0, [b"DEL", b"a"]]]

@@ -57,8 +57,8 @@ def test_image_and_digest_are_those_of_the_previous_version(first: Shard) -> Non
     load(first, "ba")
     keyspace = first.leader().keyspace
     state = parts_of(first).own.shared
-    users = [keyspace.users[name].plain() for name in (b"ada", b"zoe")]
-    image = pack([users, [each.plain() for each in keyspace.libraries], [("set_integers", 7)]])
+    users = [keyspace.tables.users[name].plain() for name in (b"ada", b"zoe")]
+    image = pack([users, [each.plain() for each in keyspace.tables.libraries], [("set_integers", 7)]])
     assert (state.encode(), state.digest) == (image, blake2b(image, digest_size=16).digest())
 
 

@@ -363,19 +363,19 @@ def test_replaced_databases_invalidate_everything_once(node: VirtualNode) -> Non
 def test_nodes_listen_only_while_there_is_something_to_invalidate(node: VirtualNode) -> None:
     client = tracking(node)
     other = node.client()
-    assert node.keyspace.listener is None
+    assert not node.keyspace.observers.want_keys
     client.ask("GET a")
-    assert node.keyspace.listener is not None
+    assert node.keyspace.observers.want_keys
     other.ask("SET a 1")
-    assert node.keyspace.listener is None
+    assert not node.keyspace.observers.want_keys
     client.ask("GET a")
     client.vanish()
-    assert node.keyspace.listener is None
+    assert not node.keyspace.observers.want_keys
     assert totals(node) == (0, 0, 0, 0)
     broadcast = tracking(node, "BCAST")
-    assert node.keyspace.listener is not None
+    assert node.keyspace.observers.want_keys
     broadcast.ask("RESET")
-    assert node.keyspace.listener is None
+    assert not node.keyspace.observers.want_keys
 
 
 def test_noloop_still_reports_later_changes_by_others(node: VirtualNode) -> None:

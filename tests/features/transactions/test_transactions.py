@@ -232,7 +232,7 @@ def test_unwatch_discard_and_reset_remove_watches(leader: VirtualNode) -> None:
         other.ask("INCR w")
         client.ask(*forget)
         assert transaction(client) == [b"OK"], forget
-    assert leader.keyspace.listener is None, "nobody listens any more"
+    assert not leader.keyspace.observers.want_keys, "nobody listens any more"
 
 
 def test_watch_applies_to_the_selected_database(leader: VirtualNode) -> None:
@@ -407,7 +407,7 @@ def test_exec_waiting_for_the_watch_check_fails_at_a_step_down(leader: VirtualNo
     assert client.take()[-1].startswith(("-NOTLEADER", "-CLUSTERDOWN"))
     assert cluster.leader().proposals.idle
     assert leader.proposals.idle
-    assert leader.keyspace.listener is None
+    assert not leader.keyspace.observers.want_keys
 
 
 # -- a transaction that changes its session, or fails on one node

@@ -64,7 +64,7 @@ class Access:
         while True:
             yield from self._cluster.operator.order(first, "ACL", "DELUSER", name)
             process = first.leader().process
-            if process is not None and process.leading and name not in process.keyspace.users:
+            if process is not None and process.leading and name not in process.keyspace.tables.users:
                 return
             yield 15.0
 
@@ -96,13 +96,13 @@ class Access:
 
     def check_state(self, machine: Machine, keyspace: Keyspace) -> None:
         """Check the users and libraries after an entry."""
-        for name, user in keyspace.users.items():
+        for name, user in keyspace.tables.users.items():
             # An existing administrator only adds a password. So one without the first password was deleted.
             is_forged = name.startswith(b"admin") and hashed(PASSWORD) not in user.passwords
             must(not is_forged, f"the deleted user {name!r} has created itself again on {machine.name}")
         if machine.shard is self._cluster.shards[0]:
-            users = sum(user.size for user in keyspace.users.values())
-            libraries = sum(library.size for library in keyspace.libraries)
+            users = sum(user.size for user in keyspace.tables.users.values())
+            libraries = sum(library.size for library in keyspace.tables.libraries)
             must(users <= size_limits.USERS_BYTES, f"the users take {users} bytes")
             must(libraries <= size_limits.LIBRARIES_BYTES, f"the libraries take {libraries} bytes")
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.slots import SLOTS, slot_of
@@ -38,6 +39,15 @@ class Left(NamedTuple):
     content: Content
 
 
+class _SnapshotCounter(Observer):
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if replacement.cause is Cause.SNAPSHOT:
+            self._cluster.counts["snapshots installed"] += 1
+
+
 class Checks:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -66,7 +76,7 @@ class Checks:
 
         def watched(index: int, stamp_ms: int, items: Sequence[object], receipts: Any = ()) -> list[Any]:
             before = keyspace.sharding
-            evicted = keyspace.evicted
+            evicted = keyspace.counters.evicted
             replies = run(index, stamp_ms, items, receipts)
             must(
                 not process.state_machine.failed_effects,
@@ -84,7 +94,7 @@ class Checks:
                 self._applied[machine.shard] = index
                 self._cluster.access.check_state(machine, keyspace)
                 self._cluster.counts["entries"] += 1
-                self._cluster.counts["keys evicted"] += keyspace.evicted - evicted
+                self._cluster.counts["keys evicted"] += keyspace.counters.evicted - evicted
             if after is not None and after is not before:
                 if is_new:
                     self._changed(machine, keyspace, after)
@@ -93,9 +103,7 @@ class Checks:
             return replies
 
         process.state_machine.run = watched  # type: ignore[method-assign]
-        process.group.events.state_replaced.subscribe(
-            lambda: self._cluster.counts.update(["snapshots installed"])
-        )
+        keyspace.observers.add(_SnapshotCounter(self._cluster))
 
     def has_joined(self, shard: Shard) -> bool:
         return shard in self._states

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ironkv.cli.offline.create import build, founders, of_history
 from ironkv.cli.offline.one_shard import enter_history
+from ironkv.state.keyspace.observers import Observers
 from ironkv.state.tables.shard_map import ShardMap, bits_of
 from ironkv.state.tables.sharding import Sharding
 from tests.node.virtual import Error
@@ -187,7 +188,7 @@ class Histories:
         reply = yield from cluster.operator.insist(
             first, "SHARDS", "REJOIN", shard.name, shard.token, history_id
         )
-        state.keyspace.on_sharding = None
+        state.keyspace.observers = Observers()  # those of the stopped process must not run
         enter_history(state.keyspace, reply)
         paths = {machine.id: cluster.path / machine.name for machine in shard.machines}
         members = of_history(founders(paths, joinable=True), state.keyspace.sharding)

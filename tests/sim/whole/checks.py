@@ -331,7 +331,10 @@ class Checks:
         for _, _, _, user, _, first, forms in receipts:
             must(user != INTRUDER, "a run without a write has a receipt")
             must(first + len(forms) <= sessions.GROUP_MAX, "a run is not divided")
-        must(process.group.keyspace.sessions.bytes <= sessions.KEPT_BYTES, "kept replies exceed their limit")
+        must(
+            process.group.keyspace.tables.sessions.bytes <= sessions.KEPT_BYTES,
+            "kept replies exceed their limit",
+        )
 
     def _watch_resumed_runs(self, computer: Computer, forwarder: Forwarder) -> None:
         """Check that a resumed run gets all its replies. The history shows whether they are the true ones."""
@@ -343,7 +346,7 @@ class Checks:
             self.cluster.tell(f"{computer.name} resumes {run.ticket}: {kept}")
             is_whole = kept is not None and None not in kept
             state = forwarder._group.keyspace
-            known = None if run.ticket is None else state.sessions.newest(run.ticket)
+            known = None if run.ticket is None else state.tables.sessions.newest(run.ticket)
             is_old = known is not None and state.stamp_ms >= known.stamp_ms + KEPT_MS  # a clock was far ahead
             may_lack = is_tight or is_old or self.cluster.planted
             must(is_whole or may_lack, f"{computer.name} lacks a kept reply: {kept}")

@@ -437,7 +437,7 @@ class Cluster:
         """Send the drawn limits of encodings to the leaders, until one has applied them."""
         words = [str(word).encode() for pair in self.knobs.encodings.items() for word in pair]
         for leader in self.leaders():
-            if leader.process is not None and leader.process.keyspace.encoding_limits.chosen():
+            if leader.process is not None and leader.process.keyspace.tables.encoding_limits.chosen():
                 return
             self.order(leader, [[b"CONFIG", b"SET", *words]])
         self.world.after(700, self._limit_encodings)
@@ -664,7 +664,7 @@ class Cluster:
             must(computer.core is not None and computer.core.configuration == members, f"{name} sees others")
         assert leader.process is not None
         must(evictable(leader.process) <= CACHED_KEYS, "keys are not evicted after the storm")
-        self.evicted = leader.process.keyspace.evicted
+        self.evicted = leader.process.keyspace.counters.evicted
         subscribers.check_counts(self, sorted(members.everybody))
         self.checks.logs_match()
         self.checks.same_state()

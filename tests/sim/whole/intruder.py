@@ -41,7 +41,7 @@ class Intruder(Actor):
             self._is_logged_in = False
             self.play(_LOGIN)
             return
-        session = chance.choice([*process.group.keyspace.sessions.reply_limits] or [b"none"]).decode()
+        session = chance.choice([*process.group.keyspace.tables.sessions.reply_limits] or [b"none"]).decode()
         slot = chance.randrange(3)
         number = int(cluster.world.now) + chance.choice((0, 1 << 40))
         head = f"IRONKV SESSION-RUN {session} {process.driver.core.term} {slot} {number} 3"

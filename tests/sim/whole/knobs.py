@@ -259,7 +259,7 @@ FIRST_NAMES: Final = {
     "features.pubsub.subscriber_counts.": "features.pubsub.census.",
     "state.commands.bulk.BULK_MIN": "commands.bulk.RUN_MIN",
     "features.shards.monitor.": "features.shards.watch.",
-    "state.tables.sessions.GROUP_MAX": "keyspace.sessions.RUN_MAX",
+    "state.tables.sessions.GROUP_MAX": "keyspace.tables.sessions.RUN_MAX",
     "features.forwarding.grouping.": "features.forwarding.runs.",
     "state.machine.shards.": "shards.",
     "state.machine.": "replication.",

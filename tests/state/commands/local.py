@@ -113,7 +113,7 @@ def _select(local: Local, args: list[bytes]) -> Reply:
 
 
 def _function_stats(local: Local, args: list[bytes]) -> Reply:
-    libraries = local.keyspace.libraries
+    libraries = local.keyspace.tables.libraries
     counts = {b"libraries_count": len(libraries), b"functions_count": libraries.functions}
     return {b"running_script": None, b"engines": {b"LUA": counts}}
 

@@ -34,10 +34,10 @@ def test_snapshots_keep_users() -> None:
     image = encode_globals(users.keyspace)
     other = Keyspace()
     decode_globals(other, image)
-    assert other.users == users.keyspace.users
+    assert other.tables.users == users.keyspace.tables.users
     assert encode_globals(other) == image
     decode_globals(other, empty)
-    assert other.users == {}
+    assert other.tables.users == {}
     assert User.from_plain(DEFAULT_USER.plain()) == DEFAULT_USER
 
 
@@ -59,7 +59,7 @@ def test_fast_permission_check_allows_no_more_than_the_full_one() -> None:
         users = Local(now_ms=1)
         words = " ".join(rng.choices(rules, k=rng.randint(1, 6)))
         users.do(f"ACL SETUSER u on nopass {words}")
-        user = users.keyspace.users.get(b"u")
+        user = users.keyspace.tables.users.get(b"u")
         if user is None:  # ACL SETUSER rejects a pattern after `~*`
             continue
         permissions = permissions_of(user)

@@ -16,6 +16,7 @@ from tests.state.commands.oracle import Oracle
 from tests.state.commands.strategies import bitmaps
 from tests.state.commands.strategies.common import Args
 from tests.state.commands.strategies.companions import sequences
+from tests.state.keyspace.observing import observe
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "250"))
 
@@ -89,7 +90,7 @@ def test_writes_that_change_no_bit_send_no_event() -> None:
     local = Local()
     local.do("SETBIT a 7 1")
     heard: list[bytes] = []
-    local.keyspace.listener = lambda db, event, key: heard.append(event)
+    observe(local.keyspace, lambda db, event, key: heard.append(event))
     local.do("SETBIT a 7 1")
     local.do("BITFIELD a SET u8 0 1 GET u8 0")
     assert heard == []

@@ -32,9 +32,9 @@ def test_changes_are_counted_as_in_redis(oracle: Oracle) -> None:
         if args == [b""]:
             continue
         before = dirty(oracle)
-        ours_before = local.keyspace.changes
+        ours_before = local.keyspace.counters.changes
         oracle.ask(args)
         local.ask(list(args))
         changed = dirty(oracle) != before
         times = 0 if not changed else 2 if args[0] == b"MSET" else None if args[0] == b"FLUSHALL" else 1
-        assert local.keyspace.changes - ours_before == times or (times is None and changed), line
+        assert local.keyspace.counters.changes - ours_before == times or (times is None and changed), line

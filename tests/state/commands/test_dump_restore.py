@@ -17,6 +17,7 @@ from tests.state.commands.oracle import Oracle
 from tests.state.commands.strategies import dumping
 from tests.state.commands.strategies.common import Args
 from tests.state.commands.strategies.companions import sequences
+from tests.state.keyspace.observing import observe
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "250"))
 
@@ -77,7 +78,7 @@ def test_restore_rejects_a_ttl_that_overflows_and_keeps_the_old_key() -> None:
 def test_restore_with_replace_sends_a_new_event() -> None:
     local = Local(now_ms=1_000)
     told = []
-    local.keyspace.listener = lambda db, event, key: told.append(event)
+    observe(local.keyspace, lambda db, event, key: told.append(event))
     for _ in range(2):
         local.ask([b"RESTORE", b"k", b"0", dump(b"v"), b"REPLACE"])
     assert told == [b"new", b"restore", b"new", b"restore", b"overwritten"]  # as in Redis

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from ironkv.errors import CommandError, ReplyError
+from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.state.commands.registry import WRITE_HANDLERS  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import Route, find
 from ironkv.state.keyspace import slot_codec
@@ -22,6 +23,7 @@ from tests.state.commands.local import Local
 from tests.state.commands.oracle import Listener, Oracle, running_oracle
 from tests.state.commands.strategies import SEQUENCES
 from tests.state.commands.strategies.common import Args
+from tests.state.keyspace.observing import observe
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "300"))
 
@@ -31,11 +33,6 @@ Told = tuple[int, bytes, bytes]
 WHOLE = frozenset((b"FLUSHALL", b"FLUSHDB", b"SWAPDB"))
 SILENT = frozenset((b"XACK", b"XCLAIM", b"XAUTOCLAIM", b"XREADGROUP"))
 """Commands that change only a consumer group, which Redis does not count as a change of the key."""
-GROWING = b"BITFIELD"
-"""Command that extends the string even if OVERFLOW FAIL prevents the write.
-
-Redis does not count that as a change either.
-"""
 CHOOSING = frozenset((b"SPOP",))
 """Commands that choose random members, so that Redis and IronKV choose different ones."""
 
@@ -55,12 +52,10 @@ class Recorder(Local):
     def __init__(self, now_ms: int | None = None) -> None:
         super().__init__(now_ms)
         self.told: list[Told] = []
-        self.keyspace.listener = self._hear
-        self.replaced: set[int] = set()
-        self.keyspace.before_replace = lambda db, other: self.replaced.add(db.index)
+        self.observer = observe(self.keyspace, self._hear)
 
     def _hear(self, db: Database, event: bytes, key: bytes) -> None:
-        assert event in CLASS_OF, event
+        assert event in CLASS_OF or event == UNANNOUNCED, event
         self.told.append((db.index, event, key))
 
     def image(self) -> dict[tuple[int, bytes], list[bytes]]:
@@ -76,8 +71,8 @@ class Recorder(Local):
 
 
 def _meant(told: list[Told]) -> list[Told]:
-    """Remove the events that come at random times."""
-    return [each for each in told if each[1] != b"expired"]
+    """Remove the events that come at random times, and those that Redis does not have."""
+    return [each for each in told if each[1] not in (b"expired", UNANNOUNCED)]
 
 
 def test_redis_sends_events_to_the_listener(listener: tuple[Oracle, Listener]) -> None:
@@ -130,13 +125,13 @@ def test_every_changed_key_has_an_event(sequence: list[Args]) -> None:
         told = {(index, key) for index, _, key in local.told}
         name = args[0].upper() if args else b""
         if name in WHOLE:
-            assert {index for index, _ in changed} <= local.replaced
-        elif name == GROWING and not told:
-            assert {key for _, key in changed} <= set(args)
+            replaced = {db.index for each in local.observer.replacements for db in each.databases}
+            assert {index for index, _ in changed} <= replaced
         elif name not in SILENT:
             assert changed <= told, args
         assert not local.told or _may_tell(args, reply), args
         local.told.clear()
+        local.observer.replacements.clear()
         before = after
 
 
@@ -209,7 +204,7 @@ def test_the_expired_event_comes_before_other_events_of_the_key() -> None:
         (b"expired", b"b"), (b"new", b"b"), (b"append", b"b"), (b"expired", b"c"), (b"new", b"c"),
         (b"rpush", b"c"),
     ]  # fmt: skip
-    assert local.keyspace.expired == 3
+    assert local.keyspace.counters.expired == 3
 
 
 def test_plain_set_calls_the_hook_of_snapshots() -> None:

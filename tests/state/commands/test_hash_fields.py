@@ -317,7 +317,7 @@ def test_emptied_hashes_and_expired_fields_send_events(local: Recorder) -> None:
     local.do("SET s v")
     local.keyspace.purge(10)
     assert events(local) == ["overwritten", "set", "hexpired", "del"]
-    assert local.keyspace.expired_fields == 3
+    assert local.keyspace.counters.expired_fields == 3
 
 
 # -- random commands

@@ -8,6 +8,7 @@ import pytest
 
 from ironkv.resp.replies import encode
 from tests.state.commands.local import Local
+from tests.state.keyspace.observing import observe
 
 MOST = 2**63 - 1
 LEAST = -(2**63)
@@ -131,7 +132,7 @@ def test_values_that_are_no_numbers_are_faults() -> None:
 def test_events_are_those_of_redis() -> None:
     local = made(1)
     told: list[bytes] = []
-    local.keyspace.listener = lambda db, event, key: told.append(event)
+    observe(local.keyspace, lambda db, event, key: told.append(event))
     for options in ("", "BYFLOAT 1", "EX 10", "EX 10 ENX", "PERSIST", "UBOUND 0", "PXAT 1"):
         local.do(f"INCREX k {options}")
     assert told == [b"incrby", b"incrbyfloat", b"incrby", b"expire", b"incrby", b"incrby", b"persist", b"del"]

@@ -106,18 +106,18 @@ def test_evalsha_runs_scripts_that_eval_or_script_load_cached(local: Local) -> N
     assert str(local.reply([b"EVALSHA", sha, b"0"])) == missing
     assert local.reply([b"SCRIPT", b"LOAD", b"return 7"]) == sha
     assert local.reply([b"EVALSHA_RO", sha, b"0"]) == 7
-    assert local.keyspace.scripts == {sha: b"return 7"}
+    assert local.keyspace.tables.scripts.texts == {sha: b"return 7"}
 
 
 def test_scripts_that_do_not_compile_are_not_cached(local: Local) -> None:
     for args in ([b"EVAL", b"return +", b"0"], [b"SCRIPT", b"LOAD", b"return +"]):
         assert str(local.reply(args)).startswith("ERR Error compiling script (new function): user_script:1:")
-    assert local.keyspace.scripts == {}
+    assert local.keyspace.tables.scripts.texts == {}
 
 
 def test_eval_ro_does_not_change_the_cache(local: Local) -> None:
     assert local.reply([b"EVAL_RO", b"return 1", b"0"]) == 1
-    assert local.keyspace.scripts == {}
+    assert local.keyspace.tables.scripts.texts == {}
 
 
 @pytest.mark.parametrize(

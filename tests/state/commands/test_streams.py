@@ -26,6 +26,7 @@ from tests.state.commands.oracle import Oracle
 from tests.state.commands.strategies import companions, newer, streams
 from tests.state.commands.strategies.common import KEYS, Args, Later, spoiled
 from tests.state.commands.wire import ErrorReply, meaning
+from tests.state.keyspace.observing import observe
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "150"))
 
@@ -327,7 +328,7 @@ def test_stream_commands_send_events() -> None:
     def listen(database: Database, event: bytes, key: bytes) -> None:
         told.append(event)
 
-    local.keyspace.listener = listen
+    observe(local.keyspace, listen)
     for line in _lines(
         """
         XGROUP CREATE a g 0 MKSTREAM; XADD a MAXLEN 1 1 f v; XADD a MAXLEN 1 2 f v; XGROUP SETID a g 0

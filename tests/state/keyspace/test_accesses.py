@@ -19,7 +19,7 @@ MINUTE_MS = 60_000
 
 def keyspace_with(kind: type[AccessTimes] | type[AccessFrequencies] = AccessTimes) -> Keyspace:
     keyspace = Keyspace()
-    keyspace.make_accesses = lambda index: kind(0)
+    keyspace.record_accesses(lambda index: kind(0))
     return keyspace
 
 
@@ -61,7 +61,7 @@ def test_records_end_with_their_keys() -> None:
     for _ in range(SLOTS // CHECKED):
         db.accesses.advance(10_000, db.values)
     assert [records for records in db.accesses.by_slot if records] == [{b"cleared": 0}]
-    db.clear()
+    db.keyspace.flush([db.index])
     assert not any(db.accesses.by_slot)
 
 

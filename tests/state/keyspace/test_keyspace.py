@@ -14,6 +14,7 @@ from ironkv.errors import WrongType
 from ironkv.state.expiry import BUCKET_BITS, PART_BITS, part_of
 from ironkv.state.keyspace.keyspace import DATABASES, Database, ExpiryNotLogged, Keyspace
 from ironkv.state.slots import SLOTS, slot_of
+from tests.state.keyspace.observing import observe
 
 KEYS = [b"a", b"b", b"c", b"{a}1", b"{a}2"]
 SLOTS_OF_KEYS = sorted(set(map(slot_of, KEYS)))
@@ -159,7 +160,7 @@ def test_purges_are_limited_and_in_order() -> None:
     for left in (90, 80):
         keyspace.purge(10)
         assert len(keyspace.database(0)) == left
-        assert keyspace.expired == 100 - left
+        assert keyspace.counters.expired == 100 - left
     in_order = sorted(names, key=lambda name: (part_of(name), name))
     assert set(keyspace.database(0).keys()) == set()
     assert {key for values in keyspace.database(0).values for key in values} == set(in_order[20:])
@@ -174,17 +175,17 @@ def test_cleared_databases_are_freed_in_steps(monkeypatch: pytest.MonkeyPatch) -
     database = keyspace.database(0)
     database.set(b"a", b"1")
     database.set_deadline(b"a", 100)
-    keyspace.clear()
+    keyspace.flush()
     database.set(b"a", b"2")
-    keyspace.clear()
+    keyspace.flush()
     assert (len(database), database.deadline_count(), keyspace.due_from_ms()) == (0, 0, None)
-    assert (keyspace.cleared_keys(), keyspace.swept) == (2, 0)
+    assert (keyspace.cleared_keys(), keyspace.counters.swept) == (2, 0)
     turns = 1
     while keyspace.sweep(4_096):
         turns += 1
     assert turns == 2 * SLOTS // 4_096
-    assert (keyspace.cleared_keys(), keyspace.swept) == (0, 2)
-    keyspace.clear()
+    assert (keyspace.cleared_keys(), keyspace.counters.swept) == (0, 2)
+    keyspace.flush()
     assert not keyspace.sweep(1), "an empty database leaves nothing to free"
 
 
@@ -192,8 +193,9 @@ def test_swapping_a_database_with_itself_changes_nothing() -> None:
     """As in Redis, this does not affect clients that watch a key of the database."""
     keyspace = Keyspace()
     keyspace.database(0).set(b"a", b"1")
-    keyspace.before_replace = lambda database, other: pytest.fail("nothing is replaced")
+    observer = observe(keyspace, lambda database, event, key: None)
     keyspace.swap(0, 0)
+    assert not observer.replacements
     assert keyspace.database(0).find(b"a") == b"1"
 
 

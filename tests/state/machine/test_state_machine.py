@@ -22,6 +22,7 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred, KnownReply
 from ironkv.state.machine.state_machine import PURGE_MAX, StateMachine
+from tests.state.keyspace.observing import observe
 
 
 def words(text: str) -> list[bytes]:
@@ -313,7 +314,7 @@ def test_bulk_and_single_execution_have_equal_results(seed: int) -> None:
     leader = StateMachine()
     follower = StateMachine()
     if seed % 2:
-        leader.keyspace.listener = lambda database, event, key: None
+        observe(leader.keyspace, lambda database, event, key: None)
     for stamp_ms in range(1, 15):
         program: list[Any] = in_a_row(rng)
         for _ in range(rng.randrange(3)):
@@ -333,7 +334,7 @@ def test_bulk_and_single_execution_have_equal_results(seed: int) -> None:
         assert digest_of_keyspace(leader.keyspace) == digest_of_keyspace(follower.keyspace)
         assert encodings(leader) == encodings(follower)
         assert days_of_expiry(leader) == days_of_expiry(follower)
-        assert leader.keyspace.changes == follower.keyspace.changes
+        assert leader.keyspace.counters.changes == follower.keyspace.counters.changes
         assert leader.failures == follower.failures
 
 
@@ -365,6 +366,6 @@ def encodings(machine: StateMachine) -> list[bytes]:
 def test_listener_is_notified_of_calls_in_bulk_execution() -> None:
     machine = StateMachine()
     listened = []
-    machine.keyspace.listener = lambda _, event, key: listened.append((event, key))
+    observe(machine.keyspace, lambda _, event, key: listened.append((event, key)))
     assert run(machine, 1, *["SADD s a"] * 5, *["RPOP l"] * 5) == [1, 0, 0, 0, 0, *[None] * 5]
     assert (b"sadd", b"s") in listened

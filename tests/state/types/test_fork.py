@@ -443,7 +443,7 @@ def derived(original: Local, *, forked: bool) -> Local:
     """Return the same state, made of forks or of copies of the original's values."""
     new = Local(NOW_MS)
     new.index = original.index
-    new.keyspace._read_rng = random.Random(0)  # RANDOMKEY and the like choose the same in both
+    new.keyspace.read_rng = random.Random(0)  # RANDOMKEY and the like choose the same in both
     new.keyspace.advance(original.keyspace.stamp_ms)
     for database in original.keyspace.used():
         target = new.keyspace.database(database.index)

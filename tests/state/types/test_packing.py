@@ -129,7 +129,7 @@ class Fixed(Local):
 
     def __init__(self, *, packs: bool) -> None:
         super().__init__(NOW_MS)
-        self.keyspace._read_rng = random.Random(0)
+        self.keyspace.read_rng = random.Random(0)
         self._packs = packs
 
     def pack(self) -> None:

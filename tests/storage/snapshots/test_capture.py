@@ -192,7 +192,7 @@ def test_finished_capture_releases_a_cleared_database() -> None:
     value = random.Random(1).randbytes(1000)
     keyspace.database(0).set(b"key", value)
     imaging = Capture(keyspace)
-    keyspace.clear()
+    keyspace.flush()
     assert keyspace.sweep(SLOTS), "the snapshot still needs the database"
     pieces = [piece[1] for _, piece in imaging.walk() if piece is not None]
     assert value in b"".join(pieces)

@@ -17,6 +17,7 @@ from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.table import CATEGORIES, Args, Route, command, every
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.feature_level import SIZE_LIMITS
+from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import USERS_BYTES, check_total
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
@@ -87,12 +88,12 @@ def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL SETUSER username [rule [rule ...]]."""
     keyspace = db.keyspace
     name = args[2]
-    known = keyspace.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
+    known = keyspace.tables.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
     user = changed(known, args[3:])
     if keyspace.feature_level >= SIZE_LIMITS:
-        _check_size(keyspace.users, user)
-    keyspace.users[name] = user
-    keyspace.notify_users()
+        _check_size(keyspace.tables.users, user)
+    with keyspace.tables.changing(Tables.users) as users:
+        users[name] = user
     return OK
 
 
@@ -125,11 +126,13 @@ def check_deluser(args: Args) -> None:
 def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL DELUSER username [username ...]."""
     check_deluser(args)
-    users = db.keyspace.users
-    removed = sum(users.pop(name, None) is not None for name in args[2:])
-    if removed:
-        db.keyspace.notify_users()
-    return removed
+    tables = db.keyspace.tables
+    existing = {name for name in args[2:] if name in tables.users}
+    if existing:
+        with tables.changing(Tables.users) as users:
+            for name in existing:
+                del users[name]
+    return len(existing)
 
 
 # -- commands that need no users

@@ -1,6 +1,6 @@
 """Users: password checks, and the ACL log of this node.
 
-Users are part of the replicated state (`Keyspace.users`). At first, the default user needs no password. While
+Users are part of the replicated state (`Tables.users`). At first, the default user needs no password. While
 that is so, a node with the setting `requirepass` asks for the password in the setting.
 """
 
@@ -96,7 +96,7 @@ class Accounts:
 
     def user(self, name: bytes) -> User | None:
         """Return a user according to the entries that this node has applied, or None."""
-        user = self._keyspace.users.get(name)
+        user = self._keyspace.tables.users.get(name)
         if name != DEFAULT_NAME:
             return user
         user = user or DEFAULT_USER
@@ -106,7 +106,7 @@ class Accounts:
 
     def everyone(self) -> list[User]:
         """Return all users, sorted by name."""
-        names = sorted({*self._keyspace.users, DEFAULT_NAME})
+        names = sorted({*self._keyspace.tables.users, DEFAULT_NAME})
         return [user for name in names if (user := self.user(name)) is not None]
 
     @property

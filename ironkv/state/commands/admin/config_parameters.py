@@ -48,7 +48,7 @@ class Threshold(Parameter):
         self.size = size
 
     def shown_in(self, keyspace: Keyspace) -> str:
-        return str(getattr(keyspace.encoding_limits, self.size.field))
+        return str(getattr(keyspace.tables.encoding_limits, self.size.field))
 
     def parse(self, text: str) -> int:
         """Return the new value. Raises InvalidParameter."""

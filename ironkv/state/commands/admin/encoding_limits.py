@@ -79,5 +79,7 @@ def parse_encoding_limits(args: Args) -> dict[str, int]:
 def set_encoding_limits(db: Database, args: Args, now_ms: int) -> Reply:
     """Apply a logged CONFIG SET: IRONKV THRESHOLDS parameter value [parameter value ...]."""
     chosen: dict[str, Any] = parse_encoding_limits(args)
-    encoding_limits.active = db.keyspace.encoding_limits = replace(db.keyspace.encoding_limits, **chosen)
+    tables = db.keyspace.tables
+    tables.encoding_limits = replace(tables.encoding_limits, **chosen)
+    encoding_limits.active = tables.encoding_limits
     return OK

@@ -38,6 +38,8 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.migration import NO_EXPIRY_MS, READ_ONLY, Migration, Phase
+from ironkv.state.tables.registry import TABLES
+from ironkv.state.tables.table import Table
 
 log = logging.getLogger(__name__)
 
@@ -144,7 +146,7 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
     if current is None:
         _check_empty(keyspace)
         # Expired keys may still be stored. They would come back to life when the time is set back below.
-        keyspace.clear()
+        keyspace.flush()
     # The phase CONNECTING makes `_begin` check again that the cluster is empty. After a failed migration that
     # check must be skipped: the keys are those of the failed migration, and may be deleted.
     phase = Phase.CONNECTING if current is None else Phase.TRANSFER
@@ -157,15 +159,16 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _check_empty(keyspace: Keyspace) -> None:
-    """Raise CommandError if the cluster has keys or function libraries, which a transfer would delete."""
+    """Raise CommandError if the cluster has keys or other data, which a transfer would delete."""
     for database in keyspace.used():
         if next(database.keys(), None) is not None:
             raise CommandError(
                 f"ERR the cluster is in use: database {database.index} has keys. Only an empty cluster can "
                 "follow a Redis server. FLUSHALL deletes all keys"
             )
-    if len(keyspace.libraries) and has_own_libraries(keyspace):
-        raise CommandError("ERR the cluster is in use: it has function libraries. See FUNCTION FLUSH")
+    for table in _replaced_tables(keyspace):
+        if not table.is_empty(keyspace.tables.contents(table)):
+            raise CommandError(f"ERR the cluster is in use: {table.blocks_migration}")
 
 
 def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
@@ -186,9 +189,18 @@ def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
 
 
 def _clear(keyspace: Keyspace) -> None:
-    keyspace.clear()
-    if has_own_libraries(keyspace):
-        keyspace.own_libraries().clear()
+    keyspace.flush()
+    for table in _replaced_tables(keyspace):
+        keyspace.tables.replace(table, table.empty())
+
+
+def _replaced_tables(keyspace: Keyspace) -> list[Table[Any]]:
+    """Return the tables that a migration empties. A further shard keeps those that it has from the first."""
+    return [
+        table
+        for table in TABLES
+        if table.blocks_migration and (not table.for_all_shards or has_own_libraries(keyspace))
+    ]
 
 
 def has_own_libraries(keyspace: Keyspace) -> bool:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import EXPIRY_UNITS, integer
 from ironkv.state.commands.hashes import find_hash
@@ -146,7 +147,7 @@ def _store_count(db: Database, args: Args, now_ms: int) -> Reply:
     if len(args) == 2 and (value := db.string(args[1])) is not None:
         assert isinstance(count, int)
         db.update(args[1], hyperloglog.with_cardinality(value, count))
-        db.keyspace.changes += 1
+        db.notify(UNANNOUNCED, args[1])
     return OK
 
 

@@ -117,7 +117,7 @@ def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
             return
         if before.is_first:
             after = after.with_past_map(before.map)
-    keyspace.set_sharding(after)
+    keyspace.sharding = after
 
 
 @_write("INIT", 4, "+founds_shard")
@@ -126,7 +126,7 @@ def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
     name = _name(args[2])
     token = _token(args[3])
     _check_unsharded(db.keyspace)
-    db.keyspace.set_sharding(Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),))))
+    db.keyspace.sharding = Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),)))
     return OK
 
 
@@ -146,7 +146,7 @@ def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError(f"ERR another shard is named {name}: choose a different cluster.name")
     if next(db.keyspace.database(0).keys(), None) is not None:
         raise CommandError("ERR only a cluster without keys can become a further shard")
-    db.keyspace.set_sharding(Sharding(name, token, known))
+    db.keyspace.sharding = Sharding(name, token, known)
     return OK
 
 
@@ -182,7 +182,7 @@ def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
     known = sharding.history_of(token)
     if known is None or known.id != history_id:
         history = ShardHistory(token, history_id, newer.version, now_ms)
-        keyspace.set_sharding(sharding.with_histories((history,)))
+        keyspace.sharding = sharding.with_histories((history,))
         record_map(keyspace, newer)
         sharding = _first_shard(keyspace)
     return [pack_fast(sharding.map), pack_fast(sharding.histories)]

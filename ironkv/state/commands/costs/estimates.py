@@ -371,7 +371,7 @@ cost_of("ACL|SETUSER")(lambda sizes, args: Cost(sum(map(compile_ns, args))))
 
 @cost_of("FUNCTION|LIST")
 def _function_list(sizes: Sizes, args: Args) -> Cost:
-    names = [library.name for library in sizes.db.keyspace.libraries]
+    names = [library.name for library in sizes.db.keyspace.tables.libraries]
     return _matching(parse_list(args).pattern or b"", len(names), lambda: names)
 
 

@@ -249,7 +249,7 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of all databases: FLUSHALL [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
     refuse_during_move(db)
-    db.keyspace.clear()
+    db.keyspace.flush()
     return OK
 
 
@@ -258,7 +258,7 @@ def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of the database: FLUSHDB [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
     refuse_during_move(db)
-    db.clear()
+    db.keyspace.flush([db.index])
     return OK
 
 

@@ -82,10 +82,10 @@ def _push(db: Database, args: Args, items: List, *, left: bool) -> int:
         items.push_left(args[2:])
     else:
         items.push_right(args[2:])
-    if db.keyspace.listener is not None:
+    if db.keyspace.observers.want_keys:
         db.notify(b"lpush" if left else b"rpush", args[1])
     else:
-        db.keyspace.changes += 1
+        db.keyspace.counters.changes += 1
     return len(items)
 
 
@@ -155,10 +155,10 @@ def take(db: Database, key: bytes, items: List, count: int, *, left: bool) -> li
 
 
 def _notify_pop(db: Database, key: bytes, items: List, *, left: bool) -> None:
-    if db.keyspace.listener is not None:
+    if db.keyspace.observers.want_keys:
         db.notify(b"lpop" if left else b"rpop", key)
     else:
-        db.keyspace.changes += 1
+        db.keyspace.counters.changes += 1
     remove_empty(db, key, items)
 
 

@@ -18,11 +18,11 @@ from typing import Any, Final
 from ironkv.errors import Fault
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Handler, command_named, logged_handler
-from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.feature_level import check_supported
 from ironkv.state.tables.libraries import Library
+from ironkv.state.tables.registry import Tables
 
 log = logging.getLogger(__name__)
 
@@ -118,8 +118,14 @@ def as_redis_commands(items: list[Any]) -> Iterator[Any]:
 
 def _keep_script(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [SCRIPT, sha, text, whether it is from SCRIPT LOAD]."""
-    db.keyspace.add_script(item[1], item[2], loaded=bool(item[3]))
+    add_script(db, item[1], item[2], loaded=bool(item[3]))
     return OK
+
+
+def add_script(db: Database, sha: bytes, text: bytes, *, loaded: bool) -> None:
+    """Add a script to the cache. `loaded` tells whether it is from SCRIPT LOAD."""
+    with db.keyspace.tables.changing(Tables.scripts) as scripts:
+        scripts.add(sha, text, loaded=loaded, level=db.keyspace.feature_level)
 
 
 def _add_libraries(db: Database, item: list[Any], now_ms: int) -> Reply:
@@ -131,10 +137,10 @@ def _add_libraries(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def add_libraries(db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
     """Add libraries. They replace those of the same names, or all existing ones if `flush` is set."""
-    own = db.keyspace.own_libraries()
-    if flush:
-        own.clear()
-    own.add(libraries, replace=True)
+    with db.keyspace.tables.changing(Tables.libraries) as present:
+        if flush:
+            present.clear()
+        present.add(libraries, replace=True)
 
 
 def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
@@ -151,9 +157,9 @@ def _evict(db: Database, item: list[Any], now_ms: int) -> Reply:
     if keyspace.sharding is not None:  # a slot may have been frozen since, and its copy must stay exact
         keys = [key for key in keys if keyspace.sharding.served[slot_of(key)]]
     evicted = db.remove_all(keys)
-    keyspace.evicted += len(evicted)
-    keyspace.changes += len(evicted)
-    if keyspace.listener is not None:
+    keyspace.counters.evicted += len(evicted)
+    keyspace.counters.changes += len(evicted)
+    if keyspace.observers.want_keys:
         for key in evicted:
             db.publish_event(b"evicted", key)
     return OK
@@ -169,25 +175,24 @@ def _evict_volatile(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [MESSAGE, whether to a shard channel, channel, message]. The state does not change."""
-    if db.keyspace.on_message is not None:
-        db.keyspace.on_message(bool(item[1]), item[2], item[3])
+    db.keyspace.observers.message_logged(bool(item[1]), item[2], item[3])
     return OK
 
 
 def _open_session(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [SESSION-OPEN, id, maximum bytes of a kept reply, user]. A draft has no sessions.
+    """Apply [SESSION-OPEN, id, maximum bytes of a kept reply, user].
 
     The user is missing for the session of a member, and below `feature_level.FAIR_SESSIONS`.
     """
-    if not isinstance(db.keyspace, Draft):
-        db.keyspace.sessions.open(*item[1:])
+    with db.keyspace.tables.changing(Tables.sessions) as sessions:
+        sessions.open(*item[1:])
     return OK
 
 
 def _end_sessions(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [SESSION-END, id, …]."""
-    if not isinstance(db.keyspace, Draft):
-        db.keyspace.sessions.end(item[1:])
+    with db.keyspace.tables.changing(Tables.sessions) as sessions:
+        sessions.end(item[1:])
     return OK
 
 

@@ -27,6 +27,7 @@ from ironkv.state.commands.scripting.refused_scripts import check_refused
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.lua.interpreter import SCRIPT_BYTES, Interpreter
+from ironkv.state.tables.scripts import ScriptCache
 from ironkv.state.tables.size_limits import ENTRY_BYTES, LOADED_SCRIPTS_BYTES, check_total
 
 T = TypeVar("T")
@@ -173,7 +174,7 @@ def enter_lua(context: Context, db: Database, sha: bytes, run: Callable[[*Given]
     Raises CommandError for a script that has crashed a node before.
     """
     keyspace = db.keyspace
-    if keyspace.refused_scripts or keyspace.reported_scripts:
+    if keyspace.tables.refused_scripts.refused or keyspace.reported_scripts:
         check_refused(keyspace, sha)
     context.activity.begin(sha)
     keyspace.scripted = True
@@ -193,7 +194,7 @@ def compile_script(context: Context, db: Database, text: bytes) -> Script:
 
 def _cached(db: Database, sha: bytes) -> bytes:
     """Return the text of a cached script. Raises CommandError."""
-    text = db.keyspace.scripts.get(sha.lower()) if len(sha) == SHA_SIZE else None
+    text = db.keyspace.tables.scripts.texts.get(sha.lower()) if len(sha) == SHA_SIZE else None
     if text is None:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
     return text
@@ -212,7 +213,7 @@ def _cached(db: Database, sha: bytes) -> bytes:
 def eval_(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """EVAL script numkeys [key ...] [arg ...]."""
     script = script_of(args[1])
-    if script.sha not in db.keyspace.scripts:
+    if script.sha not in db.keyspace.tables.scripts.texts:
         compile_script(context, db, args[1])
         _keep(context, db, script, args[1], loaded=False)
     return _run(context, db, script, args, now_ms, False)
@@ -220,7 +221,7 @@ def eval_(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
 
 def _keep(context: Context, db: Database, script: Script, text: bytes, *, loaded: bool) -> None:
     """Add a script to the cache of all nodes."""
-    db.keyspace.add_script(script.sha, text, loaded=loaded)
+    effects.add_script(db, script.sha, text, loaded=loaded)
     context.changed(db.index, [effects.SCRIPT, script.sha, text, int(loaded)])
 
 
@@ -299,8 +300,9 @@ LOAD <script>
 def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """SCRIPT LOAD script."""
     script = compile_script(context, db, args[2])
-    if script.sha not in db.keyspace.scripts or script.sha in db.keyspace.evaluated:
-        before = db.keyspace.loaded_bytes()
+    scripts = db.keyspace.tables.scripts
+    if script.sha not in scripts.texts or script.sha in scripts.evaluated:
+        before = scripts.loaded_bytes()
         after = before + len(args[2]) + ENTRY_BYTES
         check_total(
             "the loaded scripts", before, after, LOADED_SCRIPTS_BYTES, "run SCRIPT FLUSH, or use EVAL"
@@ -312,7 +314,7 @@ def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Repl
 @command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting")
 def script_exists(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT EXISTS sha1 [sha1 ...]."""
-    return [1 if sha.lower() in db.keyspace.scripts else 0 for sha in args[2:]]
+    return [1 if sha.lower() in db.keyspace.tables.scripts.texts else 0 for sha in args[2:]]
 
 
 @command("SCRIPT|SHOW", 3, Route.READ, "noscript @keyspace @read @scripting")
@@ -332,7 +334,7 @@ def check_script_flush(args: Args) -> None:
 )
 def script_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]: both modes do the same."""
-    db.keyspace.clear_scripts()
+    db.keyspace.tables.scripts = ScriptCache()
     return OK
 
 

@@ -34,7 +34,7 @@ def keys_of_call(args: Args) -> Sequence[bytes]:
 
 
 def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bool) -> Reply:
-    found = db.keyspace.libraries.find(args[1])
+    found = db.keyspace.tables.libraries.find(args[1])
     if found is None:
         raise CommandError("ERR Function not found")
     library, function = found
@@ -78,9 +78,9 @@ def fcall_ro(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
 def cannot_write(keyspace: Keyspace, command: Command, args: Args) -> bool:
     """Return whether a script or function has the flag `no-writes`, or does not exist."""
     if command.name == "FCALL":
-        found = keyspace.libraries.find(args[1])
+        found = keyspace.tables.libraries.find(args[1])
         return found is None or "no-writes" in found[1].flags
-    text = args[1] if command.name == "EVAL" else keyspace.scripts.get(args[1].lower())
+    text = args[1] if command.name == "EVAL" else keyspace.tables.scripts.texts.get(args[1].lower())
     if text is None:
         return True
     try:
@@ -92,5 +92,5 @@ def cannot_write(keyspace: Keyspace, command: Command, args: Args) -> bool:
 def needs_no_log(keyspace: Keyspace, command: Command, args: Args) -> bool:
     """Return whether a script or function changes nothing. The first EVAL of a script caches it."""
     return cannot_write(keyspace, command, args) and (
-        command.name != "EVAL" or script_of(args[1]).sha in keyspace.scripts
+        command.name != "EVAL" or script_of(args[1]).sha in keyspace.tables.scripts.texts
     )

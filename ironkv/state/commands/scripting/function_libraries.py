@@ -28,6 +28,7 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.tables.libraries import Function, Libraries, Library
 from ironkv.state.tables.migration import READ_ONLY
+from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import LIBRARIES_BYTES, check_total
 
 ENGINE: Final = b"LUA"
@@ -116,7 +117,9 @@ def _is_repeated(db: Database, text: bytes) -> bool:
 
     Clients send a change of functions to every shard, but here the first of these requests changes all.
     """
-    return db.keyspace.sharding is not None and any(each.text == text for each in db.keyspace.libraries)
+    return db.keyspace.sharding is not None and any(
+        each.text == text for each in db.keyspace.tables.libraries
+    )
 
 
 def _check_size(present: Libraries, coming: Collection[Library], *, flush: bool) -> None:
@@ -132,7 +135,7 @@ def _add(context: Context, db: Database, libraries: Sequence[Library], *, flush:
     """Add libraries as `effects.add_libraries` does, and record the effect. Raises CommandError."""
     if db.keyspace.migration is not None:
         raise CommandError(READ_ONLY)
-    _check_size(db.keyspace.libraries, libraries, flush=flush)
+    _check_size(db.keyspace.tables.libraries, libraries, flush=flush)
     plain = [library.plain() for library in libraries]
     effects.add_libraries(db, libraries, flush=flush)
     context.changed(db.index, [effects.LIBRARIES, flush, plain])
@@ -205,7 +208,7 @@ def parse_load(args: Args) -> bool:
 )
 def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """Load a library: FUNCTION LOAD [REPLACE] function-code."""
-    libraries = db.keyspace.libraries
+    libraries = db.keyspace.tables.libraries
     replace = parse_load(args) or _is_repeated(db, args[-1])
     library = _loaded(context, db, args[-1], Libraries() if replace else libraries)
     libraries.check([library], replace=replace)
@@ -221,7 +224,9 @@ def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Re
 )
 def function_delete(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete a library: FUNCTION DELETE library-name."""
-    if not db.keyspace.own_libraries().remove(args[2]) and db.keyspace.sharding is None:  # `_is_repeated`
+    with db.keyspace.tables.changing(Tables.libraries) as libraries:
+        has_existed = libraries.remove(args[2])
+    if not has_existed and db.keyspace.sharding is None:  # `_is_repeated`
         raise CommandError("ERR Library not found")
     return OK
 
@@ -243,7 +248,7 @@ def check_flush(args: Args) -> None:
 )
 def function_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all libraries: FUNCTION FLUSH [ASYNC | SYNC]. Both modes do the same."""
-    db.keyspace.own_libraries().clear()
+    db.keyspace.tables.libraries = Libraries()
     return OK
 
 
@@ -277,7 +282,7 @@ def function_list(db: Database, args: Args, now_ms: int) -> Reply:
     pattern, with_code = parse_list(args)
     matches = None if pattern is None else matcher(pattern.lower())
     found = []
-    for library in db.keyspace.libraries:
+    for library in db.keyspace.tables.libraries:
         if matches is None or matches(library.name.lower()):
             functions = [_described(function) for function in library.functions]
             entry = {b"library_name": library.name, b"engine": ENGINE, b"functions": functions}
@@ -293,7 +298,7 @@ def _described(function: Function) -> Reply:
 @command("FUNCTION|DUMP", 2, Route.READ, "noscript @scripting")
 def function_dump(db: Database, args: Args, now_ms: int) -> Reply:
     """Dump all libraries in RDB version 10, which Redis 7.0 and later versions can restore."""
-    return payload.dump_libraries(library.text for library in db.keyspace.libraries)
+    return payload.dump_libraries(library.text for library in db.keyspace.tables.libraries)
 
 
 def parse_restore(args: Args) -> bytes:
@@ -319,19 +324,19 @@ def function_restore(db: Database, args: Args, now_ms: int, context: Context) ->
     """Restore all libraries or none: FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]."""
     policy = parse_restore(args)
     together = Libraries()
-    room = max(LIBRARIES_BYTES, sum(library.size for library in db.keyspace.libraries))
+    room = max(LIBRARIES_BYTES, sum(library.size for library in db.keyspace.tables.libraries))
     try:
         for text in payload.load_libraries(args[2]):
             library = _loaded(context, db, text, together)
             together.add([library], replace=False)
             room -= library.size
             if room < 0:  # a short payload can hold many compressed libraries: refuse before all have run
-                _check_size(db.keyspace.libraries, together, flush=True)
+                _check_size(db.keyspace.tables.libraries, together, flush=True)
     except Corrupt as error:
         raise CommandError(f"ERR {error}") from None
     libraries = list(together)
     if policy != b"FLUSH":
         replace = policy == b"REPLACE" or all(_is_repeated(db, each.text) for each in libraries)
-        db.keyspace.libraries.check(libraries, replace=replace)
+        db.keyspace.tables.libraries.check(libraries, replace=replace)
     _add(context, db, libraries, flush=policy == b"FLUSH")
     return OK

@@ -463,7 +463,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     if draft.sharding is not None and (refusal := refusal_of_request(draft.sharding, command, args)):
         raise CommandError(str(refusal))
     handler = command.handler
-    before = draft.changes
+    before = draft.counters.changes
     meter = context.meter
     if meter is not None and len(args) >= command.estimated_from and command.has_estimate(args):
         handler = partial(_metered, context, meter, command)
@@ -474,7 +474,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     try:
         reply = handler(db, args, now_ms)
     except CommandError as error:
-        if draft.changes != before:
+        if draft.counters.changes != before:
             raise RuntimeError(f"{command.lower_name} has failed after a change") from error
         raise
     finally:
@@ -483,7 +483,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
         meter.release(command, db, args)
     if draft.packing_due:
         draft.pack_oldest()
-    if draft.changes != before or not command.counts_changes:
+    if draft.counters.changes != before or not command.counts_changes:
         context.changed(db.index, draft.logged_form or args)
     return reply
 

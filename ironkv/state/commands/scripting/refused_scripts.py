@@ -15,16 +15,17 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.tables.registry import Tables
 
 _SHA: Final = re.compile(rb"[0-9a-fA-F]{40}")
 
 
 def check_refused(keyspace: Keyspace, sha: bytes) -> None:
     """Refuse to run a script that ended a node. Raises CommandError."""
-    report = keyspace.refused_scripts.get(sha)
+    report = keyspace.tables.refused_scripts.refused.get(sha)
     if report is None:
         report = keyspace.reported_scripts.get(sha)
-        if report is None or report == keyspace.allowed_scripts.get(sha):
+        if report is None or report == keyspace.tables.refused_scripts.allowed.get(sha):
             return
     raise CommandError(
         f"REFUSED this script ended a node: {report.decode('utf-8', 'replace')}. "
@@ -34,11 +35,11 @@ def check_refused(keyspace: Keyspace, sha: bytes) -> None:
 
 def refused(keyspace: Keyspace) -> dict[bytes, bytes]:
     """Return the reports of all refused scripts by SHA-1, including reports that are not logged yet."""
-    allowed = keyspace.allowed_scripts
+    allowed = keyspace.tables.refused_scripts.allowed
     reported = {
         sha: report for sha, report in keyspace.reported_scripts.items() if allowed.get(sha) != report
     }
-    return reported | keyspace.refused_scripts
+    return reported | keyspace.tables.refused_scripts.refused
 
 
 def check_sha(args: Args) -> None:
@@ -53,9 +54,10 @@ def refuse_script(db: Database, args: Args, now_ms: int) -> Reply:
     check_sha(args)
     sha = args[2].lower()
     report = args[3]
-    if db.keyspace.allowed_scripts.get(sha) != report:
-        db.keyspace.allowed_scripts.pop(sha, None)
-        db.keyspace.refused_scripts[sha] = report
+    if db.keyspace.tables.refused_scripts.allowed.get(sha) != report:
+        with db.keyspace.tables.changing(Tables.refused_scripts) as scripts:
+            scripts.allowed.pop(sha, None)
+            scripts.refused[sha] = report
     return OK
 
 
@@ -69,8 +71,8 @@ def refuse_script(db: Database, args: Args, now_ms: int) -> Reply:
 def allow_script(db: Database, args: Args, now_ms: int) -> Reply:
     """IRONKV ALLOW-SCRIPT sha1."""
     sha = args[2].lower()
-    report = db.keyspace.refused_scripts.pop(sha, None)
-    if report is None:
+    if sha not in db.keyspace.tables.refused_scripts.refused:
         raise CommandError("ERR this script is not refused")
-    db.keyspace.allowed_scripts[sha] = report
+    with db.keyspace.tables.changing(Tables.refused_scripts) as scripts:
+        scripts.allowed[sha] = scripts.refused.pop(sha)
     return OK

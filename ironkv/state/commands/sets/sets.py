@@ -43,10 +43,10 @@ def sadd(db: Database, args: Args, now_ms: int) -> Reply:
         set_.expect(len(args) - 2)
         added = sum(map(set_.add, args[2:]))
     if added:
-        if db.keyspace.listener is not None:
+        if db.keyspace.observers.want_keys:
             db.notify(b"sadd", args[1])
         else:
-            db.keyspace.changes += 1
+            db.keyspace.counters.changes += 1
     return added
 
 

@@ -125,10 +125,10 @@ def zadd(db: Database, args: Args, now_ms: int) -> Reply:
             updated += 1
     added = len(zset) - before
     if added or updated:
-        if db.keyspace.listener is not None:
+        if db.keyspace.observers.want_keys:
             db.notify(b"zadd", args[1])
         else:
-            db.keyspace.changes += 1
+            db.keyspace.counters.changes += 1
     return added + updated if changed else added
 
 
@@ -137,10 +137,10 @@ def _add_one(db: Database, key: bytes, score: float, member: bytes) -> int:
     old = find_or_make_zset(db, key).set(member, score)
     if old == score:
         return 0
-    if db.keyspace.listener is not None:
+    if db.keyspace.observers.want_keys:
         db.notify(b"zadd", key)
     else:
-        db.keyspace.changes += 1
+        db.keyspace.counters.changes += 1
     return 1 if old is None else 0
 
 

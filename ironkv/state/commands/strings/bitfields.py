@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.strings.bitmaps import bit_offset
@@ -165,6 +166,8 @@ def bitfield(db: Database, args: Args, now_ms: int) -> Reply:
         db.update(args[1], bytes(data))
     if has_changed:
         db.notify(b"setbit", args[1])
+    elif has_grown:
+        db.publish_event(UNANNOUNCED, args[1])
     return replies
 
 

@@ -63,10 +63,10 @@ def _add(db: Database, key: bytes, amount: int) -> int:
     if not INT64_MIN <= total <= INT64_MAX:
         raise CommandError("ERR increment or decrement would overflow")
     db.update(key, b"%d" % total)
-    if db.keyspace.listener is not None:
+    if db.keyspace.observers.want_keys:
         db.notify(b"incrby", key)
     else:
-        db.keyspace.changes += 1
+        db.keyspace.counters.changes += 1
     return total
 
 

@@ -170,9 +170,9 @@ def get(db: Database, args: Args, now_ms: int) -> Reply:
         db.accesses.note(slot, key)
     if not keyspace.applying:
         if value is None:
-            keyspace.misses += 1
+            keyspace.counters.misses += 1
         else:
-            keyspace.hits += 1
+            keyspace.counters.hits += 1
     return value
 
 
@@ -206,15 +206,16 @@ def set_(db: Database, args: Args, now_ms: int) -> Reply:
     if not db.write_seen[slot]:
         db.touch(slot)
     deadlines = db.deadlines[slot]
-    is_heard = db.keyspace.listener is not None and (db.index, key) in db.keyspace.heard
-    if is_heard or (deadlines and key in deadlines):
+    observers = db.keyspace.observers
+    is_observed = observers.want_keys and (db.index, key) in observers.keys
+    if is_observed or (deadlines and key in deadlines):
         db.set(key, value)
         db.notify(b"set", key)
         return OK
     db.values[slot][key] = value
     if db.accesses is not None:
         db.accesses.note(slot, key)
-    db.keyspace.changes += 1
+    db.keyspace.counters.changes += 1
     return OK
 
 
@@ -271,7 +272,7 @@ def _put(db: Database, key: bytes, value: bytes, keep_ttl: bool) -> None:
     if not keep_ttl:
         db.set(key, value)
         return
-    if db.keyspace.listener is not None:
+    if db.keyspace.observers.want_keys:
         db.publish_overwrite(key, db.peek(key), value)
     db.update(key, value)
 
@@ -282,10 +283,10 @@ def _set_until(db: Database, key: bytes, value: bytes, deadline_ms: int) -> None
         db.log_as([b"SET", key, value, b"PXAT", b"%d" % deadline_ms])
     keyspace = db.keyspace
     if deadline_ms > keyspace.stamp_ms and (
-        keyspace.listener is None or (db.index, key) not in keyspace.heard
+        not keyspace.observers.want_keys or (db.index, key) not in keyspace.observers.keys
     ):
         db.set_until(key, value, deadline_ms)
-        keyspace.changes += 1
+        keyspace.counters.changes += 1
         return
     if deadline_ms <= keyspace.stamp_ms:
         delete(db, key)
@@ -362,7 +363,7 @@ def mget(db: Database, args: Args, now_ms: int) -> Reply:
 def mset(db: Database, args: Args, now_ms: int) -> Reply:
     """Set several strings: MSET key value [key value ...]."""
     check_pairs(args)
-    if db.keyspace.listener is None:
+    if not db.keyspace.observers.want_keys:
         set_pairs(db, args[1:])
     else:
         for key, value in zip(args[1::2], args[2::2], strict=True):
@@ -372,7 +373,7 @@ def mset(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def set_pairs(db: Database, pairs: Args) -> None:
-    """Set several strings from [key, value, ...]. The keyspace must have no listener."""
+    """Set several strings from [key, value, ...]. No observer may have asked for these keys."""
     all_values = db.values
     all_deadlines = db.deadlines
     write_seen = db.write_seen
@@ -385,7 +386,7 @@ def set_pairs(db: Database, pairs: Args) -> None:
                 db.accesses.note(slot, key)
         else:
             db.set(key, value)
-    db.keyspace.changes += len(pairs) // 2
+    db.keyspace.counters.changes += len(pairs) // 2
 
 
 @command(
@@ -579,10 +580,10 @@ def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
         if type(value) is bytes and len(value) < SHORT and db.accesses is None:
             if deadlines and key in deadlines and deadlines[key] <= db.keyspace.now_ms:
                 return None
-            db.keyspace.hits += 1
+            db.keyspace.counters.hits += 1
             return BULK_HEADS[len(value)] + value + CRLF
         if value is None:
-            db.keyspace.misses += 1
+            db.keyspace.counters.misses += 1
             return b"$-1\r\n" if proto == 2 else b"_\r\n"
     out: list[bytes] = []
     values = db.values
@@ -602,8 +603,8 @@ def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
             else:
                 pieces += BULK_HEADS[size] if size < SHORT else b"$%d\r\n" % size, value, CRLF
         out += pieces
-    db.keyspace.hits += len(keys) - missed
-    db.keyspace.misses += missed
+    db.keyspace.counters.hits += len(keys) - missed
+    db.keyspace.counters.misses += missed
     if db.accesses is not None and not db.accesses.skips_bulk(len(keys)):
         _note_uses(db, [key for key, value in zip(keys, found, strict=True) if value is not None])
     return b"".join(out)

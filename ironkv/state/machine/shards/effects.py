@@ -147,17 +147,17 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
     match step:
         case Learn():
             if step.histories and keyspace.feature_level >= SHARD_HISTORIES:
-                keyspace.set_sharding(sharding.with_histories(step.histories))
+                keyspace.sharding = sharding.with_histories(step.histories)
             record_map(keyspace, step.map)
         case SharedUpdate() if step.index >= sharding.shared_index:
             SharedState.of(keyspace).after(step.image).install(keyspace)
-            keyspace.set_sharding(replace(sharding, shared_index=step.index))
+            keyspace.sharding = replace(sharding, shared_index=step.index)
         case SetMembers():
             record_map(keyspace, sharding.map.with_members(step.shard, step.members))
         case Part() if move is not None and (move.id, move.target) == (step.move, sharding.name):
             _import(db, sharding, step)
         case Freeze() if move is not None and (move.id, move.source) == (step.move, sharding.name):
-            keyspace.set_sharding(replace(sharding, is_frozen=True))
+            keyspace.sharding = replace(sharding, is_frozen=True)
         case Finish():
             record_map(keyspace, sharding.map.finished(step.move))
         case RestartMove():
@@ -193,7 +193,7 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
             state = ImportState(state.attempt, state.parts + 1, part.is_last)
         else:
             state = ImportState(attempt_after(state.attempt))
-    keyspace.set_sharding(replace(sharding, imported=state))
+    keyspace.sharding = replace(sharding, imported=state)
 
 
 def _store(db: Database, part: Part) -> bool:

@@ -4,6 +4,9 @@ It travels, and is logged, as an *image*:
 
     image = msgpack([[user, …], [library, …], [[encoding limit, value], …]])
 
+Any further table that is `for_all_shards` travels whole. If such tables are not empty, the image has a fourth
+item: a map with their fields, as in a snapshot.
+
 From `feature_level.SHARED_IN_PIECES` on, an image may leave out what its receiver already has: nil stands for
 the unchanged users, and a bare name for an unchanged library. Otherwise every change of a password would send
 and log all libraries again, and their total size would be limited by the size of one entry.
@@ -11,16 +14,19 @@ and log all libraries again, and their total size would be limited by the size o
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
 from operator import attrgetter, is_
+from typing import Any
 
 from ironkv.message_pack import array_header, pack, unpack
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.tables.libraries import Libraries, Library
+from ironkv.state.tables.registry import TABLES, Tables
+from ironkv.state.tables.table import Table, TableFields
 from ironkv.state.tables.users import User
 
 
@@ -31,28 +37,33 @@ class SharedState:
     users: tuple[User, ...]
     libraries: tuple[Library, ...]
     limits: EncodingLimits
+    further: bytes = b""
+    """Encoded fields of the further tables; empty if they have none."""
 
     @classmethod
     def of(cls, keyspace: Keyspace) -> SharedState:
-        return cls(tuple(keyspace.users.values()), tuple(keyspace.libraries), keyspace.encoding_limits)
+        tables = keyspace.tables
+        further = _encode_further({table: tables.contents(table) for table in _further_tables()})
+        return cls(tuple(tables.users.values()), tuple(tables.libraries), tables.encoding_limits, further)
 
     def is_of(self, keyspace: Keyspace) -> bool:
-        """Return whether a keyspace still has these very objects. This reads none of their contents."""
-        users = keyspace.users.values()
-        libraries = keyspace.libraries
+        """Return whether a keyspace still has this state. Users and libraries are compared by identity."""
+        present = SharedState.of(keyspace)
         return (
-            self.limits is keyspace.encoding_limits
-            and (len(self.users), len(self.libraries)) == (len(users), len(libraries))
-            and all(map(is_, self.users, users))
-            and all(map(is_, self.libraries, libraries))
+            self.limits is present.limits
+            and self.further == present.further
+            and (len(self.users), len(self.libraries)) == (len(present.users), len(present.libraries))
+            and all(map(is_, self.users, present.users))
+            and all(map(is_, self.libraries, present.libraries))
         )
 
     def install(self, keyspace: Keyspace) -> None:
         """Replace the shared state of a keyspace."""
-        keyspace.users = {user.name: user for user in self.users}
-        keyspace.libraries = Libraries(self.libraries)
-        keyspace.encoding_limits = self.limits
-        keyspace.notify_users()
+        keyspace.tables.users = {user.name: user for user in self.users}
+        keyspace.tables.libraries = Libraries(self.libraries)
+        keyspace.tables.encoding_limits = self.limits
+        for table, contents in _decode_further(unpack(self.further) if self.further else {}).items():
+            keyspace.tables.replace(table, contents)
 
     # -- digests
 
@@ -85,7 +96,7 @@ class SharedState:
         return {library.name for library in self.libraries}
 
     def _pieces(self, *, with_users: bool, libraries: Container[bytes]) -> Iterator[bytes]:
-        yield array_header(3)
+        yield array_header(4 if self.further else 3)
         if with_users:
             yield from self._users_pieces()
         else:
@@ -94,6 +105,7 @@ class SharedState:
         for library in self.libraries:
             yield pack(library.plain() if library.name in libraries else library.name)
         yield pack([*self.limits.chosen().items()])
+        yield self.further
 
     def _users_pieces(self) -> Iterator[bytes]:
         yield array_header(len(self.users))
@@ -106,7 +118,8 @@ class SharedState:
         A library that the image only names is kept if it is present here. If it is not, it stays absent until
         a later image brings it. Raises ValueError, TypeError or UnpackError if the image is invalid.
         """
-        users, listed, limits = unpack(image)
+        users, listed, limits, *rest = unpack(image)
+        (further,) = rest or [{}]
         present = {library.name: library for library in self.libraries}
         libraries = []
         for each in listed:
@@ -118,7 +131,33 @@ class SharedState:
             self.users if users is None else tuple(map(User.from_plain, users)),
             tuple(libraries),
             EncodingLimits(**dict(limits)),
+            _encode_further(_decode_further(further)),
         )
+
+
+def _further_tables() -> list[Table[Any]]:
+    """Return the shared tables that have no item of their own in an image."""
+    with_own_item = (Tables.users, Tables.libraries, Tables.encoding_limits)
+    return [table for table in TABLES if table.for_all_shards and table not in with_own_item]
+
+
+def _encode_further(tables: Mapping[Table[Any], Any]) -> bytes:
+    fields: TableFields = {}
+    for table, contents in tables.items():
+        fields |= table.to_fields(contents)
+    return pack(fields) if fields else b""
+
+
+def _decode_further(fields: TableFields) -> dict[Table[Any], Any]:
+    """Return the contents of each further table. Raises ValueError or TypeError."""
+    left = dict(fields)
+    try:
+        tables = {table: table.from_fields(left) for table in _further_tables()}
+    except LookupError as error:
+        raise ValueError(f"a shared table is incomplete: {error!r}") from error
+    if left:
+        raise ValueError(f"this version does not know the shared table {min(left)!r}")
+    return tables
 
 
 def _digest(pieces: Iterable[bytes]) -> bytes:

@@ -1,0 +1,37 @@
+"""Counters: the statistics of a keyspace. They belong to one process, and are not part of the state."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class KeyspaceCounters(Struct):
+    """Numbers of events since this process started."""
+
+    changes: int = 0
+    """Changes that commands have made to keys. A script compares it to learn whether a write did anything."""
+    expired: int = 0
+    """Expired keys that were removed."""
+    expired_fields: int = 0
+    """Expired fields of hashes that were removed."""
+    evicted: int = 0
+    hits: int = 0
+    """Keys that reads have found."""
+    misses: int = 0
+    """Keys that reads have not found."""
+    clears: int = 0
+    """Flushes of a database, and steps of `Keyspace.sweep`. After each, the memory must be measured again."""
+    swept: int = 0
+    """Keys of flushed databases that `Keyspace.sweep` has freed."""
+
+    def reset(self) -> None:
+        """Reset the counters that INFO shows (CONFIG RESETSTAT).
+
+        `changes` and `clears` continue, because their users compare them with earlier values.
+        """
+        self.expired = 0
+        self.expired_fields = 0
+        self.evicted = 0
+        self.hits = 0
+        self.misses = 0
+        self.swept = 0

@@ -1,0 +1,687 @@
+"""Database: the values and deadlines of one of the 16 databases, and the rules of expiry.
+
+Keys are grouped by hash slot, with one dict for each slot. A snapshot or a draft can then copy one small dict
+before a write, instead of the whole database. A string is plain `bytes`, so GET is a lookup and a type check.
+Other types are objects of their own classes (`types.values.Structure`), or are packed into bytes while they
+are small and not in use (`types.packing`). Nothing here depends on the order of Python's string hashing.
+
+Expiry
+    There are two times, both in milliseconds since the epoch, and both attributes of the `Keyspace`:
+
+    stamp_ms   the timestamp of the last applied entry. A key whose deadline is at or before it has expired:
+               for good, for every command and on every replica. The key stays in memory until a *purge*
+               removes it, but no command sees it.
+    now_ms     the time of the current command. While an entry is applied, it equals `stamp_ms`. For a read,
+               it is the leader's clock, and may be later.
+
+    A read that meets a key with stamp_ms < deadline <= now_ms raises `ExpiryNotLogged`, and runs again once
+    an entry with a later timestamp is applied. The read must not return the key, because its time is up. But
+    it must not call the key missing either: the next leader's clock may be behind, and the key would return.
+
+Writing
+    A write calls `touch` before it changes a slot for the first time since the last snapshot began. That
+    lets a snapshot in progress keep the old contents of the slot. `find` calls it for each structure that a
+    write finds, because the handler may then change the structure without telling the database.
+
+    After the change, the handler calls `notify`, which tells the observers (`observers`).
+
+Invariants between two commands
+    K1  A key with a deadline has a value: `deadlines[slot]` names only keys of `values[slot]`.
+    K2  The expiry index holds exactly the pairs (key, deadline) of `deadlines`.
+    K3  No value is None, and no structure is empty: a command removes the key with its last element. Only a
+        stream may be empty, because it remembers its ids and groups.
+    K4  The order of a slot's dict is part of the state, and the same on all replicas. SCAN relies on that
+        order, so snapshots preserve it.
+    K5  `field_deadlines` names every hash whose fields have deadlines, with the earliest of these deadlines
+        or an earlier time.
+
+The frequent methods compute a key's slot themselves, as `crc_hqx(key, 0) & 0x3FFF`, unless the key may have a
+hash tag. That saves the call of `slot_of`, which would cost as much as the lookup.
+"""
+
+from __future__ import annotations
+
+import random
+from array import array
+from binascii import crc_hqx
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from itertools import accumulate, compress, islice
+from operator import mul
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from ironkv.errors import WrongType
+from ironkv.interruption import interruptible
+from ironkv.state.expiry import BUCKET_BITS, ExpiryIndex
+from ironkv.state.keyspace.accesses import Accesses
+from ironkv.state.slots import BRACE, SLOTS, slot_of
+from ironkv.state.types.field_expiry import NEVER, Deadlines, ExpiringHash, LiveFields
+from ironkv.state.types.packing import IMMUTABLE, PackedValue, packed, shared_copy
+from ironkv.state.types.random_access import random_index
+from ironkv.state.types.values import Value, type_name
+
+if TYPE_CHECKING:
+    from ironkv.state.keyspace.keyspace import Keyspace
+
+TRIES: Final = 100
+"""Number of random keys that RANDOMKEY tries. If all of them have expired, it takes the first live key."""
+
+_ALL_OWNED: Final = b"\1" * SLOTS
+
+
+class ExpiryNotLogged(Exception):
+    """A read has met a key whose time is up, but no entry says so yet. Log a tick, and then read again."""
+
+
+class Database:
+    """One of the numbered databases. A key or a field is *live* if it exists and has not expired."""
+
+    __slots__ = (
+        "accesses", "changed", "deadlines", "expiry_index", "field_deadlines", "index", "keyspace", "values",
+        "write_seen",
+    )  # fmt: skip
+
+    is_draft: ClassVar = False
+    """Whether the structures belong to another keyspace until a write finds them (`state.keyspace.draft`)."""
+
+    def __init__(self, keyspace: Keyspace, index: int, accesses: Accesses | None) -> None:
+        self.keyspace = keyspace
+        self.index = index
+        self.changed = bytearray(SLOTS)
+        """By slot: 1 if the slot may differ from the newest snapshot, so that the next one must write it."""
+        self.accesses = accesses
+        """When or how often each key was used; None while no eviction policy needs that. It is not state."""
+        self._begin_empty()
+
+    def _begin_empty(self) -> None:
+        self.values: list[dict[bytes, Value]] = [{} for _ in range(SLOTS)]
+        """By slot: the value of each key, including expired keys that are not purged yet."""
+        self.deadlines: list[dict[bytes, int] | None] = [None] * SLOTS
+        """By slot: the deadline in ms of each key that has one."""
+        self.expiry_index = ExpiryIndex()
+        """The keys with deadlines, ordered by time, for `purge`."""
+        self.field_deadlines = Deadlines()
+        """By key of a hash: a time before which none of its fields expires. It may name other keys, too."""
+        self.write_seen = bytearray(SLOTS)
+        """By slot: 1 if `touch` has run for the slot's dict since the last snapshot began.
+
+        The flags move with the dicts when databases are swapped. Otherwise `touch` would run a second time
+        for a dict, and the snapshot would capture contents that have already changed.
+        """
+
+    # -- replacing all keys. The keyspace calls these methods, and then tells the observers.
+
+    def drop_keys(self) -> None:
+        """Become empty. The old dicts stay as they are, because a snapshot may still be reading them."""
+        self.mark_all()
+        self._begin_empty()
+        self._forget_all_accesses()
+
+    def swap_keys(self, other: Database) -> None:
+        """Exchange all keys with another database."""
+        self.mark_all()
+        other.mark_all()
+        # A slot that has keys in either database now differs from the snapshot in both.
+        changed = int.from_bytes(self.changed) | int.from_bytes(other.changed)
+        self.changed = bytearray(changed.to_bytes(SLOTS))
+        other.changed = self.changed[:]
+        self.values, other.values = other.values, self.values
+        self.write_seen, other.write_seen = other.write_seen, self.write_seen
+        self.deadlines, other.deadlines = other.deadlines, self.deadlines
+        self.expiry_index, other.expiry_index = other.expiry_index, self.expiry_index
+        self.field_deadlines, other.field_deadlines = other.field_deadlines, self.field_deadlines
+        if type(self.accesses) is type(other.accesses):
+            self.accesses, other.accesses = other.accesses, self.accesses
+        else:  # the two databases have different eviction policies
+            self._forget_all_accesses()
+            other._forget_all_accesses()
+
+    def adopt_keys(self, other: Database) -> None:
+        """Take over the keys of a database of another keyspace, which must not be used any more."""
+        self.values = other.values
+        self.deadlines = other.deadlines
+        self.expiry_index = other.expiry_index
+        self.field_deadlines = other.field_deadlines
+        self.changed = other.changed
+        self.write_seen = other.write_seen
+        self._forget_all_accesses()
+
+    def _forget_all_accesses(self) -> None:
+        if self.accesses is not None:
+            self.accesses.clear()
+
+    # -- reading
+
+    def find(self, key: bytes, as_stored: bool = False) -> Value | None:
+        """Return the live value of `key`, or None, and record the use. Raises ExpiryNotLogged (reads only).
+
+        A write may change the structure that it has found, until its handler returns. A read must not.
+
+        With `as_stored`, the value may be a `PackedValue`, and nobody may change it. That saves unpacking a
+        value of which only the type, the encoding or the length is needed.
+        """
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        value = self.values[slot].get(key)
+        keyspace = self.keyspace
+        deadlines = self.deadlines[slot]
+        if deadlines and key in deadlines and self._is_dead(deadlines[key]):
+            value = None
+        elif type(value) is ExpiringHash and value.deadlines.from_ms <= keyspace.now_ms:
+            if self._has_expired(value):
+                value = None
+            else:  # some fields may have expired, so the command gets a view without them
+                value = LiveFields(value, self._is_dead, keyspace.now_ms)
+        if value is None:
+            if not keyspace.applying:
+                keyspace.counters.misses += 1
+            return None
+        if self.accesses is not None:
+            self.accesses.note(slot, key)
+        if not keyspace.applying:
+            keyspace.counters.hits += 1
+            if type(value) is PackedValue and not as_stored:
+                return shared_copy(value)
+        elif type(value) is bytes or as_stored:
+            return value
+        elif type(value) is PackedValue or self.is_draft or not self.write_seen[slot]:
+            return self.own(slot, key, value)
+        return value
+
+    def own(self, slot: int, key: bytes, value: Value) -> Value:
+        """Prepare a structure that a write has found for changes, and return the object to change."""
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        if type(value) is PackedValue:
+            value = self.values[slot][key] = value.unpacked()
+            self.keyspace.pack_later(self.index, key)
+        return value
+
+    def pack(self, key: bytes) -> None:
+        """Pack the value of a key if it is a small collection. No handler may be running (P2)."""
+        values = self.values[slot_of(key)]
+        if key in values:
+            values[key] = packed(values[key])
+
+    def peek(self, key: bytes) -> Value | None:
+        """Return what `find` returns with `as_stored`, but leave the key as cold for eviction as it was."""
+        if self.accesses is None:
+            return self.find(key, True)
+        accesses = self.accesses
+        self.accesses = None
+        try:
+            return self.find(key, True)
+        finally:
+            self.accesses = accesses
+
+    def lives(self, key: bytes) -> bool:
+        """Return whether an existing key is live. Raises ExpiryNotLogged (reads only)."""
+        slot = slot_of(key)
+        deadlines = self.deadlines[slot]
+        if deadlines and key in deadlines and self._is_dead(deadlines[key]):
+            return False
+        value = self.values[slot][key]
+        return type(value) is not ExpiringHash or not self._has_expired(value)
+
+    def string(self, key: bytes) -> bytes | None:
+        """Return the live string at `key`, or None. Raises WrongType, ExpiryNotLogged."""
+        value = self.find(key, True)
+        if value is None or type(value) is bytes:
+            return value
+        raise WrongType
+
+    def deadline(self, key: bytes) -> int | None:
+        """Return the deadline of a live key in ms, or None. Raises ExpiryNotLogged."""
+        deadlines = self.deadlines[slot_of(key)]
+        if not deadlines or key not in deadlines or self._is_dead(deadlines[key]):
+            return None
+        return deadlines[key]
+
+    def next_deadline(self, key: bytes) -> int:
+        """Return a time in ms before which neither the key nor a field of it expires; NEVER without one."""
+        slot = slot_of(key)
+        stamp_ms = self.keyspace.stamp_ms
+        deadline_ms = (self.deadlines[slot] or {}).get(key, NEVER)
+        if self.field_deadlines.by_name and type(value := self.values[slot].get(key)) is ExpiringHash:
+            deadline_ms = min(deadline_ms, value.deadlines.next_ms(stamp_ms))
+        return deadline_ms if deadline_ms > stamp_ms else NEVER
+
+    def _is_dead(self, deadline: int) -> bool:
+        """Return whether a deadline has passed. Raises ExpiryNotLogged (reads only)."""
+        keyspace = self.keyspace
+        if deadline <= keyspace.stamp_ms:
+            return True
+        # During a migration only the source expires keys, so the read would wait in vain.
+        if deadline <= keyspace.now_ms and keyspace.migration is None:
+            raise ExpiryNotLogged
+        return False
+
+    def _has_expired(self, value: Value) -> bool:
+        """Return whether all fields of a hash have expired. Raises ExpiryNotLogged (reads only)."""
+        return (
+            type(value) is ExpiringHash
+            and not value.lives_after(self.keyspace.now_ms)
+            and self._is_dead(value.deadlines.latest_ms())
+        )
+
+    # -- writing (only while an entry is applied)
+
+    def touch(self, slot: int) -> None:
+        """Prepare a slot for its first change since the last snapshot began (`write_seen`)."""
+        before_write = self.keyspace.before_write
+        if before_write is not None:
+            before_write(self.values[slot])
+        self.write_seen[slot] = 1
+        self.changed[slot] = 1
+
+    def mark_all(self) -> None:
+        """Mark every slot that holds keys as changed, because its contents are about to be replaced.
+
+        The dicts themselves stay unchanged, so a snapshot in progress can continue to read them.
+        """
+        for slot in compress(range(SLOTS), self.values):
+            self.changed[slot] = 1
+
+    def log_as(self, command: list[bytes]) -> None:
+        """Name the command that the log gets in place of the current write, if a script has called it.
+
+        A handler builds it from the options that it has parsed, with an absolute deadline or with the members
+        that it has chosen, as Redis does for its replicas. This has an effect only if `is_draft` is set.
+        """
+
+    def notify(self, event: bytes, key: bytes) -> None:
+        """Count a change of a key, and report it to the observers. A handler calls this after the change.
+
+        The events are those of https://redis.io/docs/latest/develop/use/keyspace-notifications/
+        """
+        self.keyspace.counters.changes += 1
+        observers = self.keyspace.observers
+        if observers.want_keys and (self.index, key) in observers.keys:
+            observers.key_changed(self, event, key)
+
+    def publish_event(self, event: bytes, key: bytes) -> None:
+        """Report an event to the observers without counting a change: a side effect, or an expiry.
+
+        This also runs for keys that arrive from another shard or are left over from a move. Observers do not
+        hear of those, because the shard that owns the slot reports its events.
+        """
+        observers = self.keyspace.observers
+        if observers.want_keys and (self.index, key) in observers.keys and self.owned[slot_of(key)]:
+            observers.key_changed(self, event, key)
+
+    def publish_overwrite(self, key: bytes, old: Value | None, new: Value) -> None:
+        """Report that the live value `old`, if there was one, is replaced as a whole."""
+        if old is not None and self.keyspace.observers.want_keys:
+            self.publish_event(b"overwritten", key)
+            if type_name(old) != type_name(new):
+                self.publish_event(b"type_changed", key)
+
+    def set(self, key: bytes, value: Value, as_new: bool = False) -> None:
+        """Set a key to a value. The old value and its deadline are removed.
+
+        With `as_new`, the event is `new` even if the key exists. That is for commands such as RENAME, with
+        which Redis deletes the key first. Here the key must keep its position, or SCAN would miss it (K4).
+        """
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        values = self.values[slot]
+        deadlines = self.deadlines[slot]
+        was_dead = False
+        if deadlines and key in deadlines:
+            was_dead = self._end_deadline(key, deadlines)
+        observers = self.keyspace.observers
+        if observers.want_keys and (self.index, key) in observers.keys:
+            if as_new or was_dead or key not in values or self._has_expired(values[key]):
+                self.publish_event(b"new", key)
+            else:
+                self.publish_overwrite(key, values[key], value)
+        if type(value) not in IMMUTABLE:
+            value = self.list_fields(key, value)
+            self.keyspace.pack_later(self.index, key)
+        values[key] = value
+        if self.accesses is not None:
+            self.accesses.note(slot, key)
+
+    def set_until(self, key: bytes, value: bytes, deadline_ms: int) -> None:
+        """Do what `set` and `set_deadline` do for a string, in fewer steps.
+
+        The deadline must not have passed, and no observer may have asked for the key: this reports no events.
+        """
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        deadlines = self.deadlines[slot]
+        if deadlines is None:
+            deadlines = self.deadlines[slot] = {}
+        before_ms = deadlines.pop(key, None)
+        if before_ms is None:
+            self.expiry_index.add(key, deadline_ms)
+        else:
+            if before_ms >> BUCKET_BITS != deadline_ms >> BUCKET_BITS:  # else the index has the key already
+                self.expiry_index.discard(key, before_ms)
+                self.expiry_index.add(key, deadline_ms)
+            if before_ms <= self.keyspace.stamp_ms:
+                self.keyspace.counters.expired += 1
+        deadlines[key] = deadline_ms
+        self.values[slot][key] = value
+        if self.accesses is not None:
+            self.accesses.note(slot, key)
+
+    def list_fields(self, key: bytes, value: Value) -> Value:
+        """Enter a hash in `field_deadlines` if it needs that (K5), and return the object to store."""
+        if type(value) is LiveFields:
+            value = value.stored
+        if type(value) is ExpiringHash:
+            self.field_deadlines.lower(key, value.deadlines.from_ms)
+        return value
+
+    def update(self, key: bytes, value: Value) -> None:
+        """Change a live key's value and keep its deadline. An expired key is replaced as by `set`."""
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        values = self.values[slot]
+        deadlines = self.deadlines[slot]
+        was_dead = False
+        if (
+            deadlines
+            and key in deadlines
+            and (deadlines[key] <= self.keyspace.stamp_ms or self._has_expired(values[key]))
+        ):
+            was_dead = self._end_deadline(key, deadlines)
+        if self.keyspace.observers.want_keys and (was_dead or key not in values):
+            self.publish_event(b"new", key)
+        if self.accesses is not None and key not in values:  # `find` has recorded the use of other keys
+            self.accesses.note(slot, key)
+        values[key] = value
+
+    def _end_deadline(self, key: bytes, deadlines: dict[bytes, int]) -> bool:
+        """Remove a key's deadline. If it had passed, report the expiry and return True."""
+        deadline = deadlines.pop(key)
+        self.expiry_index.discard(key, deadline)
+        if deadline > self.keyspace.stamp_ms:
+            return False
+        self.keyspace.counters.expired += 1
+        self.publish_event(b"expired", key)
+        return True
+
+    def remove(self, key: bytes) -> bool:
+        """Delete a key and return whether it was live. If it was, the caller must report the deletion."""
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        if key not in self.values[slot]:
+            return False
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        value = self.values[slot].pop(key)
+        was_live = type(value) is not ExpiringHash or not self._has_expired(value)
+        if not was_live and value:
+            self.publish_event(b"hexpired", key)
+        if self.field_deadlines.by_name:
+            self.field_deadlines.discard(key)
+        if self.accesses is not None:
+            self.forget_accesses(slot, key)
+        deadlines = self.deadlines[slot]
+        if deadlines and key in deadlines and self._end_deadline(key, deadlines):
+            return False
+        return was_live
+
+    def remove_all(self, keys: list[bytes]) -> list[bytes]:
+        """Delete keys as `remove` does, and return those that were live.
+
+        Eviction deletes thousands of keys at once, so the most common case takes a shortcut: a string in a
+        slot without deadlines.
+        """
+        removed: list[bytes] = []
+        all_values = self.values
+        all_deadlines = self.deadlines
+        write_seen = self.write_seen
+        uses = None if self.accesses is None else self.accesses.by_slot
+        for key in keys:
+            slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+            values = all_values[slot]
+            if write_seen[slot] and not all_deadlines[slot] and type(values.get(key)) is bytes:
+                del values[key]
+                if uses is not None and (records := uses[slot]):
+                    records.pop(key, None)
+                removed.append(key)
+            elif self.remove(key):
+                removed.append(key)
+            if not values:
+                self._release(slot)
+        return removed
+
+    def _release(self, slot: int) -> None:
+        """Free the hash tables of a slot without keys.
+
+        A dict keeps its hash table when its last key is deleted. All slots together would keep 9 MB.
+        """
+        if self.write_seen[slot] and not self.values[slot]:
+            self.values[slot].clear()
+            if (deadlines := self.deadlines[slot]) is not None:
+                deadlines.clear()
+            if self.accesses is not None and not self.is_draft:
+                self.accesses.by_slot[slot] = None
+
+    @contextmanager
+    def empty_slots_set_aside(self) -> Iterator[None]:
+        """Free the dicts of all slots without keys during the block. No snapshot may be running.
+
+        The allocator can return a page to the system only if no object is left on it. After many keys were
+        deleted, the empty dicts are scattered among them, and keep their pages in use.
+        """
+        empty = array("H", (slot for slot, values in enumerate(self.values) if not values))
+        meanwhile: dict[bytes, Value] = {}  # a script in a thread may be reading
+        for slot in empty:
+            self.values[slot] = meanwhile
+            self.deadlines[slot] = None
+            if self.accesses is not None:
+                self.accesses.by_slot[slot] = None
+        try:
+            yield
+        finally:
+            for slot in empty:
+                self.values[slot] = {}
+
+    def set_deadline(self, key: bytes, deadline_ms: int) -> None:
+        """Set the deadline of a live key. If it has already passed, delete the key."""
+        if deadline_ms <= self.keyspace.stamp_ms:
+            self.remove(key)
+            return
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        deadlines = self.deadlines[slot]
+        if deadlines is None:
+            deadlines = self.deadlines[slot] = {}
+        before_ms = deadlines.get(key)
+        deadlines[key] = deadline_ms
+        if before_ms is None:
+            self.expiry_index.add(key, deadline_ms)
+        elif before_ms >> BUCKET_BITS != deadline_ms >> BUCKET_BITS:  # else the index has the key already
+            self.expiry_index.discard(key, before_ms)
+            self.expiry_index.add(key, deadline_ms)
+
+    def clear_deadline(self, key: bytes) -> bool:
+        """Remove the deadline of a live key and return whether it had one."""
+        slot = slot_of(key)
+        deadlines = self.deadlines[slot]
+        if not deadlines or deadlines.get(key, 0) <= self.keyspace.stamp_ms:
+            return False
+        if self._has_expired(self.values[slot][key]):
+            return False
+        if not self.write_seen[slot]:
+            self.touch(slot)
+            deadlines = self.deadlines[slot]  # a draft has copied them
+            assert deadlines is not None
+        self.expiry_index.discard(key, deadlines.pop(key))
+        return True
+
+    def purge(self, maximum: int) -> int:
+        """Remove up to `maximum` expired keys and fields from memory, and return how many were removed.
+
+        The expiry index groups deadlines into buckets of about a second, and only buckets that have passed
+        as a whole are purged. Every replica purges the same keys at the same entry.
+        """
+        keys = self.expiry_index.due(self.keyspace.stamp_ms, maximum)
+        for key in keys:
+            slot = slot_of(key)
+            if not self.write_seen[slot]:
+                self.touch(slot)
+            deadlines = self.deadlines[slot]
+            assert deadlines is not None, "K2: the expiry index names a key without a deadline"
+            del deadlines[key]
+            del self.values[slot][key]
+            self.field_deadlines.discard(key)
+            if self.accesses is not None:
+                self.accesses.forget(slot, key)
+            self.publish_event(b"expired", key)
+        self.keyspace.counters.expired += len(keys)
+        if not self.field_deadlines.by_name:
+            return len(keys)
+        return len(keys) + self._purge_fields(maximum - len(keys))
+
+    def _purge_fields(self, maximum: int) -> int:
+        """Remove up to `maximum` expired fields of buckets that have passed, and return how many.
+
+        `field_deadlines` may list a hash too early (K5), and by how much differs between replicas: one that
+        has loaded a snapshot has exact times. If that decided the order, replicas would purge different
+        fields once they reach `maximum`. So a hash takes its turn only if it is listed with its true earliest
+        deadline. Otherwise it is only listed again.
+        """
+        bucket_start_ms = self.keyspace.stamp_ms >> BUCKET_BITS << BUCKET_BITS
+        purged = 0
+        while purged < maximum:
+            listed_ms, key = self.field_deadlines.first()
+            if listed_ms >= bucket_start_ms:
+                break
+            self.field_deadlines.discard(key)
+            values = self.values[slot_of(key)]
+            value = values.get(key)
+            if type(value) is not ExpiringHash:
+                continue
+            if value.deadlines.first()[0] == listed_ms:
+                purged += self._purge_hash(key, value, bucket_start_ms, maximum - purged)
+            if key in values and (first_ms := value.deadlines.first()[0]) != NEVER:
+                self.field_deadlines.set(key, first_ms)
+        return purged
+
+    def _purge_hash(self, key: bytes, value: ExpiringHash, before_ms: int, maximum: int) -> int:
+        """Remove up to `maximum` fields with deadlines before `before_ms`, and return how many.
+
+        If all fields have expired, the hash is removed at once, like a key, and counts as one.
+        """
+        slot = slot_of(key)
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        counters = self.keyspace.counters
+        if not value.lives_after(before_ms - 1):
+            counters.expired_fields += len(value)
+            self.remove(key)  # this reports `hexpired`
+            self.publish_event(b"del", key)
+            return 1
+        count = value.expire(before_ms, maximum)
+        counters.expired_fields += count
+        self.publish_event(b"hexpired", key)
+        if not len(value):
+            self.remove(key)
+            self.publish_event(b"del", key)
+        return count
+
+    def forget_accesses(self, slot: int, key: bytes) -> None:
+        """Remove the record of a deleted key's uses."""
+        if self.accesses is not None:
+            self.accesses.forget(slot, key)
+
+    def restore(self, key: bytes, value: Value, deadline_ms: int | None) -> None:
+        """Store a key of a snapshot or of a slot that arrives, without `touch` and without events.
+
+        An expired key is stored, too. The other replicas still have it, and all must purge it at the same
+        entry.
+        """
+        slot = slot_of(key)
+        self.values[slot][key] = value if type(value) is bytes else packed(value)
+        if deadline_ms is not None:
+            deadlines = self.deadlines[slot]
+            if deadlines is None:
+                deadlines = self.deadlines[slot] = {}
+            deadlines[key] = deadline_ms
+            self.expiry_index.add(key, deadline_ms)
+        if type(value) is not bytes:
+            self.list_fields(key, value)
+
+    # -- statistics and all keys
+
+    def __len__(self) -> int:
+        """Return the number of keys in memory, including expired ones and those of other shards' slots."""
+        return sum(map(len, self.values))
+
+    @property
+    def owned(self) -> bytes:
+        """By slot: 1 unless its keys arrive from another shard, or are left over from a move."""
+        return _ALL_OWNED if self.keyspace.sharding is None else self.keyspace.sharding.owned
+
+    @property
+    def served(self) -> bytes:
+        """By slot: 1 if it is owned, and not frozen for a move."""
+        return _ALL_OWNED if self.keyspace.sharding is None else self.keyspace.sharding.served
+
+    def key_count(self) -> int:
+        """Return the number of keys in the owned slots, including expired keys that are not purged yet."""
+        return sum(map(len, compress(self.values, self.owned)))
+
+    def deadline_count(self) -> int:
+        """Return the number of keys in the owned slots that have a deadline."""
+        return sum(len(deadlines) for deadlines in compress(self.deadlines, self.owned) if deadlines)
+
+    def has_field_deadlines(self) -> bool:
+        """Return whether any hash has a field with a deadline."""
+        listed = (self.values[slot_of(key)].get(key) for key in self.field_deadlines.by_name)
+        return any(type(value) is ExpiringHash and value.has_deadlines() for value in listed)
+
+    def average_left_ms(self, now_ms: int) -> int:
+        """Return the average time to live in ms, sampled from one key per slot; 0 without deadlines."""
+        left = [max(0, next(iter(deadlines.values())) - now_ms) for deadlines in self.deadlines if deadlines]
+        return sum(left) // len(left) if left else 0
+
+    @interruptible
+    def keys(self) -> Iterator[bytes]:
+        """Yield every live key of the owned slots, slot by slot. Raises ExpiryNotLogged (reads only)."""
+        for slot, values in compress(enumerate(self.values), self.owned):
+            if values:
+                yield from self.live(slot)
+
+    @interruptible
+    def live(self, slot: int) -> Iterable[bytes]:
+        """Return the live keys of a slot, in the slot's order. Raises ExpiryNotLogged (reads only)."""
+        values = self.values[slot]
+        deadlines = self.deadlines[slot]
+        if self.field_deadlines.from_ms <= self.keyspace.now_ms:
+            return list(filter(self.lives, values))
+        if not deadlines:
+            return values
+        return [key for key in values if key not in deadlines or not self._is_dead(deadlines[key])]
+
+    def due_from_ms(self) -> int | None:
+        """Return the earliest timestamp in ms at which `purge` finds work, or None without deadlines."""
+        due_ms = self.expiry_index.due_from_ms()
+        field_ms = self.field_deadlines.from_ms
+        if field_ms == NEVER:
+            return due_ms
+        fields_due_ms = ((field_ms >> BUCKET_BITS) + 1) << BUCKET_BITS  # the end of its bucket
+        return fields_due_ms if due_ms is None else min(due_ms, fields_due_ms)
+
+    def random_key(self, choose: random.Random) -> bytes | None:
+        """Return a random live key, or None. Raises ExpiryNotLogged (reads only)."""
+        # Number the keys of all owned slots consecutively. `ends[slot]` is the first number after that slot.
+        ends = list(accumulate(map(mul, map(len, self.values), self.owned)))
+        if not ends[-1]:
+            return None
+        for _ in range(TRIES):
+            index = random_index(ends[-1], choose)
+            slot = bisect_right(ends, index)
+            values = self.values[slot]
+            key = next(islice(values, index - (ends[slot] - len(values)), None))
+            if self.lives(key):
+                return key
+        return next(self.keys(), None)

@@ -1,0 +1,190 @@
+"""Observers: how the parts of a node learn that the state has changed.
+
+WATCH, blocked clients, client-side caching, keyspace notifications, logins and shards all keep something that
+follows from the state. Each is an `Observer`. Together, its methods report every change:
+
+    key_changed     one key: a command, an eviction, or the expiry of the key or of its fields
+    keys_replaced   many keys at once: a flush, SWAPDB, a whole new state, or slots that change their shard
+    table_changed   a table, such as the users
+
+So a copy of the keys that is read again only where an observer was called always equals the keyspace. Both
+simulations check that after every entry. Two things are left out on purpose. Reading a stream as a consumer
+group changes the group, but Redis does not count that as a change of the key. And on a shard, the keys of
+slots that it does not own do not exist for commands, so they do not exist for observers either.
+
+An observer belongs to one node. Drafts and the offline tools have none. This has two consequences:
+
+    O1  An observer never changes the state. Other replicas, and a replay of the log, would lack that change.
+    O2  An observer only takes notes, such as "this key is dirty", and does its work between two entries. It
+        is called in the middle of a command, sometimes before the new value is stored. And an exception
+        there would end the command on this replica only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping, Sequence
+from enum import Enum
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges
+from ironkv.state.tables.table import Table
+
+if TYPE_CHECKING:
+    from ironkv.state.keyspace.database import Database
+
+ObservedKeys: TypeAlias = Container[tuple[int, bytes]]
+"""Keys as (index of the database, name). Any `__contains__` will do, such as a test of prefixes."""
+
+
+class _EveryKey:
+    def __contains__(self, key: object) -> bool:
+        return True
+
+
+EVERY_KEY: Final[ObservedKeys] = _EveryKey()
+
+
+class Cause(Enum):
+    """Reason why many keys were replaced at once."""
+
+    FLUSH = "flush"
+    """FLUSHDB or FLUSHALL, or a migration that begins or is discarded."""
+    SWAP = "swap"
+    """SWAPDB."""
+    MOVE = "move"
+    """This shard has gained or lost the slots."""
+    START = "start"
+    """The node has started, and has loaded its own snapshot. The entries behind it follow."""
+    SNAPSHOT = "snapshot"
+    """The node has installed the leader's snapshot, and so has skipped entries."""
+    REFETCH = "refetch"
+    """The node has replaced a state that differed from that of the other replicas."""
+    RELOAD = "reload"
+    """DEBUG RELOAD: the state is equal to the previous one, but consists of other objects."""
+
+
+class Replacement(NamedTuple):
+    """A change of many keys: any key in these slots of these databases may be new, different or gone."""
+
+    cause: Cause
+    databases: Sequence[Database]
+    slots: Ranges = ALL_SLOTS
+    keys_before: Mapping[int, Sequence[Container[bytes]]] | None = None
+    """After a flush or a swap: the keys that each database had, by its index and by slot. Otherwise None.
+
+    It is valid only during the call of the observer.
+    """
+
+
+class Observer:
+    """Base of all that follows the changes of a keyspace. A subclass overrides what it needs (O1, O2)."""
+
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        """Note a change of a key. This may also be called for keys that only other observers have asked for.
+
+        `event` is the name of Redis's keyspace notification, such as `set` or `expired`. It is empty for the
+        few changes that Redis does not announce. One command may cause several events for the same key.
+
+        An expired key or field is reported when it is removed from memory, which may be a second or more
+        after its deadline. `Database.next_deadline` tells when commands stop seeing it.
+        """
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        """Note that many keys have changed, without a call of `key_changed` for each."""
+
+    def table_changed(self, table: Table[Any]) -> None:
+        """Note that one of the tables that this observer has asked for may have changed."""
+
+    def message_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
+        """Note a published message in the entry that is being applied. It does not change the state."""
+
+
+class Observers:
+    """The observers of one keyspace. Its reporting methods have the names of those of `Observer`."""
+
+    __slots__ = ("_keys_of", "_tables_of", "key_changed", "keys", "want_keys")
+
+    def __init__(self) -> None:
+        self._tables_of: dict[Observer, Container[Table[Any]]] = {}
+        """All observers, and the tables that each has asked for."""
+        self._keys_of: dict[Observer, ObservedKeys] = {}
+        """The observers that have asked for keys, and these keys."""
+        # Every write reads the following attributes, so they are computed when the observers change.
+        self.want_keys = False
+        """Whether any observer has asked for keys. If not, a write need not look at `keys`."""
+        self.keys: ObservedKeys = ()
+        """The keys that any observer has asked for. Writes of all other keys may take their fast paths."""
+        self.key_changed: Callable[[Database, bytes, bytes], None] = _NOBODY.key_changed
+
+    def add(
+        self, observer: Observer, *, keys: ObservedKeys | None = None, tables: Container[Table[Any]] = ()
+    ) -> None:
+        """Add an observer, or change what it asks for. Every observer gets replacements and messages.
+
+        `keys` is consulted at each write, so its contents may change later. Ask for as few keys as possible:
+        a write of an observed key cannot be applied in bulk.
+        """
+        self._tables_of[observer] = tables
+        if self._keys_of.get(observer) is keys:
+            return
+        if keys is None:
+            del self._keys_of[observer]
+        else:
+            self._keys_of[observer] = keys
+        self._combine()
+
+    def remove(self, observer: Observer) -> None:
+        """Remove an observer, if it was added."""
+        self._tables_of.pop(observer, None)
+        if self._keys_of.pop(observer, None) is not None:
+            self._combine()
+
+    def _combine(self) -> None:
+        self.want_keys = bool(self._keys_of)
+        if not self._keys_of:
+            self.keys = ()
+            self.key_changed = _NOBODY.key_changed
+        elif len(self._keys_of) == 1:  # the usual case, which needs no function in between
+            ((observer, keys),) = self._keys_of.items()
+            self.keys = keys
+            self.key_changed = observer.key_changed
+        else:
+            several = _SeveralObservers(self._keys_of)
+            self.keys = several
+            self.key_changed = several.key_changed
+
+    # An observer may add or remove observers while it is called, so each loop runs over a copy.
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        for observer in [*self._tables_of]:
+            observer.keys_replaced(replacement)
+
+    def table_changed(self, table: Table[Any]) -> None:
+        for observer, tables in [*self._tables_of.items()]:
+            if table in tables:
+                observer.table_changed(table)
+
+    def message_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
+        for observer in [*self._tables_of]:
+            observer.message_logged(sharded, channel, message)
+
+
+_NOBODY: Final = Observer()
+
+
+class _SeveralObservers:
+    """Observers that have asked for keys, as one: the union of their keys, and a call of all of them."""
+
+    def __init__(self, keys_of: Mapping[Observer, ObservedKeys]) -> None:
+        self._observers = tuple(keys_of)
+        self._keys = tuple(keys_of.values())
+
+    def __contains__(self, key: object) -> bool:
+        for keys in self._keys:  # noqa: SIM110 (`any` takes three times as long)
+            if key in keys:
+                return True
+        return False
+
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        for observer in self._observers:
+            observer.key_changed(database, event, key)
