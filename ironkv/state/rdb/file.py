@@ -1,13 +1,18 @@
 """RDB files, such as `dump.rdb`.
 
-    REDIS  version (four digits)  then any of these, each after its code (1 byte):
-    0xFA   name, value: about the server that wrote it   0xFE  number of the following keys' database
-    0xFB   two counts of its keys: a hint                0xFC  8 bytes: deadline of the next key, in ms
-    0xFD   4 bytes: the same in seconds                  0xF8, 0xF9  idle time or use count of the next key
-    0xF5   a library of functions                        0xF7  data of a module besides values
-    0xF4   slot, and two counts of its keys: a hint      0xF3  what modules have attached to the next key
+A file begins with REDIS and a version of four digits. Then come records, each after a code of one byte:
+
+    type   a key and its value
+    0xFC   the deadline of the next key, in ms (8 bytes); 0xFD has it in seconds (4 bytes)
+    0xF8   the idle time of the next key; 0xF9 has its use count
+    0xF3   what modules have attached to the next key
+    0xFE   the number of the database of the following keys
+    0xFB   a hint: two counts of the keys of that database; 0xF4 has those of a slot
+    0xFA   a name and a value that describe the server that wrote the file
+    0xF5   a library of functions
+    0xF7   data of a module that belongs to no key
     0xF2   field names that later hashes refer to
-    type   key, value                                    0xFF  the end, then a CRC-64, or 0 for none
+    0xFF   the end, followed by a CRC-64, or by 0 for none
 
 Files of Valkey 9 begin with VALKEY and three digits. In these, 0xF3 marks slots that were being imported.
 Reader and writer hold one key in memory at a time.
@@ -254,7 +259,7 @@ def verify(stream: BinaryIO) -> None:
     if _version_of(head) < _CHECKED_FROM:
         return  # an old file without a checksum, or an error that the reader reports
     crc = crc64(head)
-    last = b""
+    last = b""  # the latest 8 bytes, which are held back because they may be the checksum itself
     while piece := stream.read(CHUNK):
         held = last + piece
         crc = crc64(held[:-8], crc)
@@ -303,9 +308,10 @@ class RdbWriter:
         self._parts: list[bytes] = []
         self._size = 0
         self._db: int | None = None
-        self._add(
-            VALKEY_MAGIC + b"%03d" % version if version == VERSION_VALKEY else MAGIC + b"%04d" % version
-        )
+        if version == VERSION_VALKEY:
+            self._add(VALKEY_MAGIC + b"%03d" % version)
+        else:
+            self._add(MAGIC + b"%04d" % version)
         for name, text in aux.items():
             self._add(bytes((_AUX,)) + string(name.encode()) + string(text.encode()))
 
@@ -321,7 +327,7 @@ class RdbWriter:
         if deadline_ms is not None:
             self._add(bytes((_EXPIRE_MS,)) + INT64.pack(deadline_ms))
         encoded = encode(value, self._version)
-        self._add(encoded[:1] + string(key))
+        self._add(encoded[:1] + string(key))  # in a file, the key stands between the type and the value
         self._add(encoded[1:])
         self.keys += 1
 

@@ -30,17 +30,17 @@ _FOOTER: Final = 10
 
 
 def dump(value: Value, version: int = VERSION) -> bytes:
-    """Return the payload of a value, in a later version if only that has a type for it."""
+    """Return the payload of a value. A later RDB version is used if `version` cannot hold the value."""
     version = version_for(value, version)
-    return _closed(encode(value, version), version)
+    return _with_footer(encode(value, version), version)
 
 
 def dump_libraries(texts: Iterable[bytes], version: int = VERSION) -> bytes:
     """Return the payload of function libraries."""
-    return _closed(b"".join(bytes((LIBRARY,)) + string(text) for text in texts), version)
+    return _with_footer(b"".join(bytes((LIBRARY,)) + string(text) for text in texts), version)
 
 
-def _closed(content: bytes, version: int) -> bytes:
+def _with_footer(content: bytes, version: int) -> bytes:
     body = content + version.to_bytes(2, "little")
     return body + crc64(body).to_bytes(8, "little")
 
@@ -57,7 +57,11 @@ def _version_of(payload: bytes) -> int:
 
 
 def with_deadlines_in_range(payload: bytes) -> bytes:
-    """Return a payload of Valkey with field deadlines that RESTORE accepts, and any other as it is."""
+    """Return a payload whose field deadlines RESTORE accepts.
+
+    Valkey allows later deadlines of hash fields than IronKV. They become the latest that IronKV allows, so
+    that a migration does not stop at such a key. Any other payload is returned as it is.
+    """
     if payload[:1] == bytes((HASH_VALKEY,)) and is_whole(payload):
         with contextlib.suppress(Corrupt):  # RESTORE reports it
             return dump(load(payload, clamps=True))

@@ -32,7 +32,7 @@ Position = tuple[int, bytes]
 NONE: Final[Position] = 0, b""
 """Position that comes before all others. It stands for a missing one."""
 FEW: Final = 8
-"""Outdated positions that the order may always hold."""
+"""Number of outdated items that a heap may always hold."""
 COUNTED: Final = 256
 """Number of deadlines from which `Deadlines` also counts them by bucket."""
 
@@ -40,8 +40,9 @@ COUNTED: Final = 256
 class Deadlines:
     """Deadlines by name, with the earliest first.
 
-    The order is a heap. It keeps the position of a deadline that was changed or removed until that position
-    comes first, or until most positions are outdated.
+    The order is a heap of (deadline, name). Removing an item from the middle of a heap is slow. So when a
+    deadline is changed or removed, its item stays, and counts as outdated because `by_name` disagrees with
+    it. Outdated items are dropped when they reach the top, or all together once they are the majority.
     """
 
     __slots__ = ("_by_bucket", "_latest", "_order", "by_name")
@@ -129,7 +130,10 @@ class Deadlines:
         return True
 
     def _tidy(self) -> None:
-        if not self.by_name:  # no purge calls `first` now, so an outdated position would cause ticks for ever
+        """Drop the outdated items of the heap if they are the majority."""
+        if not self.by_name:
+            # No purge will call `first` any more. An outdated item would keep `from_ms` in the past, and the
+            # leader would log ticks for it for ever.
             self._order = []
         elif len(self._order) > 2 * len(self.by_name) + FEW:
             self._order = [(deadline_ms, name) for name, deadline_ms in self.by_name.items()]
@@ -164,15 +168,15 @@ class Deadlines:
     def passed(self, now_ms: int) -> tuple[int, int]:
         """Return how many deadlines are at or before a time, and the latest of them, or 0.
 
-        Among many, only those of whole buckets count. So a million expired fields do not delay a command.
+        The count is exact while few deadlines have passed. Otherwise it comes from the counts by bucket, and
+        leaves out the current bucket. So a million expired fields do not delay a command.
         """
         order = self._order
         by_name = self.by_name
         found: dict[bytes, int] = {}
         positions = [0]
-        for _ in range(
-            2 * (2 * COUNTED + FEW) + 2
-        ):  # enough for all positions if the buckets are not counted
+        steps = 2 * (2 * COUNTED + FEW) + 2  # enough for the whole heap while there are no counts by bucket
+        for _ in range(steps):
             if not positions:
                 return len(found), max(found.values(), default=0)
             position = positions.pop()
@@ -184,11 +188,9 @@ class Deadlines:
         assert self._by_bucket is not None
         current = now_ms >> BUCKET_BITS
         buckets = range(order[0][0] >> BUCKET_BITS, current)
-        past = (
-            buckets
-            if len(buckets) < len(self._by_bucket)
-            else [bucket for bucket in self._by_bucket if bucket < current]
-        )
+        past: Iterable[int] = buckets
+        if len(buckets) >= len(self._by_bucket):  # then most buckets of the range are empty
+            past = [bucket for bucket in self._by_bucket if bucket < current]
         return sum([self._by_bucket.get(bucket, 0) for bucket in past]), (current << BUCKET_BITS) - 1
 
 
@@ -342,6 +344,7 @@ class LiveFields(ExpiringHash):
         self._look_again()
 
     def _look_again(self) -> None:
+        """Refer to the tables of the stored hash again, because a write may have replaced them."""
         stored = self.stored
         self._table = stored._table
         self._names = stored._names

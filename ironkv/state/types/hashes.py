@@ -51,7 +51,8 @@ class Hash:
 
     def fork(self) -> Self:
         new = self.__class__.__new__(self.__class__)
-        new._table, new._values = layered(self._table), layered_list(self._values)
+        new._table = layered(self._table)
+        new._values = layered_list(self._values)
         new._names = None if self._names is None else layered_list(self._names)
         return new
 
@@ -60,12 +61,15 @@ class Hash:
         names = self._names
         if names is None:
             piece = [b""] * (2 * len(self._table))
-            piece[::2], piece[1::2] = self._table, self._table.values()
+            piece[::2] = self._table
+            piece[1::2] = self._table.values()
             yield piece
             return
         for at in range(0, len(names), maximum):
-            piece = [b""] * (2 * len(part := names[at : at + maximum]))
-            piece[::2], piece[1::2] = part, self._values[at : at + maximum]
+            fields = names[at : at + maximum]
+            piece = [b""] * (2 * len(fields))
+            piece[::2] = fields
+            piece[1::2] = self._values[at : at + maximum]
             yield piece
 
     @classmethod
@@ -97,8 +101,9 @@ class Hash:
     @interruptible
     def get_all(self, fields: list[bytes]) -> list[bytes | None]:
         """Return the value of each field."""
-        simple = self._names is None and type(self) is Hash
-        return [*map(self._table.get if simple else self.get, fields)]
+        if self._names is None and type(self) is Hash:  # a subclass may hide expired fields
+            return [*map(self._table.get, fields)]
+        return [*map(self.get, fields)]
 
     def fields(self) -> list[bytes]:
         return list(self._table if self._names is None else self._names)
@@ -215,6 +220,7 @@ class Hash:
         return True
 
     def _index(self) -> None:
+        """Convert a small hash to the `hashtable` encoding. It is never converted back."""
         self._names = list(self._table)
         self._values = list(self._table.values())
         self._table = index(self._names)

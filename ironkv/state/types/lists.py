@@ -46,9 +46,9 @@ _NUMBER_SIZES: Final = (2,) * 8 + (3,) * 5 + (4,) * 3 + (5,) * 8 + (6,) * 8 + (1
 
 def number_size(number: int) -> int:
     """Return the bytes of a signed 64-bit integer in a listpack."""
-    return (
-        _NUMBER_SIZES[number.bit_length()] if number >= 0 else max(3, _NUMBER_SIZES[(~number).bit_length()])
-    )
+    if number >= 0:
+        return _NUMBER_SIZES[number.bit_length()]
+    return max(3, _NUMBER_SIZES[(~number).bit_length()])
 
 
 def entry_size(item: bytes) -> int:
@@ -60,8 +60,13 @@ def entry_size(item: bytes) -> int:
         return number_size(int(item))
     if size < 64:
         return size + 2
-    size += 2 if size < 4096 else 5
-    return size + (1 if size < 1 << 7 else 2 if size < 1 << 14 else 3 if size < 1 << 21 else 4)
+    size += 2 if size < 4096 else 5  # the header
+    # The trailer holds that size, with seven bits in each byte.
+    if size < 1 << 7:
+        return size + 1
+    if size < 1 << 14:
+        return size + 2
+    return size + (3 if size < 1 << 21 else 4)
 
 
 def _total(items: Iterable[bytes]) -> int:
@@ -79,10 +84,12 @@ class List:
         self._blocks: list[list[bytes]] = [[]]
         self._length = 0
         self._positions: FenwickTree | None = None
+        """Sizes of the blocks, which find an index in the middle. Built when first needed (L3)."""
         self._is_quicklist = False
         self._size: int | None = None
+        """Bytes that the list would take as a listpack, or None while that is not tracked (L4)."""
         self._size_max = LISTPACK_FRAME
-        """Upper bound of `_size`, which is much cheaper. It suffices for most short lists."""
+        """Upper bound of `_size` that is much cheaper to keep. Most short lists never need the exact size."""
 
     @classmethod
     def rebuilt(cls, encoding: bytes, items: Sequence[bytes]) -> Self:
@@ -136,7 +143,8 @@ class List:
     def pieces(self, maximum: int) -> Iterator[list[bytes]]:
         """Yield the elements from head to tail, `maximum` at a time.
 
-        The blocks must not show: they differ between replicas, which compare digests of these pieces.
+        The pieces must not follow the blocks. Replicas compare digests of the pieces, and a replica that has
+        loaded a snapshot has other blocks than one that has applied the commands.
         """
         if 0 < self._length <= maximum and len(self._blocks) == 1:
             yield self._blocks[0][:]

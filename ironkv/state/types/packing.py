@@ -3,9 +3,10 @@
 As a structure, such a value needs an object for each element and several tables: up to 14 times the memory
 that Redis needs. Handlers never see the packed form, because `Database.find` unpacks it (decision 33):
 
-    a write  gets a structure that has already replaced the packed value in its slot. So no change has to be
-             stored back. The key joins `Keyspace.unpacked`, and is packed again some commands later.
-    a read   gets a copy, which it shares with other reads and must not change.
+    a write  gets a structure that has already replaced the packed value in its slot, so the handler need not
+             store its changes back. The key is noted (`Keyspace.pack_later`) and packed again some commands
+             later.
+    a read   gets an unpacked copy from a cache. Other reads share that copy, so it must not be changed.
 
 Invariants
     P1  the form is not part of the state: replies, images and digests are the same for both forms, and
@@ -68,7 +69,7 @@ _PACKABLE: Final = frozenset(form.structure for form in _FORMS)
 _HEADS: Final = [pack_fast((form.number, None))[:-1] for form in _FORMS]
 """Bytes in front of the array of items, by number of the form."""
 _ARRAY_16: Final = 0xDC
-"""First byte of a MessagePack array of 16 to 65,535 items. That of a shorter one ends with its length."""
+"""First byte of a MessagePack array of 16 to 65,535 items. A shorter array has its length in that byte."""
 
 
 class PackedValue(bytes):
@@ -76,7 +77,7 @@ class PackedValue(bytes):
 
     __slots__ = ()
 
-    # Code that takes this for a structure must fail, and not find the bytes.
+    # Code that mistakes a packed value for a structure must fail, instead of iterating over its bytes.
     __iter__: ClassVar[None] = None  # type: ignore[assignment]
     __contains__: ClassVar[None] = None  # type: ignore[assignment]
 
@@ -89,7 +90,11 @@ class PackedValue(bytes):
 
     def __len__(self) -> int:
         """Return the number of elements."""
-        items = self[3] << 8 | self[4] if self[2] == _ARRAY_16 else self[2] & 0x0F
+        # Byte 0 begins the outer array, byte 1 is the form, and byte 2 begins the array of items.
+        if self[2] == _ARRAY_16:
+            items = self[3] << 8 | self[4]
+        else:
+            items = self[2] & 0x0F
         return items // _FORMS[self[1]].items_each
 
     def items(self) -> list[Any]:
@@ -118,7 +123,7 @@ IMMUTABLE: Final[frozenset[type]] = frozenset(
 """Classes of the stored values that never change. To keep such a value as it is, a reference suffices."""
 
 shared_copy: Final = lru_cache(COPIES_MAX)(PackedValue.unpacked)
-"""Returns a structure for reads. It is found by the packed bytes, so it is never out of date."""
+"""Returns a structure for reads. The cache is keyed by the packed bytes, so no write outdates a copy."""
 
 
 def readable(value: Value) -> Value:
@@ -133,22 +138,31 @@ def packed(value: Value) -> Value:
     if kind not in _PACKABLE or not 0 < len(value) <= maximum:
         return value
     (items,) = value.pieces(maximum)
-    if sum(map(len, items[::2] if kind is SortedSet else items)) > BYTES_MAX:
+    strings = items[::2] if kind is SortedSet else items
+    if sum(map(len, strings)) > BYTES_MAX:
         return value
     form = _BY_NAMES[kind.type_name, value.encoding()]
-    return PackedValue(pack_fast((form.number, [*map(int, items)] if form.encoding is INTSET else items)))
+    if form.encoding is INTSET:
+        items = [*map(int, items)]
+    return PackedValue(pack_fast((form.number, items)))
 
 
 def from_encoded(
     values: list[bytes | tuple[bytes, bytes, Packed]], decoded: Callable[[bytes, bytes, Packed], Structure]
 ) -> list[Value]:
-    """Return strings and (type, encoding, encoded items) as they are stored. Most items are not decoded.
+    """Return the values of a snapshot in the form in which a slot stores them.
 
-    `decoded` gets those that must be decoded to tell whether and how their value is packed.
+    Each of `values` is a string, or (type, encoding, items in MessagePack). A packed value holds the same
+    MessagePack array. So a small collection is packed by putting a header in front of its encoded items,
+    which makes loading much faster than building each structure first. All other collections are passed to
+    `decoded`, which builds their structures.
     """
     found: list[Value] = []
-    type_name = encoding = head = b""
-    maximum = certain = 0
+    # Neighbouring values mostly have the same type and encoding, so the facts about the last pair are kept.
+    type_name = encoding = b""
+    head = b""  # what precedes the items in a packed value; empty if the items cannot be taken over
+    maximum = 0  # elements
+    certain = 0  # encoded bytes up to which a value cannot have more than `maximum` elements
     for each in values:
         if type(each) is not tuple:
             found.append(each)
@@ -162,7 +176,7 @@ def from_encoded(
             if form is not None and form.encoding is not INTSET:
                 head = _HEADS[form.number]
                 maximum = SCORED_MAX if form.structure is SortedSet else ELEMENTS_MAX
-                # An item takes at least two bytes, so most values need not be counted.
+                # An encoded item takes at least two bytes.
                 certain = min(2 * form.items_each * maximum, BYTES_MAX)
         items = each[2]
         if len(items) <= certain:

@@ -65,7 +65,8 @@ class Set:
 
     def fork(self) -> Self:
         new = self.__class__.__new__(self.__class__)
-        new._encoding, new._positions = self._encoding, layered(self._positions)
+        new._encoding = self._encoding
+        new._positions = layered(self._positions)
         new._names = None if self._names is None else layered_list(self._names)
         return new
 
@@ -98,7 +99,7 @@ class Set:
         return iter(self._positions if self._names is None else self._names)
 
     def in_order(self) -> list[bytes]:
-        """Return the members in that order as a list."""
+        """Return the members as a list, in the order that is part of the state."""
         return list(self._positions if self._names is None else self._names)
 
     def members(self) -> list[bytes]:
@@ -207,6 +208,7 @@ class Set:
                 self.add(member)
 
     def _index(self) -> None:
+        """Convert a small set to the `hashtable` encoding."""
         self._names = self.members()
         self._positions = index(self._names)
         self._encoding = HASHTABLE

@@ -1,10 +1,12 @@
 """Stream entries, ordered by id, in blocks that are split exactly where Redis splits its radix tree's nodes.
 
-So `MAXLEN ~` removes the same entries as in Redis. For that, a block knows its size as a listpack, and how
-many entries it ever received. An id is one number of 128 bits: milliseconds in the upper half, a sequence
-number in the lower. A block stores the halves in two arrays of the narrowest type that holds them, and the
-packed values of all entries in one string of bytes. It stores field names once, as long as they equal those
-of its first entry. An entry with two short values takes about 30 bytes.
+`XTRIM MAXLEN ~` removes only whole nodes, so clients can see where Redis splits them. To split at the same
+places, a block tracks the size that it would have as a listpack, and how many entries it ever received.
+
+An id is one number of 128 bits: milliseconds in the upper half, and a sequence number in the lower half. A
+block stores the halves in two arrays of the narrowest type that holds them. The values of all its entries are
+encoded in one string of bytes. Field names are stored once, as long as they equal those of the first entry.
+So an entry with two short values takes about 30 bytes.
 
 Invariants between two commands
     B1  ids ascend, within a block and from block to block; `_keys` are the keys of the blocks
@@ -67,7 +69,10 @@ def _narrow(numbers: Iterable[int]) -> array[int]:
     """Return an array of the narrowest type that holds these unsigned 64-bit numbers."""
     held = list(numbers)
     bits = max(held, default=0).bit_length()
-    return array("B" if bits <= 8 else "H" if bits <= 16 else "I" if bits <= 32 else "Q", held)
+    for code, width in (("B", 8), ("H", 16), ("I", 32)):
+        if bits <= width:
+            return array(code, held)
+    return array("Q", held)
 
 
 class _WordSizes(dict[bytes, int]):
@@ -100,7 +105,7 @@ _PACKED_MAX: Final = 64 << 10
 FRESH_MAX: Final = 500
 """Maximum entries of a stream that are not packed."""
 FRESH_PART: Final = 16
-"""Only one entry of this number may be unpacked, because it takes several times the memory."""
+"""At most one in this many entries stays unpacked, because such an entry takes several times the memory."""
 _BLOCK_BYTES: Final = 300
 _FRESH_BYTES: Final = 150
 """Memory of a block and of an entry that is not packed, without their strings and arrays."""
@@ -157,9 +162,15 @@ class Block:
         Those of a deleted entry stay until the block is removed, as in Redis.
         """
         self.base_ms = 0
-        """At most the milliseconds of each entry. After XSETID, those of `key` may be higher."""
-        self.later_ms, self.sequences, self.starts, self.lengths = (array("B") for _ in range(4))
-        """By entry: its milliseconds after `base_ms`, its sequence number, and its place in `data`."""
+        """Lower bound of the milliseconds of all entries. After XSETID, those of `key` may be higher."""
+        self.later_ms = array("B")
+        """By entry: its milliseconds after `base_ms`."""
+        self.sequences = array("B")
+        """By entry: its sequence number."""
+        self.starts = array("B")
+        """By entry: the offset of its values in `data`."""
+        self.lengths = array("B")
+        """By entry: the bytes of its values in `data`."""
 
     def __len__(self) -> int:
         return len(self.starts)
@@ -172,9 +183,11 @@ class Block:
     def sharing_data(self) -> Self:
         """Return a copy that must not be changed. It can share `data`, because that only grows."""
         new = self.__class__.__new__(self.__class__)
-        new.key, new.fields, new.top, new.taken, new.size = (
-            self.key, self.fields, self.top, self.taken, self.size
-        )  # fmt: skip
+        new.key = self.key
+        new.fields = self.fields
+        new.top = self.top
+        new.taken = self.taken
+        new.size = self.size
         new.data = self.data
         new.later_ms = self.later_ms[:]
         new.sequences = self.sequences[:]
@@ -202,8 +215,10 @@ class Block:
         new.taken = taken
         new.size = size
         new.base_ms = min(ms, default=0)
-        new.later_ms, new.sequences = _narrow([each - new.base_ms for each in ms]), _narrow(sequences)
-        new.data, new.lengths = bytearray().join(packed), _narrow(map(len, packed))
+        new.later_ms = _narrow([each - new.base_ms for each in ms])
+        new.sequences = _narrow(sequences)
+        new.data = bytearray().join(packed)
+        new.lengths = _narrow(map(len, packed))
         new.starts = _narrow(accumulate(new.lengths, initial=0))[:-1]
         return new
 
@@ -231,7 +246,8 @@ class Block:
             del values[0]
             return self.id_at(index), values
         items = [b""] * (2 * len(values))
-        items[::2], items[1::2] = self.fields, values
+        items[::2] = self.fields
+        items[1::2] = values
         return self.id_at(index), items
 
     def add(self, id_: Id, words: list[bytes]) -> None:
@@ -334,7 +350,7 @@ class Entries:
         return new
 
     def _packed(self) -> Self:
-        """Return equal entries that are all in blocks. Reading must not change these here."""
+        """Return equal entries that are all in blocks. This packs a fork: a read must change nothing."""
         if not self._fresh:
             return self
         new = self.fork()
@@ -504,8 +520,8 @@ class Entries:
         The caller must remove the ids of one block before it asks for the next. A list of all ids would take
         more memory than their entries.
 
-        It ends within the first block that it could not remove as a whole, also if it is rough. Below the
-        feature level `AS_REDIS_8`, a rough trim ends before that block, and an exact one goes on.
+        The trim ends within the first block that it cannot remove as a whole, even with `~`. Below the
+        feature level `AS_REDIS_8`, a trim with `~` ends before that block, and an exact trim continues.
         """
         self._pack()
         before = self._length
@@ -550,7 +566,8 @@ class Entries:
             held = len(block)
             if cut.limit and before - self._length + held > cut.limit:
                 break
-            if block.top < cut.minimum if surplus is None else held <= surplus:
+            goes_entirely = block.top < cut.minimum if surplus is None else held <= surplus
+            if goes_entirely:
                 self._length -= held
                 emptied += 1
                 continue

@@ -127,7 +127,11 @@ class Stream:
     # -- progress of a group (streamEstimateDistanceFromFirstEverEntry and related functions)
 
     def pass_on(self, group: ConsumerGroup, id_: Id, level: int = AS_REDIS_8) -> None:
-        """Record that a group received the entry after its last one. `level` is the feature level."""
+        """Record that a group has received its next entry, `id_`. `level` is the feature level.
+
+        The group's count of entries read simply goes up, unless entries before `id_` may have been deleted
+        unread. Then the count is derived from the stream's counters, or becomes UNKNOWN.
+        """
         if level < AS_REDIS_8:
             is_next = not (self.max_deleted >= self.entries.first() and self._has_gaps_from(id_))
         else:
@@ -191,7 +195,9 @@ class Stream:
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
         new = cls()
         head = unpack(items[0])
-        new.last_id, new.max_deleted, new.added = id_of(*head[:2]), id_of(*head[2:4]), head[4]
+        new.last_id = id_of(*head[:2])
+        new.max_deleted = id_of(*head[2:4])
+        new.added = head[4]
         new.extend(items[1:])
         return new
 

@@ -109,7 +109,8 @@ class SortedSet:
     def copy(self) -> Self:
         new = type(self)()
         new._is_skiplist = self._is_skiplist
-        new._names, new._positions = self._names[:], self._positions.copy()
+        new._names = self._names[:]
+        new._positions = self._positions.copy()
         new._scores = self._scores[:]
         new._tops = self._tops[:]
         new._blocks = [block[:] for block in self._blocks]
@@ -122,8 +123,10 @@ class SortedSet:
             ranks = self._ranks = FenwickTree(map(len, self._blocks))
         new = self.__class__.__new__(self.__class__)
         new._is_skiplist = self._is_skiplist
-        new._names, new._positions = layered_list(self._names), layered(self._positions)
-        new._scores, new._tops = layered_list(self._scores), layered_list(self._tops)
+        new._names = layered_list(self._names)
+        new._positions = layered(self._positions)
+        new._scores = layered_list(self._scores)
+        new._tops = layered_list(self._tops)
         new._blocks = layered_blocks(self._blocks, list.copy)
         new._block_scores = layered_blocks(self._block_scores, array.__copy__)
         new._ranks = None if ranks is None else ranks.fork()
@@ -132,8 +135,10 @@ class SortedSet:
     def pieces(self, maximum: int) -> Iterator[list[Any]]:
         """Yield lists of member, score, member, score, and so on, in the order of the names."""
         for at in range(0, len(self._names), maximum):
-            piece: list[Any] = [None] * (2 * len(part := self._names[at : at + maximum]))
-            piece[::2], piece[1::2] = part, self._scores[at : at + maximum]
+            members = self._names[at : at + maximum]
+            piece: list[Any] = [None] * (2 * len(members))
+            piece[::2] = members
+            piece[1::2] = self._scores[at : at + maximum]
             yield piece
 
     @classmethod
@@ -142,7 +147,11 @@ class SortedSet:
         new._is_skiplist = encoding == b"skiplist"
         members = items[::2]
         scores = items[1::2]
-        new._names, new._positions, new._scores = members, index(members), array("d", scores)
+        new._names = members
+        new._positions = index(members)
+        new._scores = array("d", scores)
+        # Sorting is stable, so sorting by member and then by score orders by (score, member) without building
+        # a tuple for each. If all scores differ, the first sort is not needed.
         order = [*range(len(members))]
         if len(set(scores)) < len(scores):
             order.sort(key=members.__getitem__)
@@ -260,9 +269,10 @@ class SortedSet:
     def lex_range(self, lower: LexBound, upper: LexBound, *, backwards: bool = False) -> tuple[int, int]:
         """Return the range of members between two ends. All scores must be equal.
 
-        If they are not, the result of Redis depends on chance for a skiplist. For a listpack, Redis checks
-        one member after the other from the end where it starts. This function then does so for both, because
-        a binary search would depend on the blocks, which may differ between replicas.
+        With different scores, the members are not in lexical order, and a binary search would find a range
+        that depends on how they are divided into blocks. That may differ between replicas. So this function
+        then checks one member after the other, as Redis does for a listpack. (For a skiplist, the result of
+        Redis depends on chance.)
         """
         if not self.has_one_score:
             return self._lex_range_by_looking(lower, upper, backwards)
@@ -350,7 +360,9 @@ class SortedSet:
     def remove_range(self, start: int, stop: int) -> None:
         """Remove a range. Unlike `take`, this needs hardly any memory."""
         if stop - start == len(self._names):
-            self._names, self._positions, self._scores = [], {}, array("d")
+            self._names = []
+            self._positions = {}
+            self._scores = array("d")
             self._blocks = []
             self._block_scores = []
             self._tops = []
@@ -387,8 +399,10 @@ class SortedSet:
         scores = self._block_scores[block]
         low = bisect_left(scores, score)
         if low + 1 >= len(scores) or scores[low + 1] != score:  # at most one other member has this score
-            other = low < len(scores) and scores[low] == score
-            return low + 1 if other and self._blocks[block][low] < member else low
+            has_same_score = low < len(scores) and scores[low] == score
+            if has_same_score and self._blocks[block][low] < member:
+                return low + 1
+            return low
         return bisect_left(self._blocks[block], member, low, bisect_right(scores, score, low))
 
     def _parts(self, start: int, stop: int) -> Iterator[tuple[int, int, int]]:
@@ -416,6 +430,7 @@ class SortedSet:
         return self._ranks.find(rank)
 
     def _link(self, score: float, member: bytes) -> None:
+        """Insert a member into the order."""
         tops = self._tops
         block = bisect_left(tops, (score, member))
         if block < len(tops):
@@ -448,6 +463,7 @@ class SortedSet:
         self._ranks = None
 
     def _unlink(self, score: float, member: bytes) -> None:
+        """Remove a member from the order."""
         block = bisect_left(self._tops, (score, member))
         members = self._blocks[block]
         scores = self._block_scores[block]

@@ -8,6 +8,7 @@ https://github.com/antirez/listpack/blob/master/listpack.md
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from struct import Struct
 from typing import Final
@@ -21,6 +22,9 @@ _END: Final = 0xFF
 _MANY: Final = 0xFFFF
 _INTEGER_MAX: Final = 20
 """Maximum bytes of an integer's text."""
+
+_TRAILER_LIMITS: Final = (128, 16_383, 2_097_151, 268_435_455)
+"""Sizes from which a trailer has one more byte. The last three are one below a power of two, as in Redis."""
 
 _SMALL: Final = [b"%d" % number for number in range(128)]
 _INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
@@ -63,18 +67,18 @@ def _element(blob: bytes, at: int) -> tuple[bytes, int]:
     `at` must be before the last byte.
     """
     first = blob[at]
-    if first < 0x80:
+    if first < 0x80:  # an unsigned integer of 7 bits
         return _SMALL[first], at + 1
-    if first < 0xC0:
+    if first < 0xC0:  # a string with a length of 6 bits
         end = at + 1 + (first & 0x3F)
         return blob[at + 1 : end], end
-    if first < 0xE0:
+    if first < 0xE0:  # a signed integer of 13 bits
         number = (first & 0x1F) << 8 | blob[at + 1]
         return b"%d" % (number if number < 1 << 12 else number - (1 << 13)), at + 2
-    if first < 0xF0:
+    if first < 0xF0:  # a string with a length of 12 bits
         end = at + 2 + ((first & 0x0F) << 8 | blob[at + 1])
         return blob[at + 2 : end], end
-    if first == 0xF0:
+    if first == 0xF0:  # a string with a length of 32 bits
         end = at + 5 + int.from_bytes(blob[at + 1 : at + 5], "little")
         return blob[at + 5 : end], end
     size = _INTEGER_BYTES.get(first)
@@ -90,7 +94,7 @@ def _backwards(size: int) -> bytes:
     The trailer has seven bits in each byte. Only its first byte lacks the highest bit, because it is read
     backwards.
     """
-    count = 1 if size <= 127 else 2 if size < 16383 else 3 if size < 2097151 else 4 if size < 268435455 else 5
+    count = 1 + bisect_right(_TRAILER_LIMITS, size)
     parts = [size >> 7 * place & 0x7F | 0x80 for place in reversed(range(count))]
     parts[0] &= 0x7F
     return bytes(parts)

@@ -34,6 +34,7 @@ much more memory than it has bytes.
 _INT64: Final = Struct("<q")
 _DOUBLE: Final = Struct("<d")
 _INTEGER_BYTES: Final = {0: 1, 1: 2, 2: 4}
+"""Bytes of a string that is stored as an integer, by the low six bits of its first byte."""
 _COMPRESSED: Final = 3
 LZF_RATIO: Final = 132
 """Maximum size of a string per compressed byte: three bytes can produce 264."""
@@ -50,7 +51,9 @@ class ByteSource:
         self._more = more
         """Called with a number of bytes; returns at most that many, and none at the end."""
         self._passed = 0
+        """Number of bytes that were read and have left the buffer."""
         self._passed_crc = 0
+        """Checksum of those bytes."""
         self.unpacked = 0
         """Bytes that compressed strings have produced. The reader of a file resets it for each key."""
         self.dropped: set[str] = set()

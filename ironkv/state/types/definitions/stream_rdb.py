@@ -35,9 +35,10 @@ WITH_RELEASED: Final = 27
 KINDS: Final = (PLAIN, WITH_COUNTERS, WITH_ACTIVE, WITH_PRODUCERS, WITH_RELEASED)
 
 RELEASED: Final = b"released"
-"""Consumer that gets the ids without a consumer, because here each pending id has one.
+"""Consumer for the pending ids that XNACK has left without one. In IronKV, every pending id has a consumer.
 
-So no entry is lost. Its delivery time is 0, and XAUTOCLAIM finds it at once, as in Redis.
+Dropping these ids would lose their entries for the group. They get the delivery time 0, so XAUTOCLAIM finds
+them at once, as it does in Redis.
 """
 
 _DELETED = 1
@@ -143,14 +144,16 @@ def _skip_producers(source: ByteSource) -> None:
     These are a duration, a maximum, the producers and two counts. A producer has a name, and message ids with
     stream ids.
     """
-    source.length(), source.length()
+    source.length()  # how long message ids are kept
+    source.length()  # how many are kept
     for _ in range(source.length()):
         source.dropped.add("the message ids by which XADD IDMP finds duplicates")
         source.string()
         for _ in range(source.length()):
             source.string()
             _read_id(source)
-    source.length(), source.length()
+    source.length()  # the two counts
+    source.length()
 
 
 def _read_id(source: ByteSource) -> Id:
@@ -177,7 +180,8 @@ def _blocks(source: ByteSource) -> list[Block]:
 def _read_block(key: Id, blob: bytes) -> Block:
     items = iter(listpack.read(blob))
     try:
-        count, deleted = _number(items), _number(items)
+        count = _number(items)
+        deleted = _number(items)
         block = Block(key, _words(items, _number(items)))
         if _number(items) != 0:
             raise Corrupt("the master entry of a stream block has no end marker")
@@ -196,7 +200,8 @@ def _read_entry(items: Iterator[bytes], block: Block) -> bool:
     flags = _number(items)
     ms = _number(items)
     sequence = _number(items)
-    id_ = id_of(ms + (block.key >> 64) & HALF_MAX, sequence + (block.key & HALF_MAX) & HALF_MAX)
+    # Both numbers are signed distances from the block's key, and the sums wrap around as they do in C.
+    id_ = id_of((ms + (block.key >> 64)) & HALF_MAX, (sequence + (block.key & HALF_MAX)) & HALF_MAX)
     if flags & _SAME_FIELDS:
         values = _words(items, len(block.fields))
         words = [word for pair in zip(block.fields, values, strict=True) for word in pair]
