@@ -96,7 +96,8 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
         found = list(filter(matches, found))
     names = list(filter(db.lives, found))
     if wanted is not None:
-        names = [key for key in names if type_name(db.find(key, True)) == wanted]
+        # The names of modules' types have capital letters, and Redis ignores the case.
+        names = [key for key in names if type_name(db.find(key, True)).lower() == wanted]
     return [b"%d" % following, names]
 
 
