@@ -120,9 +120,9 @@ def run(options: argparse.Namespace) -> int:
     # Late, because the help of `ironkv` need not wait for the command table.
     import uvloop
 
-    from ironkv.proxy.link import Address
-    from ironkv.proxy.process import HasShards, Ports, serve
-    from ironkv.proxy.proxy import Options
+    from ironkv.proxy.core import ProxyOptions
+    from ironkv.proxy.link import NodeAddress
+    from ironkv.proxy.process import HasShards, ProxyPorts, serve
 
     if not (options.port or options.tls_port or options.unixsocket):
         raise WrongUsage("the proxy needs --port, --tls-port or --unixsocket")
@@ -137,14 +137,14 @@ def run(options: argparse.Namespace) -> int:
     maxclients = max(1, min(options.maxclients, raise_open_files_limit(4 * options.maxclients) // 2))
     if maxclients < options.maxclients:
         log.warning("--maxclients is reduced to %d: raise `ulimit -n` for more", maxclients)
-    proxy = Options(
-        tuple(Address(*each) for each in options.nodes),
+    proxy = ProxyOptions(
+        tuple(NodeAddress(*each) for each in options.nodes),
         options.failover_timeout,
         maxclients,
         options.maxmemory_clients,
         options.protected_mode == "yes",
     )
-    ports = Ports(
+    ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,
         options.http_bind, options.http_port, partial(_contexts, options, files), tuple(own),
         options.sni or "",

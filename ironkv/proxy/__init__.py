@@ -1,29 +1,41 @@
 """`ironkv proxy`: one address that follows the leader, and keeps its clients connected while nodes die.
 
-Each client has a connection of its own to the leader, logged in as that client. The proxy sends its requests
-in *runs*, one at a time. A run with writes is numbered within the proxy's session, so that the next leader
-can say which of them took effect, and with which replies. Nothing is ever executed twice.
+Each client of the proxy has a connection of its own to the leader, its *request link*, which is logged in as
+that client. The proxy sends the client's requests in *request groups*, one group at a time. A group with
+writes gets a number within the proxy's *session*, and the cluster keeps the replies of that group. So after a
+failover, the next leader can say which requests have taken effect, and the proxy sends only the others again.
 
-    process         the ports, TLS and signals
-    http            probes and metrics
-    proxy           what all clients share: options, the clock's tick, the bound on memory
-    shard           what the proxy knows about the cluster: its leader, and the session there
-    leader          finds the leader
-    session         numbers the runs
-    client          a client: has a socket, a state, a queue of requests and a backend
-    client_socket   a client's buffers and back-pressure
-    backend         a client's link to the leader and its open run, which it continues at the next leader
-    attempts        counts the leaders that were lost while they ran a request
-    state           what a connection has set up, and the requests that restore it
-    restoring       joins these requests into one, and tells which refusals are worth another attempt
-    subscriptions   a client's subscriptions
-    feeds           holds them at two nodes, and replaces a node that fails
-    feed            the link to one of these nodes
-    merge           drops the messages that the client already has
-    requests        how each request travels
-    replies         replies that the proxy recognizes or changes
-    link            a connection to a node
-    splitter        finds the ends of replies
+docs/internals/proxy.md shows the structure, and follows a pipeline and a subscriber through a failover.
 
-Only the first two touch sockets and clocks. The others use `link.Network`, so they run in the simulation.
+The way of a request; start with `client` and `backend`:
+
+    client              divides a client's requests into groups, and passes the replies on
+    backend             holds the request link and the open group, and continues both at the next leader
+    client_socket       buffers a client's input and output, and applies back-pressure
+    requests            says how the proxy must handle each command
+    replies             has the replies that the proxy recognizes, changes or makes itself
+    connection_state    remembers what a client has set up, such as its user, database and transaction
+    restoring           builds the request that sets this up again, and classifies its refusals
+    attempts            counts the leaders that were lost while they ran a request
+
+The way of a published message:
+
+    subscriptions       follows a client's SUBSCRIBE and UNSUBSCRIBE requests
+    subscription_links  holds the subscriptions at two nodes, and replaces a node that fails
+    subscription_link   is the connection to one of these nodes
+    merge               drops the messages that the client already has
+
+What all clients share:
+
+    core                has the options, the clock, the list of clients and the bound on memory
+    shard               has what the proxy knows about the cluster: the leader and the session
+    leader_tracker      finds the leader
+    session             gives each request group a lane and a number
+    link                is a connection to a node
+    reply_counter       counts the replies in a chunk that can be passed on as it is
+    process             opens the ports, and handles TLS and signals
+    http                serves probes and metrics
+
+Only `process` and `http` touch sockets and clocks. All other modules use `link.ProxyNetwork`, so that tests
+and the simulation run the real proxy in virtual time.
 """

@@ -1,16 +1,17 @@
-"""Backend: one client's link to the leader of a shard, and the run that is open on that link.
+"""Backend: one client's request link to the leader, and the request group that is open on that link.
 
-A backend replaces its link whenever the leader changes. A new link goes through three stages:
+A backend replaces its link whenever the leader changes or the link breaks. A new link has three stages:
 
-    resuming    If a run was open on the old link, the leader says which of its requests have taken effect.
-    restoring   The leader makes the new connection what the old one was: the same user, database and so on.
-    ready       The client's requests may be sent, one run at a time.
+    resuming    If a group was open on the old link, the leader says which of its requests have taken effect.
+    restoring   The leader gives the new connection the state of the old one: the user, database and so on.
+    ready       The client's requests may be sent, one group at a time.
 
-The proxy's own requests go out one at a time, so none depends on an earlier one that was refused. After a
-refusal that may pass, such as a rate limit, the backend tries again. The client's deadline ends this.
+Resuming comes first, because the kept replies may change the connection state. If the lost group contained a
+SELECT that has taken effect, the new link must be restored with the new database.
 
-A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same. It was on
-purpose if that node then answers, on the leader watch's old connection, that it still leads.
+The proxy sends its own requests one at a time. In a pipeline, the node could refuse one of them and still run
+the next, which would then meet a connection in the wrong state. After a refusal that may pass, such as a rate
+limit, the backend tries again until the client's deadline (`ProxyClient._is_out_of_time`).
 """
 
 from __future__ import annotations
@@ -19,48 +20,49 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from ironkv.proxy import replies
-from ironkv.proxy.attempts import Attempts
-from ironkv.proxy.leader import Leader
-from ironkv.proxy.link import Link, Receiver, Then, encode
-from ironkv.proxy.proxy import Proxy
+from ironkv.proxy.attempts import RequestAttempts
+from ironkv.proxy.connection_state import ConnectionState
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.leader_tracker import KnownLeader
+from ironkv.proxy.link import LinkOwner, NodeLink, OnReply, encode
 from ironkv.proxy.replies import ERROR, OK, decode
+from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
-from ironkv.proxy.session import Run
+from ironkv.proxy.session import OpenRequestGroup
 from ironkv.proxy.shard import ProxyShard
-from ironkv.proxy.splitter import Splitter
-from ironkv.proxy.state import ConnectionState
 from ironkv.repetition import BLOCKED_NOTICE, NO_TERMS, NOT_REPEATED, is_exhausted
 from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10
-"""Size up to which a connection's state is restored at any number of leaders.
+"""Bytes up to which a connection state is restored however many leaders were lost while restoring it.
 
-A leader has accepted each part of the state before. But a long transaction now arrives as one request, which
-may stall one leader after the other (`ironkv.repetition`).
+A leader has accepted each part of the state before. But a long transaction now arrives as a single request,
+which could stall one leader after the other. So a larger state falls under the rule of `ironkv.repetition`.
 """
 GRACE_S: Final = 1.0
-"""Seconds in which a former leader may still answer requests that no other node could."""
+"""Seconds to wait for a former leader's replies to requests whose outcome no other node knows."""
 PAUSE_FIRST_S: Final = 0.01
+"""Seconds before a refused request of the proxy is tried again. Each further refusal doubles the pause."""
 PAUSE_MAX_S: Final = 0.25
-"""Seconds between two attempts of a refused request of the proxy. The pause doubles up to the maximum."""
+"""Maximum seconds of that pause."""
 
 
 class BackendOwner(Protocol):
-    """The client of a backend. It holds the requests, and learns here what becomes of them."""
+    """Client of a backend. The client holds the requests, and the backend tells it what becomes of them."""
 
     state: ConnectionState
 
     def restoring_requests(self) -> list[Args]:
-        """Return the requests that give a new link the connection's state."""
+        """Return the requests that give a new link the connection state."""
 
     def on_restored(self, wire: bytes) -> None:
-        """Handle the reply to IRONKV RESTORE, unless it is a refusal that may pass."""
+        """Handle the final reply to IRONKV RESTORE, which is a success or a refusal that will not pass."""
 
     def on_refused(self, error: bytes, refused_s: float) -> None:
-        """Note a refusal that may pass. The leader has been refusing for `refused_s` seconds."""
+        """Handle a refusal that the backend will retry. The leader has refused for `refused_s` seconds."""
 
     def is_push(self, wire: bytes) -> bool:
-        """Return whether this is a message, and so no reply to a request of the proxy itself."""
+        """Return whether `wire` is a message, which must not be taken for the reply to a proxy's request."""
 
     def take_message(self, wire: bytes) -> bool:
         """Handle a message or the confirmation of a subscription. Return False if `wire` is neither."""
@@ -69,101 +71,116 @@ class BackendOwner(Protocol):
         """Handle the reply to the first request in flight."""
 
     def on_plain_replies(self, data: bytes, count: int) -> None:
-        """Handle the replies to the first `count` requests of a plain run, without looking at them."""
+        """Pass on the replies to the first `count` requests of a plain group, without looking at them."""
 
     def takes_parts(self) -> bool:
-        """Return whether the reply to the first request in flight may come in parts."""
+        """Return whether the reply to the first request in flight may be passed on before it is complete."""
 
     def on_part(self, data: bytes, *, is_last: bool) -> None:
         """Handle a part of a large reply."""
 
     def on_chunk_end(self, size: int) -> None:
-        """Continue after all replies of a chunk of `size` bytes."""
+        """Continue, now that all replies in a chunk of `size` bytes are handled."""
 
     def on_link_end(self, in_flight_s: float) -> None:
-        """Note that no more replies will come. Requests were in flight for `in_flight_s`, or 0 if none."""
+        """Handle the end of the link. Requests had been in flight for `in_flight_s` seconds; 0 if none."""
 
     def on_kept(self, kept: list[bytes | None]) -> None:
         """Answer the first requests, which must not be sent again. None stands for an unknown outcome."""
 
     def close(self, last: bytes = b"") -> None:
-        """Close the connection, as the node has done."""
+        """Send `last` and close the client's connection, because the node has closed the link on purpose."""
 
 
-class Backend(Receiver):
-    """One client's way to the leader of a shard."""
+class Backend(LinkOwner):
+    """One client's connection to whichever node leads a shard."""
 
     __slots__ = (
-        "_after", "_awaits_header", "_closed_by", "_is_plain", "_is_restored", "_is_running", "_owner",
-        "_pause_s", "_proxy", "_refused_at", "_restore_tried_in", "_retry_at", "_run", "_sent_at", "_shard",
-        "_term", "attempts", "in_flight", "is_ready", "link", "refusal",
+        "_awaits_header", "_closed_by", "_counter", "_group", "_is_plain", "_is_restored", "_is_running",
+        "_needed_poll", "_owner", "_pause_s", "_proxy", "_refused_at", "_restore_tried_in", "_retry_at",
+        "_sent_at", "_shard", "_term", "attempts", "in_flight", "is_ready", "link", "refusal",
     )  # fmt: skip
 
-    def __init__(self, proxy: Proxy, shard: ProxyShard, owner: BackendOwner) -> None:
+    def __init__(self, proxy: ProxyCore, shard: ProxyShard, owner: BackendOwner) -> None:
         self._proxy = proxy
         self._shard = shard
         self._owner = owner
-        self.link: Link | None = None
-        self.is_ready = False
-        """Whether there is a link on which none of the proxy's own requests is in flight."""
-        self.in_flight = 0
-        """Number of the client's requests that were sent on this link and have no reply yet."""
-        self.attempts: Attempts | None = None
-        """Attempts of the client's open requests on earlier links; None if they have had none."""
+        self._counter = ReplyCounter()
+
+        # The present link.
+        self.link: NodeLink | None = None
         self._term = 0
-        """Term of the leader to which the link leads."""
-        self._run: Run | None = None
-        """Requests that may write. The run outlives its link, because the next leader is asked about it."""
-        self._awaits_header = False
-        """Whether the next reply is that to the run's SESSION-RUN."""
-        self._is_plain = False
-        """Whether the replies to the requests in flight may pass unseen."""
-        self._is_running = False
-        """Whether the leader may be running these requests. It has neither refused nor blocked them."""
-        self._sent_at = 0.0
-        self._after = 0
-        """Question of the leader watch that the leader must have answered before the next link is made."""
-        self._closed_by: Leader | None = None
-        """Leader that may have closed the last link on purpose."""
         self._is_restored = False
-        """Whether the link has the connection's state."""
+        """Whether the link has the client's connection state."""
+        self.is_ready = False
+        """Whether there is a link, and no request of the proxy itself is in flight on it."""
+
+        # The client's requests on that link.
+        self.in_flight = 0
+        """Number of requests that were sent and have no reply yet."""
+        self._sent_at = 0.0
+        self._awaits_header = False
+        """Whether the next reply answers the group's header, IRONKV SESSION-RUN, and not the client."""
+        self._is_plain = False
+        """Whether the replies may be passed on without a look at each."""
+        self._is_running = False
+        """Whether the leader may be running the requests. It is not if it has refused or blocked them."""
+
+        # What outlives a link.
+        self._group: OpenRequestGroup | None = None
+        """Open group that must not simply be sent again. The next leader is asked what became of it."""
+        self.attempts: RequestAttempts | None = None
+        """Attempts of the client's open requests on earlier links; None if they have had none."""
         self._restore_tried_in = NO_TERMS
-        """Terms in which a leader has got a large request to restore that state, and has not answered."""
+        """Terms whose leaders were asked to restore a large connection state, and have not answered."""
+        self._needed_poll = 0
+        """Poll of the leader tracker that the leader must have answered before the next link is made."""
+        self._closed_by: KnownLeader | None = None
+        """Leader that may have closed the last link on purpose."""
+
+        # Refusals of the proxy's own requests.
         self.refusal = b""
-        """Error with which the leader has last refused a request of the proxy; empty once it has accepted."""
+        """Error of the last refusal; empty once the leader has accepted a request again."""
         self._refused_at = 0.0
-        """Time of the first of the present refusals."""
+        """Time of the first refusal in the present series."""
         self._pause_s = 0.0
         self._retry_at = 0.0
-        """Time before which no new link is made, after a refusal."""
+        """Time before which no new link is made."""
 
     @property
     def term(self) -> int:
-        """Term of the leader to which the link leads."""
+        """Term of the leader at the other end of the link."""
         return self._term
 
     # -- a new link
 
     def connect(self) -> None:
-        """Make a link, unless there is one or the leader has not confirmed its role since the last one."""
-        watch = self._shard.leader
-        leader = watch.current
-        if self.link is not None or leader is None or watch.confirmed < self._after:
+        """Open a link to the leader if that is possible now. Otherwise the client asks again at a later tick.
+
+        A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same on
+        the link. If the proxy always reconnected, no operator could ever kill a client. So after losing a
+        link, the backend waits until the leader has answered a new poll of the leader tracker. If that answer
+        comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
+        has meant it, and the client is closed, too.
+        """
+        tracker = self._shard.tracker
+        leader = tracker.leader
+        if self.link is not None or leader is None or tracker.confirmed_poll < self._needed_poll:
             return
         if self._proxy.now < self._retry_at:
             return
         if leader is self._closed_by:
             self._owner.close()
             return
-        self.link = Link(self._proxy.network, leader.address, self)
+        self.link = NodeLink(self._proxy.network, leader.address, self)
         self._term = leader.term
-        if self._run is None:
+        if self._group is None:
             self._restore()
         else:
-            self._log_in(self._resume)
+            self._log_in(self._resume)  # kept replies go only to the user that has sent the group
 
     def _log_in(self, then: Callable[[], None]) -> None:
-        """Make the link the client's user, and nothing more."""
+        """Log in as the client's user without restoring anything else, and call `then` if that succeeds."""
 
         def check(wire: bytes) -> None:
             if wire[0] == ERROR:
@@ -171,37 +188,41 @@ class Backend(Receiver):
             else:
                 then()
 
-        if login := self._owner.state.login():
+        login = self._owner.state.login()
+        if login:
             self.ask(restore_request(login), check)
         else:
             then()
 
     def _resume(self) -> None:
-        """Ask what has become of the open run. This comes first, because its replies may change the state."""
-        assert self._run is not None
-        self.ask(self._run.resume(), self._on_resumed)
+        """Ask the leader which requests of the open group have taken effect."""
+        assert self._group is not None
+        self.ask(self._group.resume_request(), self._on_resumed)
 
     def _on_resumed(self, wire: bytes) -> None:
-        run = self._run
-        assert run is not None
+        """Pass on the kept replies. The requests behind them have not happened, and stay in the queue."""
+        group = self._group
+        assert group is not None
         if wire.startswith(NO_ROOM):
             self.try_again(wire)
             return
         if wire.startswith(b"-NOSESSION"):
-            self._shard.session.expired(run.session)
+            self._shard.session.expired(group.session)
         self._proxy.statistics.resumed_runs += 1
         if wire[0] == ERROR:
-            self.abandon_run()
+            self.abandon_group()
         else:
-            self._owner.on_kept(decode(wire)[run.answered :])
-            self._end_run()
-        if self.link is not None:
+            # The kept replies begin with the group's first request, which the old link may have answered.
+            self._owner.on_kept(decode(wire)[group.answered :])
+            self._end_group()
+        if self.link is not None:  # a kept reply may have closed the client
             self._restore()
 
     def _restore(self) -> None:
+        """Give the link the client's connection state, in one request that succeeds or fails as a whole."""
         request = restore_request(self._owner.restoring_requests())
         if sum(map(len, request)) > HARMLESS_BYTES:
-            if is_exhausted(self._restore_tried_in, self._term, self._shard.leader.transferred_terms()):
+            if is_exhausted(self._restore_tried_in, self._term, self._shard.tracker.transferred_terms()):
                 self._owner.on_restored(NOT_REPEATED.wire)
                 return
             self._restore_tried_in |= {self._term}
@@ -222,10 +243,11 @@ class Backend(Receiver):
 
     # -- the proxy's own requests
 
-    def ask(self, request: Args, then: Then) -> None:
-        """Send a request of the proxy itself. `then` gets its reply, unless that is a refusal that may pass.
+    def ask(self, request: Args, then: OnReply) -> None:
+        """Send a request of the proxy itself, and call `then` with the reply.
 
-        If the link ends first, `then` is not called. The next link begins again from the client's state.
+        A refusal that may pass is not reported: the request is repeated, or the link is replaced. If the link
+        ends, `then` is never called, and the next link starts again from the client's state.
         """
         link = self.link
         assert link is not None
@@ -236,7 +258,8 @@ class Backend(Receiver):
 
         def check(wire: bytes) -> None:
             if wire.startswith(NOT_NOW):
-                # A new link would need further requests, which a tight limit might never allow in a row.
+                # Keep the link. A new one would have to repeat the earlier steps as well, and a tight rate
+                # limit might never allow all of them in a row.
                 self._note_refusal(wire)
                 self._proxy.network.call_later(self._pause_s, send)
             elif is_passing(wire):
@@ -250,8 +273,12 @@ class Backend(Receiver):
         self.is_ready = False
         send()
 
-    def ask_for_first(self, request: Args, then: Then) -> None:
-        """Call `ask` with a request that is made from the client's first one, and counts as its attempt."""
+    def ask_for_first(self, request: Args, then: OnReply) -> None:
+        """Like `ask`, for a request that the proxy has derived from the client's first one.
+
+        The client determines how costly such a request is. So if the leader is lost before it answers, that
+        counts as an attempt of the client's request.
+        """
 
         def answered(wire: bytes) -> None:
             self._excuse_first()
@@ -261,7 +288,7 @@ class Backend(Receiver):
         self.ask(request, answered)
 
     def try_again(self, refusal: bytes) -> None:
-        """End the link after a refusal that may pass, and make the next one after a pause."""
+        """End the link after a refusal that may pass. The next link is made after a pause."""
         self.drop_link()
         self._note_refusal(refusal)
 
@@ -274,7 +301,10 @@ class Backend(Receiver):
         self._owner.on_refused(refusal, now - self._refused_at)
 
     def _lengthen_pause(self) -> None:
-        self._pause_s = min(2 * self._pause_s or PAUSE_FIRST_S, PAUSE_MAX_S)
+        if self._pause_s:
+            self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
+        else:
+            self._pause_s = min(PAUSE_FIRST_S, PAUSE_MAX_S)
         self._retry_at = self._proxy.now + self._pause_s
 
     def _forget_refusals(self) -> None:
@@ -282,12 +312,14 @@ class Backend(Receiver):
         self._pause_s = 0.0
         self._retry_at = 0.0
 
-    # -- runs
+    # -- the session
 
-    def has_session(self) -> bool:
-        """Return whether a run with writes may be sent. If not, try to open the session, and ask again later.
+    def prepare_session(self) -> bool:
+        """Open the proxy's session if there is none. Return whether a group with writes may be sent now.
 
-        When the leader has refused a session, runs are sent without one for a while.
+        The result is False while this backend or another one waits for IRONKV SESSION-OPEN. If the leader has
+        refused a session, the result is True: a write that a failover might leave unknown is better than no
+        write at all.
         """
         session = self._shard.session
         if session.id:
@@ -306,10 +338,12 @@ class Backend(Receiver):
             session.refused(self._owner.state.user, proxy.now)
         else:
             session.opened(decode(wire))
-        proxy.network.call_later(0, proxy.wake)
+        proxy.network.call_later(0, proxy.wake)  # other clients may be waiting for the session
+
+    # -- request groups
 
     def send(self, wire: bytes, size: int, *, is_plain: bool) -> None:
-        """Send `size` requests that may simply be sent again."""
+        """Send a group of `size` requests that can safely be sent again, such as reads."""
         assert self.link is not None
         self.in_flight = size
         self._is_plain = is_plain
@@ -318,35 +352,34 @@ class Backend(Receiver):
         self.link.write(wire)
 
     def send_recorded(self, wire: bytes, size: int, recorded: int, *, is_plain: bool) -> None:
-        """Send `size` requests, and have the log keep the replies to the first `recorded` ones."""
-        run = self._run = self._shard.session.begin(recorded)
-        if run.session:
-            wire = encode([run.header(self._term)]) + wire
+        """Send a group of `size` requests, and have the cluster keep the first `recorded` replies."""
+        group = self._shard.session.begin_group(recorded)
+        self._group = group
+        if group.session:
+            wire = encode([group.header(self._term)]) + wire
             self._awaits_header = True
         self.send(wire, size, is_plain=is_plain)
 
     def send_once(self, wire: bytes, size: int, unrepeatable: int, *, is_plain: bool) -> None:
-        """Send `size` requests. If the link is lost, the first `unrepeatable` have an unknown outcome."""
-        self._run = Run(unrepeatable)
+        """Send a group of `size` requests. If the link is lost, the first `unrepeatable` get UNKNOWN."""
+        self._group = OpenRequestGroup(unrepeatable)
         self.send(wire, size, is_plain=is_plain)
 
     def answered(self, count: int) -> None:
-        """Note that the client has the replies to its first `count` requests, from whichever source."""
+        """Record that the client's first `count` requests have replies, from a node or from the proxy."""
         if self.in_flight:
             self.in_flight -= count
         if self.attempts is not None:
             self.attempts.remove(count)
             if not self.attempts:
                 self.attempts = None
-        run = self._run
-        if run is not None:
-            run.answered += count
-            if run.answered >= run.count:
-                self._end_run()
+        if self._group is not None and self._group.count_replies(count):
+            self._end_group()
 
     def _count_attempt(self, count: int) -> None:
-        """Note that the present leader has had the client's first `count` requests without answering."""
-        self.attempts = self.attempts or Attempts()
+        """Record that the present leader has had the client's first `count` requests without answering."""
+        if self.attempts is None:
+            self.attempts = RequestAttempts()
         self.attempts.add(count, self._term)
 
     def _excuse_first(self) -> None:
@@ -355,30 +388,31 @@ class Backend(Receiver):
             if not self.attempts:
                 self.attempts = None
 
-    def abandon_run(self) -> None:
-        """Report an unknown outcome for each request of the open run that has no reply yet."""
-        if self._run is not None:
-            self._owner.on_kept([None] * (self._run.count - self._run.answered))
-            self._end_run()
+    def abandon_group(self) -> None:
+        """Give up on the open group: each of its requests that has no reply yet gets UNKNOWN."""
+        if self._group is not None:
+            self._owner.on_kept([None] * self._group.unanswered)
+            self._end_group()
 
-    def _end_run(self) -> None:
-        if self._run is not None:
-            self._shard.session.end(self._run)
-            self._run = None
+    def _end_group(self) -> None:
+        if self._group is not None:
+            self._shard.session.end_group(self._group)
+            self._group = None
 
-    # -- replies (link.Receiver)
+    # -- replies (`LinkOwner`)
 
     def is_push(self, wire: bytes) -> bool:
         return self._owner.is_push(wire)
 
-    def on_whole(self, data: bytes, splitter: Splitter) -> bool:
+    def take_chunk(self, data: bytes) -> bool:
+        """Pass on a chunk as it is, if it consists of whole replies that need no look. Most chunks do."""
         if not (self._is_plain and self.in_flight):
             return False
         if self._awaits_header:
             if not data.startswith(OK) or data == OK:
                 return False
             data = data[len(OK) :]
-        count = splitter.count(data)
+        count = self._counter.count(data)
         if not count:
             return False
         self._awaits_header = False
@@ -387,45 +421,54 @@ class Backend(Receiver):
 
     def on_reply(self, wire: bytes) -> None:
         if wire == BLOCKED_NOTICE:
+            # The command only waits from now on. Without this notice, a worker that is blocked in BLPOP for
+            # days would be blamed for each leader that dies meanwhile, and refused after the second one.
             self._is_running = False
             self._excuse_first()
             return
         if self._owner.take_message(wire):
             return
         if self._awaits_header:
-            self._on_header(wire)
-        elif not self.in_flight:  # the node says why it closes the connection
+            self._on_header_reply(wire)
+        elif not self.in_flight:  # the node says why it is closing the connection
             self._owner.close(wire)
-        elif wire[0] == ERROR and self._may_repeat(wire):
+        elif wire[0] == ERROR and self._needs_other_leader(wire):
+            if self._group is not None and not self._group.session:
+                self._end_group()  # its only open request has not happened, so it must not get UNKNOWN
             self.drop_link()
         else:
             self._owner.on_reply(wire)
 
-    def _on_header(self, wire: bytes) -> None:
-        run = self._run
-        assert run is not None
+    def _on_header_reply(self, wire: bytes) -> None:
+        """Handle the reply to IRONKV SESSION-RUN, which the client never sees."""
+        group = self._group
+        assert group is not None
         self._awaits_header = False
-        if wire.startswith(b"-NOAUTH"):  # the requests fail by themselves
+        if wire.startswith(b"-NOAUTH"):
+            # The node keeps the connection, and refuses the group's requests one by one.
             self._owner.state.log_out()
-            self._end_run()
-        elif wire != OK:  # nothing of the run was executed
+            self._end_group()
+        elif wire != OK:
+            # After any other refusal, the node runs nothing of the group and closes the connection.
             self._is_running = False
             if wire.startswith(b"-NOSESSION"):
-                self._shard.session.expired(run.session)
-            self._end_run()
+                self._shard.session.expired(group.session)
+            self._end_group()
             self.try_again(wire)
 
-    def _may_repeat(self, error: bytes) -> bool:
-        """Return whether an error only says that the first request needs another leader."""
-        run = self._run
-        if run is not None and run.session:
+    def _needs_other_leader(self, error: bytes) -> bool:
+        """Return whether an error should be hidden from the client, and its request tried on a new link.
+
+        With a session, this is safe even after UNKNOWN, because the next leader says what has happened.
+        Without one, it is safe only if the node has refused the request and no later write is in flight.
+        Such a write may have taken effect, and sending the rest of the group again would double it.
+        """
+        group = self._group
+        if group is not None and group.session:
             return replies.is_not_served(error) or replies.is_unknown(error)
-        if not replies.is_not_served(error):
+        if group is not None and group.unanswered > 1:
             return False
-        if run is not None and run.count - run.answered > 1:  # a later write may have taken effect
-            return False
-        self._end_run()
-        return True
+        return replies.is_not_served(error)
 
     def takes_parts(self) -> bool:
         return bool(self.in_flight) and self._owner.takes_parts()
@@ -439,51 +482,59 @@ class Backend(Receiver):
     # -- the end of a link
 
     def on_term(self, term: int) -> None:
-        """Leave a former leader. The term is 0 if there has been no leader for too long."""
+        """Leave a former leader. The term is 0 if there has been no leader for the whole failover timeout.
+
+        A leader that is frozen or cut off never closes its connections, so the backend cannot wait for that.
+        Only a group outside the session gets a short grace period: no other node knows its outcome.
+        """
         self._forget_refusals()
         link = self.link
         if link is None or term == self._term:
             return
-        if term and self._run is not None and not self._run.session:
+        if term and self._group is not None and not self._group.session:
             self._proxy.network.call_later(GRACE_S, lambda: self._leave(link))
         else:
             self._leave(link)
 
-    def _leave(self, link: Link) -> None:
+    def _leave(self, link: NodeLink) -> None:
         if self.link is link:
             self.drop_link()
 
     def on_lost(self, error: Exception | None) -> None:
-        leader = self._shard.leader.current
-        was_closed = error is None or isinstance(error, ConnectionResetError | BrokenPipeError)
-        # Before the link is restored, its end is a refusal whose text may be lost, as with `maxclients`.
-        is_refusal = not self._is_restored
+        leader = self._shard.tracker.leader
+        was_closed_by_peer = error is None or isinstance(error, ConnectionResetError | BrokenPipeError)
+        was_restored = self._is_restored
         self.drop_link()
-        if is_refusal:
+        if not was_restored:
+            # Treat this as a refusal whose text was lost, as can happen with `maxclients`. Without the pause,
+            # all clients would reconnect to a full node as fast as they can.
             self._lengthen_pause()
-        elif was_closed and leader is not None and leader.term == self._term:
+        elif was_closed_by_peer and leader is not None and leader.term == self._term:
             self._closed_by = leader
 
     def drop_link(self) -> None:
-        """End the link. The open run stays, so that the next link can resume it."""
+        """End the link. An open group of the session stays, so that the next link can resume it."""
         if self.link is None:
             return
-        in_flight_s = self._proxy.now - self._sent_at if self.in_flight else 0.0
-        if self.in_flight and self._is_running:
-            self._count_attempt(self.in_flight)
+        in_flight_s = 0.0
+        if self.in_flight:
+            in_flight_s = self._proxy.now - self._sent_at
+            if self._is_running:
+                self._count_attempt(self.in_flight)
         self._abort_link()
         self._closed_by = None
-        self._after = self._shard.leader.doubt()
+        self._needed_poll = self._shard.tracker.request_poll()
         self._owner.on_link_end(in_flight_s)
-        if self._run is not None and not self._run.session:
-            self.abandon_run()
+        if self._group is not None and not self._group.session:
+            self.abandon_group()
 
     def close(self) -> None:
-        """End the link and the run, because the client is gone."""
+        """End the link and the open group, because the client is gone."""
         self._abort_link()
-        self._end_run()
+        self._end_group()
 
     def _abort_link(self) -> None:
+        """Close the link, and reset everything that was true only of this link."""
         if self.link is not None:
             self.link.abort()
         self.link = None

@@ -1,10 +1,11 @@
-"""Client: one application's connection to the proxy, with its socket, its state and its queue of requests.
+"""Client: one application's connection to the proxy, with its connection state and its queue of requests.
 
-The client divides its queue into runs, gives them to its backend one at a time, and passes the replies on.
+The client divides its queue into request groups, hands them to its backend one at a time, and passes the
+replies on. `ProxyClient.advance` decides what happens next, and is the place to start reading.
 
-A request stays in the queue until its reply is passed on. When a link is lost, the queue thus holds exactly
-the open requests. Those of a recorded run that have taken effect get the replies that the log has kept, and
-the others are sent again, as far as `attempts` allows. Only a write whose outcome no node knows gets UNKNOWN.
+A request stays in the queue until its reply is passed on. So when a link is lost, the queue holds exactly the
+requests that are still open. Those that have taken effect get the replies that the cluster has kept, and the
+others are sent again, as far as `attempts` allows. Only a write whose outcome no node knows gets UNKNOWN.
 """
 
 from __future__ import annotations
@@ -17,82 +18,93 @@ from itertools import islice
 from typing import Final
 
 from ironkv.proxy import replies
-from ironkv.proxy.attempts import Attempts, is_read
+from ironkv.proxy.attempts import RequestAttempts, is_read
 from ironkv.proxy.backend import Backend
 from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.connection_state import ConnectionState
+from ironkv.proxy.core import ProxyCore, ServedClient
 from ironkv.proxy.link import encode
-from ironkv.proxy.proxy import Proxy, ServedClient
-from ironkv.proxy.replies import ERROR, OK, UNKNOWN
+from ironkv.proxy.replies import ERROR, OK, PUSH, UNKNOWN
 from ironkv.proxy.requests import (
     INVALID,
     PLAIN,
     READS,
     WRITES,
-    Way,
+    Handling,
     command_of,
-    extent,
     last_entries_request,
+    plan_group,
     reads_from_end,
     with_last_ids,
     with_less_time,
 )
 from ironkv.proxy.restoring import NODE_IS_FULL
-from ironkv.proxy.state import ConnectionState
-from ironkv.proxy.subscriptions import Subscriptions
+from ironkv.proxy.subscriptions import ClientSubscriptions
 from ironkv.repetition import NOT_READ, NOT_REPEATED, log_refusal
 from ironkv.resp.parser import SINGLE
 from ironkv.state.commands.table import Args, Command
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 SETTLED_S: Final = 1.0
-"""Seconds after which a link counts as good, even if its blocked client has had no reply on it."""
+"""Seconds in flight after which a request counts as served by its leader, even without a reply."""
 SEARCHED: Final = 1024
-"""Bytes at the beginning of a chunk in which a SUBSCRIBE is noticed on arrival."""
+"""Bytes at the beginning of each arriving chunk that are searched for a SUBSCRIBE."""
 _NOT_KEPT: Final = b"\r\n-UNKNOWN "
-"""Beginning of the reply to a command such as AUTH within the kept reply to an EXEC."""
+"""What a kept reply to EXEC has in place of the reply to a command such as AUTH."""
 _NO_TARGET: Final = b"-ERR The client ID you want redirect to"
+_MOVING: Final = b">4\r\n$6\r\nMOVING\r\n"
+"""Beginning of the push by which a node tells its clients to reconnect to another node."""
 _has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNORECASE).search
 _is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
 
 
 class ProxyClient:
-    """One client of the proxy. Implements `ServedClient`, `SocketOwner` and `BackendOwner`."""
+    """One client of the proxy.
+
+    It implements three protocols, which document their methods: `ServedClient` for the proxy and for other
+    clients, `SocketOwner` for its socket, and `BackendOwner` for its backend.
+    """
 
     __slots__ = (
-        "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target", "_opened_at",
-        "_proxy", "_requests", "_size", "_stuck_at", "_subscriptions", "_token", "_wire", "socket", "state",
+        "_backend", "_blocked_at", "_can_send_at_once", "_held_at", "_id", "_is_target", "_opened_at",
+        "_own_reply", "_proxy", "_request_bytes", "_requests", "_stuck_at", "_subscriptions", "_token",
+        "_wire", "socket", "state",
     )  # fmt: skip
 
-    def __init__(self, proxy: Proxy, socket_type: type[ClientSocket] = ClientSocket) -> None:
+    def __init__(self, proxy: ProxyCore, socket_type: type[ClientSocket] = ClientSocket) -> None:
         self._proxy = proxy
         self.socket = socket_type(proxy, self)
-        """The protocol for the application's transport."""
+        """The asyncio protocol for the application's connection."""
         self.state = ConnectionState()
-        self._subscriptions = Subscriptions(self.socket, self.state)
+        self._subscriptions = ClientSubscriptions(self.socket, self.state)
         self._backend = Backend(proxy, proxy.shard, self)
         self._token = secrets.token_hex(16).encode()
-        """Secret by which the nodes recognize this client."""
+        """Secret by which every node recognizes this client (`features.attachment`)."""
         self._id = 0
-        """CLIENT ID, which is the same at every node; 0 until a node has accepted the client."""
+        """CLIENT ID, which is the same at every node; 0 until a leader has accepted the client."""
         self._is_target = False
         """Whether this client receives the invalidations of another one (CLIENT TRACKING ON REDIRECT)."""
-        self._requests: deque[Args] = deque()
-        """Parsed requests without a reply."""
-        self._wire = b""
-        """Their bytes as the client sent them, until the first of them is sent."""
-        self._size = 0
-        """Approximate bytes of the largest of them."""
-        self._is_free = False
-        """Whether a plain request could be sent at once. `advance` sets this."""
-        self._instead: bytes | None = None
-        """Reply to the request in flight, for which `INVALID` was sent."""
-        self._blocked_at: float | None = None
-        """Time of the network's clock at which the first request, which blocks, was first sent."""
-        self._held_at: float | None = None
-        """Time since which the next run has waited for the subscriptions of other clients."""
-        self._stuck_at: float | None = None
-        """Time since which the first request has waited for a leader that serves it; None if none waits."""
         self._opened_at = proxy.now
+
+        # The queue.
+        self._requests: deque[Args] = deque()
+        """Parsed requests that have no reply yet, including those in flight."""
+        self._wire = b""
+        """All of these requests as the client has sent them, which saves encoding them again; or empty."""
+        self._request_bytes = 0
+        """Approximate bytes of the requests that were last parsed."""
+        self._can_send_at_once = False
+        """Whether the client is idle, so that a plain read needs no further check. `advance` sets this."""
+
+        # The first request in the queue.
+        self._own_reply: bytes | None = None
+        """The proxy's error for this request, if it has sent `INVALID` to the leader in its place."""
+        self._blocked_at: float | None = None
+        """Time of `ProxyNetwork.now` at which the request was first sent, if it is a blocking command."""
+        self._held_at: float | None = None
+        """Time since which the request has waited for the subscriptions of other clients."""
+        self._stuck_at: float | None = None
+        """Time since which the request has waited for a leader that serves it."""
 
     @property
     def address(self) -> str:
@@ -110,23 +122,21 @@ class ProxyClient:
         if self.state.transaction is not None:
             held += self.state.transaction.memory
         if self._requests:
-            held += self._size
+            held += self._request_bytes
         if self._backend.link is not None:
             held += self._backend.link.memory
         return held
 
-    # -- the beginning and the end
+    # -- opening and closing
 
     def on_open(self) -> None:
-        proxy = self._proxy
-        proxy.statistics.connections += 1
-        if len(proxy.clients) >= proxy.options.maxclients:
-            self._reject(TOO_MANY_CLIENTS)
-        else:
-            proxy.clients[self] = None
+        if self._proxy.admit(self):
             self.advance()
+        else:
+            self._reject(TOO_MANY_CLIENTS)
 
     def _reject(self, error: bytes) -> None:
+        """Close a connection that was never served."""
         self._proxy.statistics.rejected_connections += 1
         self.close(error)
 
@@ -147,39 +157,45 @@ class ProxyClient:
         self._subscriptions.clear()
         self._proxy.forget(self, self._id)
         self._requests.clear()
-        self._is_free = False
+        self._can_send_at_once = False
 
-    # -- requests
+    # -- deciding what to do next
 
     def take_input(self, data: bytes) -> bool:
-        """Send a single read at once, which is what most clients send. Return False for any other input."""
+        """Send a single read of an idle client at once, and return True. This is the most common input."""
         proxy = self._proxy
-        if self._is_free and len(data) < SINGLE:
+        if self._can_send_at_once and len(data) < SINGLE:
             args = self.socket.parser.single(data)
             if args is not None and args[0] in READS:
                 self._requests.append(args)
-                self._is_free = False
+                self._can_send_at_once = False
                 proxy.statistics.requests += 1
                 self._backend.send(data, 1, is_plain=True)
                 return True
-        # Not after parsing: a SUBSCRIBE stays unparsed while an earlier request is under way.
+        # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
+        # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).
         if _has_subscribe(data, 0, SEARCHED) and self.state.is_logged_in and not self.socket.closing:
-            proxy.subscribing.setdefault(self, proxy.now)
+            proxy.begin_subscribing(self)
         return False
 
     def wait_for_tick(self) -> None:
-        self._proxy.waiting[self] = None
+        self._proxy.wait_for_tick(self)
 
     def on_tick(self) -> None:
-        self.socket.watch_progress()
+        self.socket.check_progress()
         self.advance()
 
     def advance(self) -> None:
-        """Do whatever can be done next. Every event of the socket, the backend or the clock ends here."""
+        """Do whatever can be done next, until the client has to wait.
+
+        Every event of the socket, the backend or the clock ends here. The decision depends only on the
+        present state and never on the event, so a call too many does no harm.
+        """
         socket = self.socket
         backend = self._backend
-        self._is_free = False
+        self._can_send_at_once = False
         while not socket.closing:
+            # 1. Wait for the application to read its replies. That wait is not the leader's fault.
             link = backend.link
             if socket.is_slow:
                 self._stuck_at = None
@@ -188,19 +204,28 @@ class ProxyClient:
                 return
             if link is not None:
                 link.resume()
+
+            # 2. Wait for the replies to the previous group.
             if backend.in_flight:
                 if socket.ending and self.is_blocked:
                     self._leave_blocked()
                 return
             if self._subscriptions.is_changing:
                 return
+
+            # 3. Refill the queue, but not before a leader has accepted the client. Until then the parser
+            # would refuse large requests, because nobody knows whether the client needs a password.
             parser = socket.parser
             if not self._requests and (socket.has_input or not parser.idle) and self._id:
                 self._take_requests()
-            if not self._requests and (parser.error or (socket.ending and not socket.has_input)):
-                self.close(parser.error.wire if parser.error else b"")
+
+            # 4. Close the connection, get a link, or send the next group.
+            if not self._requests and parser.error:
+                self.close(parser.error.wire)
+            elif not self._requests and socket.ending and not socket.has_input:
+                self.close()
             elif link is not None and link.is_ended:
-                backend.drop_link()
+                backend.drop_link()  # `_leave_blocked` has half-closed it, so it takes no further request
             elif not backend.is_ready:
                 if not self._is_out_of_time():
                     self._wait_for_link()
@@ -209,95 +234,119 @@ class ProxyClient:
             elif not self._requests:
                 if self._proxy.subscribing:
                     self._proxy.end_subscribing(self)
-                self._is_free = self._passes_unseen()
+                self._can_send_at_once = self._passes_unseen()
                 return
-            elif not self._send_run():
+            elif not self._send_group():
                 return
             socket.flush()
 
     def _take_requests(self) -> None:
-        held = self.socket.parser.held
+        """Parse the next chunk of input into the empty queue."""
+        parsed_earlier = self.socket.parser.held
         requests, self._wire = self.socket.parse()
-        if not requests:  # only a part of one has arrived, and its time has not begun
+        if not requests:  # only a part of a request has arrived, so its deadline has not begun
             self._stuck_at = None
         self._requests += requests
-        self._size = held + len(self._wire)
+        self._request_bytes = parsed_earlier + len(self._wire)
 
     def _passes_unseen(self) -> bool:
-        """Return whether the state lets plain replies pass without a look at each."""
+        """Return whether the replies to plain requests can be passed on without a look at each.
+
+        They cannot if they change the connection state, as QUEUED does, if messages may stand between them,
+        if some of them must be dropped, or if the client already has the beginning of the first one.
+        """
         state = self.state
         if state.transaction or state.is_monitor or self._subscriptions.is_active:
             return False
         return state.reply_mode == b"ON" and self.socket.partial is None
 
-    def _send_run(self) -> bool:
-        """Send the next run. Return True if `advance` has more to do at once."""
+    # -- sending requests
+
+    def _send_group(self) -> bool:
+        """Send the next request group if it may go now. Return True if `advance` has more to do at once."""
         candidates: Iterable[Args] = self._requests
-        if (attempts := self._backend.attempts) is not None:
+        attempts = self._backend.attempts
+        if attempts is not None:
             if self._withhold_requests(attempts):
                 return True
             if self.socket.is_half_closed:
+                # End the group before the next read, so that `_withhold_requests` gets to see that read.
                 candidates = islice(candidates, attempts.before_next_read(candidates))
-        size, recorded, ways = extent(candidates)
-        wire = self._wire if size == len(self._requests) else b""
+        size, recorded, handling = plan_group(candidates)
+        wire = self._wire
         self._wire = b""
-        if recorded and self._proxy.subscribing and self._is_held():
+        if recorded and self._proxy.subscribing and self._waits_for_subscribers():
             return False
         self._held_at = None
-        if recorded and self._may_write() and not self._backend.has_session():
+        if recorded and self._takes_any_command() and not self._backend.prepare_session():
             self.wait_for_tick()
             return False
-        if ways is not PLAIN and Way.ALONE in ways:
+        if handling is not PLAIN and Handling.ALONE in handling:
             return self._send_alone(self._requests[0], recorded)
-        is_plain = ways is PLAIN and self._passes_unseen()
-        self._send(wire or encode(islice(self._requests, size)), size, recorded, is_plain=is_plain)
+        if not wire or size < len(self._requests):
+            wire = encode(islice(self._requests, size))
+        self._send(wire, size, recorded, is_plain=handling is PLAIN and self._passes_unseen())
         return False
 
-    def _withhold_requests(self, attempts: Attempts) -> bool:
-        """Refuse the first requests if they must not be sent again, and return whether there were any.
+    def _withhold_requests(self, attempts: RequestAttempts) -> bool:
+        """Refuse the first requests if they must not be sent again. Return whether there were any.
 
-        None of them has happened: the log has said so, or a leader has refused them, or they only read.
+        A request is refused if two leaders were lost while they ran it. A read is already refused after one,
+        if the client has ended its input: such a client has usually left, and nobody would get the reply.
+
+        The error says that nothing was done, and that is true. Either resuming has shown that the request has
+        not taken effect, or a leader has refused it, or it only reads.
         """
         transaction = self.state.transaction
-        count = attempts.exhausted(self._backend.term, self._proxy.shard.leader.transferred_terms())
+        count = attempts.exhausted(self._backend.term, self._proxy.shard.tracker.transferred_terms())
         if count:
-            queued = transaction.requests if transaction is not None else []
-            commands = map(command_of, [*islice(self._requests, count), *queued])
-            names = [command.lower_name if command else "an unknown command" for command in commands]
-            log_refusal(names, f"id={self._id} addr={self.address}")
+            suspects = [*islice(self._requests, count)]
+            if transaction is not None:
+                suspects += transaction.requests
+            self._log_refusal(map(_name_for_log, suspects))
             self._refuse(count, NOT_REPEATED.wire)
         elif self.socket.is_half_closed and is_read(self._requests[0], transaction):
             self._refuse(1, NOT_READ.wire)
         else:
             return False
-        if count or transaction is not None:  # a transaction or a watch may now differ from the leader's
+        if count or transaction is not None:
+            # The refusal may have opened, failed or ended a transaction or a watch, and the leader has seen
+            # nothing of that. A new link brings the leader's view in line with the client's.
             self._backend.drop_link()
         return True
 
-    def _is_held(self) -> bool:
-        """Return whether a run with writes waits for the subscriptions of other clients."""
+    def _log_refusal(self, commands: Iterable[str]) -> None:
+        log_refusal(commands, f"id={self._id} addr={self.address}")
+
+    def _waits_for_subscribers(self) -> bool:
+        """Return whether a group with writes must wait for an earlier SUBSCRIBE of another client."""
         proxy = self._proxy
         if self._held_at is None:
             self._held_at = proxy.now
+        # A client that is subscribing itself never waits, or two such clients would wait for each other.
         if self in proxy.subscribing or not proxy.is_behind_subscription(self._held_at):
             return False
         self.wait_for_tick()
         return True
 
-    def _may_write(self) -> bool:
-        """Return False if the node refuses all that this client sends, and so also a run's header."""
+    def _takes_any_command(self) -> bool:
+        """Return False if the node refuses nearly all commands on this link, including those for sessions.
+
+        It does so before the login, and while a RESP2 client is subscribed.
+        """
         return self.state.is_logged_in and not (self.state.proto == 2 and self._subscriptions.is_active)
 
     def _send(self, wire: bytes, size: int, recorded: int, *, is_plain: bool) -> None:
+        """Send a group of `size` requests, of which the first `recorded` must not simply be sent again."""
         if not recorded:
             self._backend.send(wire, size, is_plain=is_plain)
-        elif self._may_write():
+        elif self._takes_any_command():
             self._backend.send_recorded(wire, size, recorded, is_plain=is_plain)
         else:
             self._backend.send_once(wire, size, recorded, is_plain=is_plain)
 
     def _send_alone(self, args: Args, recorded: int) -> bool:
-        """Send a request that is a run of its own, perhaps in a changed form. Return as `_send_run` does."""
+        """Send a request that is a group of its own, perhaps changed. Return as `_send_group` does."""
         command = command_of(args)
         assert command is not None
         is_queued = self.state.transaction is not None
@@ -305,38 +354,62 @@ class ProxyClient:
             self.close(OK if self.state.wants_reply() else b"")
             return True
         if command.direct_only:
-            args = INVALID
-            self._instead = replies.direct_only(command)
+            args = self._refuse_through_leader(replies.direct_only(command))
         elif is_queued:
-            if command.changes_subscriptions or command.name == "CLIENT|REPLY":  # EXEC's reply would be odd
-                args = INVALID
-                self._instead = replies.NOT_INSIDE
+            # These would give the reply to EXEC more or fewer items than the transaction has commands.
+            if command.changes_subscriptions or command.name == "CLIENT|REPLY":
+                args = self._refuse_through_leader(replies.NOT_INSIDE)
         elif command.changes_subscriptions:
             self._subscriptions.begin(args)
         elif command.name == "CLIENT|REPLY" and args[2].upper() in (b"OFF", b"SKIP"):
+            # The proxy needs every reply to know which requests are done, and drops the unwanted ones itself.
+            # The leader still gets a CLIENT REPLY, so that it checks the user's permission.
             args = [*args[:2], b"ON"]
         elif "blocking" in command.flags:
-            if (request := last_entries_request(command, args)) is not None and not self.is_blocked:
-                self._backend.ask_for_first(request, self._on_last_entries)
+            lookup = last_entries_request(command, args)
+            if lookup is not None and not self.is_blocked:
+                self._backend.ask_for_first(lookup, self._on_last_entries)
                 return False
-            now = self._proxy.network.now()
-            if self._blocked_at is None:
-                self._blocked_at = now
-            elif waited_ms := int(1000 * (now - self._blocked_at)):
-                args = with_less_time(command, args, waited_ms)
+            args = self._with_remaining_timeout(command, args)
         if command.not_repeated and not is_queued:
             self._backend.send_once(encode([args]), 1, 1, is_plain=False)
         else:
             self._send(encode([args]), 1, recorded, is_plain=False)
-        return self.socket.ending and self.is_blocked  # then `advance` tells the node
+        return self.socket.ending and self.is_blocked  # then `advance` tells the node that the client left
+
+    def _refuse_through_leader(self, error: bytes) -> Args:
+        """Arrange that the first request gets `error`, and return the request to send in its place.
+
+        A refused request must fail an open transaction. If the proxy answered alone, the leader would not
+        know of the refusal, and would run the rest of the transaction at EXEC.
+        """
+        self._own_reply = error
+        return INVALID
+
+    # -- blocking commands
+
+    def _with_remaining_timeout(self, command: Command, args: Args) -> Args:
+        """Return a blocking request with its timeout reduced by the time that it has already waited."""
+        now = self._proxy.network.now()
+        if self._blocked_at is None:
+            self._blocked_at = now
+        waited_ms = int(1000 * (now - self._blocked_at))
+        if not waited_ms:
+            return args
+        return with_less_time(command, args, waited_ms)
 
     def _on_last_entries(self, wire: bytes) -> None:
-        if wire[0] != ERROR:  # else the request itself usually gets that error
+        """Replace each `$` of the first request, an XREAD, by the id of its stream's last entry."""
+        if wire[0] != ERROR:  # after an error, the XREAD is sent as it is, and usually gets the same error
             self._requests[0] = with_last_ids(self._requests[0], wire)
         self._blocked_at = self._proxy.network.now()
 
     def _leave_blocked(self) -> None:
-        """Let the node decide about a blocked client that has left. It must not get an element."""
+        """Tell the node that a blocked client has ended its input, by half-closing the link.
+
+        Otherwise the command would keep waiting, and would pop an element that nobody receives. Half-closing
+        lets the node treat the client as it treats its own, and still deliver a reply that is under way.
+        """
         link = self._backend.link
         if link is None or not link.end_requests():
             self.close()
@@ -346,19 +419,20 @@ class ProxyClient:
     def is_push(self, wire: bytes) -> bool:
         if self._subscriptions.is_message(wire):
             return True
-        if wire[0] == ord(">"):
+        if wire[0] == PUSH:
             return not self._subscriptions.is_confirmation(wire)
         return self.state.is_monitor and _is_monitor_line(wire) is not None
 
     def take_message(self, wire: bytes) -> bool:
         if self._subscriptions.is_message(wire):
-            if self._subscriptions.on_message(wire) and not self.socket.closing:
-                self.state.wants_reply()
+            is_last_confirmation = self._subscriptions.on_message(wire)
+            if is_last_confirmation and not self.socket.closing:
+                self.state.wants_reply()  # confirmations are always sent, but use up a CLIENT REPLY SKIP
                 self._remove(1)
             return True
         if not self.is_push(wire):
             return False
-        if not wire.startswith(b">4\r\n$6\r\nMOVING\r\n"):  # it would send the client to a node
+        if not wire.startswith(_MOVING):  # the client would leave the proxy and connect to a node
             self.socket.push(wire)
         return True
 
@@ -368,13 +442,13 @@ class ProxyClient:
         self.advance()
 
     def on_reply(self, wire: bytes) -> None:
-        if self._instead is not None:
-            wire = self._instead
-            self._instead = None
+        if self._own_reply is not None:
+            wire = self._own_reply
+            self._own_reply = None
         self._answer(wire)
 
     def _answer(self, wire: bytes) -> None:
-        """Give the first request its reply."""
+        """Give the first request its reply, whether that is new, kept, or made by the proxy."""
         args = self._requests[0]
         if self.state.transaction is not None or not (args[0] in READS or args[0] in WRITES):
             command = command_of(args)
@@ -382,23 +456,27 @@ class ProxyClient:
                 wire = replies.as_standalone(command, wire)
             self._observe(command, args, wire)
             if command is not None and command.name == "WATCH" and wire[0] != ERROR:
-                wire = OK  # without the position
+                wire = OK  # the leader has added its position in the log, which only the proxy needs
         self._remove(1)
         if self.state.wants_reply():
             self.socket.write(wire)
 
     def _observe(self, command: Command | None, args: Args, wire: bytes) -> None:
+        """Update the connection state, and all that depends on it, from a request and its reply."""
         self.state.observe(command, args, wire)
         self.socket.set_trusted(self.state.is_logged_in)
-        if (target := self._target()) is not None and target is not self:
+        target = self._target()
+        if target is not None and target is not self:
             target.become_target()
-        if command is not None and command.changes_subscriptions:
+        if command is None:
+            return
+        if command.changes_subscriptions:  # a reply in place of confirmations is an error
             self._subscriptions.abandon()
-        elif command is not None and command.name == "RESET" and wire[0] != ERROR:
+        elif command.name == "RESET" and wire[0] != ERROR:
             self._subscriptions.clear()
 
     def _remove(self, count: int) -> None:
-        """Remove the first requests, which have their replies."""
+        """Remove the first `count` requests, which have their replies. The next one starts afresh."""
         requests = self._requests
         if count == len(requests):
             requests.clear()
@@ -411,6 +489,7 @@ class ProxyClient:
         self._backend.answered(count)
 
     def takes_parts(self) -> bool:
+        """Return False if the proxy may have to read, change or drop the next reply, and needs it whole."""
         state = self.state
         if state.reply_mode != b"ON" or self._subscriptions.come_as_arrays:
             return False
@@ -422,7 +501,7 @@ class ProxyClient:
     def on_part(self, data: bytes, *, is_last: bool) -> None:
         if is_last:
             args = self._requests[0]
-            self._observe(command_of(args), args, b"*")
+            self._observe(command_of(args), args, b"*")  # the state only needs to know that it is no error
             self._remove(1)
         self.socket.write_part(data, is_last=is_last)
 
@@ -439,9 +518,11 @@ class ProxyClient:
     def on_link_end(self, in_flight_s: float) -> None:
         self.wait_for_tick()
         if in_flight_s > SETTLED_S:
+            # A BLPOP may wait through several failovers without a reply in between. Each of them deserves
+            # the whole timeout. But links that fail at once must not extend the deadline for ever.
             self._stuck_at = None
-        self._instead = None
-        self._is_free = False
+        self._own_reply = None
+        self._can_send_at_once = False
         if self.socket.partial is not None:
             self.socket.partial.restart()
         self._invalidate_caches()
@@ -463,18 +544,21 @@ class ProxyClient:
             transaction = self.state.transaction
             self._answer(wire)
             if transaction is not None and transaction.changes_connection and _NOT_KEPT in wire:
+                # If an AUTH in the transaction may or may not have succeeded, the proxy cannot know as which
+                # user the next requests should run.
                 self.give_up("the outcome of its transaction's commands for the connection is unknown")
         self.socket.flush()
 
     def _wait_for_link(self) -> None:
+        """Get a new link: at once if the client needs one, and otherwise after the clients that do."""
         if self._requests or self._listens() or not self._id:
             self.wait_for_tick()
             self._backend.connect()
         elif self._backend.link is None:
-            self._proxy.idle[self] = None
+            self._proxy.reconnect_later(self)
 
     def _listens(self) -> bool:
-        """Return whether the client needs a link even while it sends nothing."""
+        """Return whether the client expects invalidations or MONITOR lines, which need a request link."""
         return (
             self._is_target
             or self.state.is_monitor
@@ -487,42 +571,52 @@ class ProxyClient:
             self._backend.connect()
             self.advance()
 
-    def _is_out_of_time(self) -> bool:
-        """Return whether the client has waited too long for a leader, or the proxy has.
+    # -- the failover timeout
 
-        A request's time begins when that request first has to wait. The time in which a new client waits to
-        be accepted is counted apart, because its first request may come much later.
+    def _is_out_of_time(self) -> bool:
+        """Return whether the client should get errors instead of waiting any longer for a leader.
+
+        A request's deadline begins when that request first has to wait. If it began when the client connected
+        or lost its link, a pooled connection that was idle for an hour would fail at once. A new client also
+        has a deadline for being accepted, which is separate, because its first request may come much later.
+
+        Once the whole proxy has been without a leader for the timeout, requests fail at once. Otherwise each
+        request of a pipeline, and each new client, would wait for the whole timeout again.
         """
         proxy = self._proxy
         if self._stuck_at is None and (self._requests or (self.socket.has_input and not self._id)):
             self._stuck_at = proxy.now
-        since = self._stuck_at if self._id else self._opened_at
-        if since is None:
+        if not self._id:
+            if proxy.shard.tracker.has_old_leader:  # waiting would not help
+                return True
+            waited_s = proxy.now - self._opened_at
+        elif self._stuck_at is not None:
+            waited_s = proxy.now - self._stuck_at
+        else:
             return False
-        if not self._id and proxy.shard.leader.has_old_leader:
-            return True
-        return max(proxy.now - since, proxy.shard.silent_s) >= proxy.options.failover_timeout_s
+        return max(waited_s, proxy.shard.silent_s) >= proxy.options.failover_timeout_s
 
     def _reason_for_timeout(self) -> bytes:
-        watch = self._proxy.shard.leader
-        if watch.has_old_leader:
+        """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
+        tracker = self._proxy.shard.tracker
+        if tracker.has_old_leader:
             return replies.OLD_LEADER
-        if watch.current is not None and self._backend.refusal:
+        if tracker.leader is not None and self._backend.refusal:
             return replies.refused_by_leader(self._backend.refusal)
         return replies.NO_LEADER
 
     def _fail_all(self) -> None:
-        """Answer the parsed requests with errors."""
+        """Empty the queue: requests that may have taken effect get UNKNOWN, and the others CLUSTERDOWN."""
         error = self._reason_for_timeout()
         self._backend.drop_link()
         self._wire = b""
         if not self._id:
             self._reject(error)
-        self._backend.abandon_run()
+        self._backend.abandon_group()
         self._refuse(len(self._requests), error)
 
     def _refuse(self, count: int, error: bytes) -> None:
-        """Answer the first requests with an error which says that they have not happened."""
+        """Answer the first `count` requests with an error which says that they have not happened."""
         for _ in range(count):
             if self.socket.closing:
                 break
@@ -530,16 +624,20 @@ class ProxyClient:
             self._fail(error)
 
     def _fail(self, error: bytes) -> None:
-        """Answer the first request without a node. The next link is prepared from the resulting state."""
-        wire = self.state.reply_for(command_of(self._requests[0]), error)
+        """Answer the first request without a node, or close the client if it cannot continue after that."""
+        wire = self.state.fail(command_of(self._requests[0]), error)
         if wire is not None:
             self._answer(wire)
             return
-        # Without a reply, the client could not know that the requests behind a refused one have not happened.
-        last = error if error == UNKNOWN else error * len(self._requests)
+        if error == UNKNOWN:
+            last = error
+        else:
+            # The requests behind a refused one have not happened either. Say so, because a client must
+            # otherwise treat each request without a reply as unknown.
+            last = error * len(self._requests)
         self.socket.give_up(f"a request that changes it has got {replies.text_of(error)}", last)
 
-    # -- restoring the connection on a new link
+    # -- restoring the connection state on a new link
 
     def restoring_requests(self) -> list[Args]:
         state = self.state
@@ -548,18 +646,19 @@ class ProxyClient:
             attach.append(b"RESUMED")
         if state.has_lost_watch:
             attach.append(b"WATCHING")
-        return [*state.logins(), attach, *state.requests(self._subscriptions.restore())]
+        return [*state.logins(), attach, *state.requests(self._subscriptions.restoring_requests())]
 
     def on_restored(self, wire: bytes) -> None:
         if wire[0] != ERROR:
             _, id_, is_open = wire.split()
             self._on_accepted(int(id_), is_open=is_open == b"1")
-        elif not self._id:  # such as the node's protected mode
+        elif not self._id:  # for example, the node is in protected mode
             self._reject(wire)
         elif wire.startswith(_NO_TARGET) and self._target() is not None:
-            self._backend.try_again(wire)  # until that client has its own link
+            # The client that receives this one's invalidations has not reached the new leader yet.
+            self._backend.try_again(wire)
         elif wire == NOT_REPEATED.wire:
-            log_refusal(["ironkv|restore"], f"id={self._id} addr={self.address}")
+            self._log_refusal(["ironkv|restore"])
             self.socket.give_up("two leaders were lost while restoring it", wire * len(self._requests))
         else:
             self.give_up(f"the leader does not restore it: {replies.text_of(wire)}")
@@ -568,43 +667,49 @@ class ProxyClient:
         """Continue on a restored link. `is_open` says that the default user needs no password."""
         state = self.state
         is_new = not self._id
-        self._proxy.by_id.pop(self._id, None)
-        self._proxy.by_id[id_] = self
+        was_logged_in = state.is_logged_in
+        self._proxy.change_id(self, self._id, id_)
         self._id = id_
-        state.is_open = is_open
-        if is_open and not state.is_logged_in:
-            state.is_logged_in = True
+        state.note_default_user(is_open=is_open)
+        if is_open and not was_logged_in:
             self.socket.set_trusted(True)
+            # The node sees only the proxy's address, so its own protected mode cannot stop this client.
             if self._proxy.options.protected_mode and not self.socket.is_local:
                 self._reject(replies.DENIED)
-        elif state.is_logged_in and not (is_open or state.login()):
+        elif was_logged_in and not is_open and not state.login():
             self.give_up("the default user has a password now")
         elif not is_new:
-            self._invalidate_caches()  # again: the kept replies may have been cached since
+            # The caches were emptied when the link ended. But the client may since have cached a kept reply,
+            # whose keys the new leader does not track.
+            self._invalidate_caches()
 
     def on_refused(self, error: bytes, refused_s: float) -> None:
         if not self._id and error.startswith(NODE_IS_FULL):  # a node would tell a new client at once, too
             self._reject(error)
         elif self._listens() and not self._requests and refused_s >= self._proxy.options.failover_timeout_s:
-            # It has no request that could fail, and must not rely on invalidations that do not come.
+            # This client has no request that could fail. Left open, it would trust its cache for ever.
             self.give_up(f"the leader does not restore it: {replies.text_of(error)}")
 
     # -- client-side caching
 
     def _target(self) -> ServedClient | None:
-        """Return the client that receives this one's invalidations, if it is a client of this proxy."""
+        """Return the client that receives this one's invalidations; None if this proxy has no such client."""
         tracking = self.state.tracking
         if tracking is None:
             return None
         if tracking.redirect:
-            return self._proxy.by_id.get(tracking.redirect)
+            return self._proxy.client_with_id(tracking.redirect)
         return self
 
     def become_target(self) -> None:
         self._is_target = True
 
     def _invalidate_caches(self) -> None:
-        """Empty the caches for which invalidations may be lost with this client's link."""
+        """Empty each cache that relies on this client's link.
+
+        Only the old connection knew which keys the client has read, and invalidations may have been lost with
+        it. A cache that stayed filled could return stale values for ever.
+        """
         target = self._target()
         if target is self or self._is_target or self._subscriptions.is_for_invalidations:
             self.invalidate()
@@ -617,3 +722,10 @@ class ProxyClient:
         if self.state.proto == 3 or self._subscriptions.is_for_invalidations:
             self.socket.push(replies.invalidate_all(self.state.proto))
             self.socket.flush()
+
+
+def _name_for_log(args: Args) -> str:
+    command = command_of(args)
+    if command is None:
+        return "an unknown command"
+    return command.lower_name

@@ -1,8 +1,13 @@
 """Client socket: the connection to an application, with its buffers and their limits.
 
-Requests stay unparsed until their turn. The proxy stops reading a client that is far ahead, and stops reading
-the leader for a client that does not read. A client that sends a whole pipeline before it reads any reply
-would then wait for ever. So the proxy reads on while a client makes no progress, as far as the memory allows.
+Input stays unparsed until its turn, because parsed requests take many times the memory. Back-pressure works
+in both directions: the proxy stops reading from a client that is far ahead of the leader, and stops reading
+from the leader for a client that does not read its replies.
+
+Together, these two rules can deadlock. Many libraries send a whole pipeline before they read any reply. Such
+a client waits for the proxy to read, while the proxy waits for the client to read. Redis avoids this by
+buffering without limit. The proxy instead reads on, step by step, while a client makes no progress and memory
+is left (`ClientSocket.check_progress`).
 """
 
 from __future__ import annotations
@@ -14,65 +19,75 @@ from collections import deque
 from ipaddress import ip_address
 from typing import Final, Protocol, cast
 
-from ironkv.proxy.proxy import Proxy
+from ironkv.proxy.core import ProxyCore
 from ironkv.resp.parser import Parser
 from ironkv.state.commands.table import Args
 
 log = logging.getLogger(__name__)
 
 CHUNK_MAX: Final = 128 << 10
-"""Bytes up to which received chunks are joined. The requests of one chunk usually form one run."""
+"""Bytes up to which waiting chunks of input are joined. The requests of a chunk usually form one group."""
 INPUT_MAX: Final = 256 << 10
-"""Unparsed bytes at which the proxy stops reading a client."""
+"""Unparsed bytes at which the proxy stops reading from a client."""
 OUTPUT_MAX: Final = 256 << 10
 """Unsent bytes at which the proxy stops reading the leader's replies for a client."""
-STEP_BYTES: Final = 8 << 20
-"""Further bytes that it reads from a client that has made no progress for `STALL_S`."""
 STALL_S: Final = 0.1
+"""Seconds without progress after which a client may be stuck in sending its pipeline."""
+STEP_BYTES: Final = 8 << 20
+"""Further bytes that the proxy then reads from that client."""
 LINGER_S: Final = 10.0
-"""Seconds in which a closed connection must take its last replies."""
+"""Seconds after which a client is cut off if it neither takes its last replies nor gets unstuck."""
 
 
 class PartialReply:
-    """A large reply of which the client has a part.
+    """Large reply of which the client already has the beginning.
 
-    If the leader is lost, the next one sends the reply from its beginning. The client gets the rest if that
-    beginning is the same.
+    If the leader is lost in the middle of the reply, the request is sent again, and the next leader sends its
+    reply from the first byte. The value may have changed in between, and joining the two halves would give
+    the client a value that never existed. So the proxy keeps a hash of the bytes that it has passed on, and
+    continues only if the new reply begins with the same bytes.
     """
 
-    __slots__ = ("_digest", "_hash", "_position", "_sent")
+    __slots__ = ("_hash", "_passed_on", "_passed_on_digest", "_received")
 
     def __init__(self) -> None:
-        self._sent = self._position = 0
-        """Bytes that the client has, and that the present link has delivered."""
+        self._passed_on = 0
+        """Bytes of the reply that the client has."""
+        self._passed_on_digest = b""
+        """Digest of these bytes, as of the last `restart`."""
+        self._received = 0
+        """Bytes of the reply that have arrived on the present link."""
         self._hash = hashlib.sha256()
-        self._digest = b""
+        """Hash of these bytes."""
 
     @property
     def is_behind(self) -> bool:
-        return self._position < self._sent
+        """Whether the present link is still repeating bytes that the client has."""
+        return self._received < self._passed_on
 
     def restart(self) -> None:
-        if not self.is_behind:
-            self._digest = self._hash.digest()
-        self._position, self._hash = 0, hashlib.sha256()
+        """Expect the reply from its first byte again, on a new link."""
+        if not self.is_behind:  # otherwise the client has got nothing from this link, and the digest stays
+            self._passed_on_digest = self._hash.digest()
+        self._received = 0
+        self._hash = hashlib.sha256()
 
     def add(self, data: bytes) -> bytes | None:
-        """Return the bytes that are new to the client, or None if the reply has changed."""
-        known = self._sent - self._position
-        self._position += len(data)
-        if known:
-            self._hash.update(data[:known])
-            if len(data) >= known and self._hash.digest() != self._digest:
+        """Take the next bytes from the link. Return those that are new, or None if the reply has changed."""
+        repeated = self._passed_on - self._received
+        self._received += len(data)
+        if repeated:
+            self._hash.update(data[:repeated])
+            if len(data) >= repeated and self._hash.digest() != self._passed_on_digest:
                 return None
-            data = data[known:]
+            data = data[repeated:]
         self._hash.update(data)
-        self._sent += len(data)
+        self._passed_on += len(data)
         return data
 
 
 class SocketOwner(Protocol):
-    """The client to which a socket belongs."""
+    """Client to which a socket belongs."""
 
     @property
     def is_blocked(self) -> bool:
@@ -86,54 +101,66 @@ class SocketOwner(Protocol):
         """Accept or reject the new connection."""
 
     def take_input(self, data: bytes) -> bool:
-        """Look at a chunk on arrival. Return True if it is handled, so that the socket need not keep it."""
+        """Look at a chunk when it arrives. Return True if it is handled, so that the socket drops it."""
 
     def advance(self) -> None:
         """Continue, because there is new input, the input has ended, or the output has drained."""
 
     def wait_for_tick(self) -> None:
-        """Have `ClientSocket.watch_progress` called at the next tick."""
+        """Have `ClientSocket.check_progress` called at the next tick."""
 
     def on_close(self) -> None:
-        """Release what the client holds. This is called once."""
+        """Release all that the client holds. This is called exactly once."""
 
 
 class ClientSocket(asyncio.Protocol):
-    """Socket of an application."""
+    """Connection from an application to the proxy."""
 
     __slots__ = (
-        "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress", "_progress_at", "_pushes",
+        "_buffered", "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress_at", "_pushes",
         "_transport", "address", "closing", "ending", "is_half_closed", "is_local", "is_slow", "owner",
         "parser", "partial", "proxy",
     )  # fmt: skip
 
     _transport: asyncio.Transport
 
-    def __init__(self, proxy: Proxy, owner: SocketOwner) -> None:
+    def __init__(self, proxy: ProxyCore, owner: SocketOwner) -> None:
         self.proxy = proxy
         self.owner = owner
-        self.parser = Parser()
-        self.parser.trusted = False
         self.address = ""
         self.is_local = True
-        self.ending = False
-        """Whether no more requests will arrive. The connection closes after the last reply."""
-        self.is_half_closed = False
-        """Whether the client itself has ended its input. It may still read, or it may have left."""
-        self.closing = False
-        self.is_slow = False
-        """Whether the client has `OUTPUT_MAX` bytes to read."""
-        self.partial: PartialReply | None = None
+        """Whether the client is on this machine, which matters for protected mode."""
+
+        # Input.
+        self.parser = Parser()
+        self.set_trusted(False)
         self._input: deque[bytes] = deque()
+        """Chunks that are not parsed yet."""
         self._input_bytes = 0
         self._input_max = INPUT_MAX
+        """Value of `_input_bytes` at which reading stops. `check_progress` may raise it."""
         self._is_reading = True
-        self._progress = (0, 0)
-        """Unparsed and unsent bytes at their last change while the client was not read."""
+        self._buffered = (0, 0)
+        """(Unparsed bytes, unsent bytes) at the last `check_progress`."""
         self._progress_at = 0.0
+        """Time at which the client last made progress while the proxy was not reading from it."""
+
+        # Output.
         self._out: list[bytes] = []
+        """Replies and messages for the next `flush`."""
+        self.partial: PartialReply | None = None
         self._pushes: list[bytes] = []
         """Messages that wait for the end of the partial reply."""
+        self.is_slow = False
+        """Whether more than `OUTPUT_MAX` bytes are waiting for the client to read them."""
+
+        # The end of the connection.
+        self.ending = False
+        """Whether no more requests are accepted. The connection closes after the last reply."""
+        self.is_half_closed = False
+        """Whether the client itself has ended its input. TCP does not show whether it still reads."""
+        self.closing = False
+        """Whether the connection is closed, except that output may still be draining."""
 
     # -- asyncio.Protocol
 
@@ -144,10 +171,12 @@ class ClientSocket(asyncio.Protocol):
         if isinstance(peer, tuple):
             ip = ip_address(peer[0].partition("%")[0])
             self.address = f"{peer[0]}:{peer[1]}"
-            self.is_local = (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
-        else:  # a peer that has already left has no name
+            # A socket for both versions of IP shows an IPv4 client as ::ffff:127.0.0.1.
+            unmapped = getattr(ip, "ipv4_mapped", None) or ip
+            self.is_local = unmapped.is_loopback
+        else:
             self.address = "the Unix socket"
-            self.is_local = peer is not None
+            self.is_local = peer is not None  # None is a peer that has already left, perhaps a remote one
         self.owner.on_open()
 
     def data_received(self, data: bytes) -> None:
@@ -161,16 +190,14 @@ class ClientSocket(asyncio.Protocol):
         self._input_bytes += len(data)
         self.owner.advance()
         if self._input_bytes >= self._input_max and self._is_reading and not self.closing:
-            self._is_reading = False
-            self._progress_at = self.proxy.now
-            self._transport.pause_reading()
-            self.owner.wait_for_tick()
+            self._stop_reading()
         self.proxy.grew(len(data))
 
     def eof_received(self) -> bool:
         self.is_half_closed = True
         self.finish()
-        return self._transport.get_extra_info("sslcontext") is None  # TLS cannot be half-closed
+        # True keeps the connection open for the remaining replies, which asyncio cannot do with TLS.
+        return self._transport.get_extra_info("sslcontext") is None
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._end()
@@ -181,21 +208,26 @@ class ClientSocket(asyncio.Protocol):
     def resume_writing(self) -> None:
         self.is_slow = False
         self._progress_at = self.proxy.now
-        # Not at once: a transport may call this from within `write`.
+        # A transport may call this from within `write`, when the client is in the middle of `advance`.
         self.proxy.network.call_later(0, self.owner.advance)
 
     # -- requests
 
     @property
     def has_input(self) -> bool:
+        """Whether chunks are waiting to be parsed."""
         return bool(self._input)
 
     def set_trusted(self, is_trusted: bool) -> None:
-        """Allow or forbid large requests. A client that is not logged in may only send small ones."""
+        """Allow or forbid large requests. As in Redis, a client must log in before it may send them."""
         self.parser.trusted = is_trusted
 
     def parse(self) -> tuple[list[Args], bytes]:
-        """Return the next requests, and their bytes if these are exactly one chunk."""
+        """Parse chunks until one completes a request. Return the requests and their original bytes.
+
+        The bytes are empty unless the requests fill exactly one chunk. After a protocol error,
+        `parser.error` is set, and no further requests are returned.
+        """
         parser = self.parser
         if parser.error is not None:
             return [], b""
@@ -206,56 +238,73 @@ class ClientSocket(asyncio.Protocol):
             was_idle = parser.idle
             self._input_bytes -= len(chunk)
             requests = parser.feed(chunk)
-            wire = chunk if was_idle and parser.idle and parser.error is None else b""
+            if was_idle and parser.idle and parser.error is None:
+                wire = chunk
+            else:
+                wire = b""
         if self._input_bytes < INPUT_MAX:
             self._input_max = INPUT_MAX
             self._read_on()
         self.proxy.statistics.requests += len(requests)
         return requests, wire
 
+    def _stop_reading(self) -> None:
+        self._is_reading = False
+        self._progress_at = self.proxy.now
+        self._transport.pause_reading()
+        self.owner.wait_for_tick()
+
     def _read_on(self) -> None:
         if not self._is_reading:
             self._is_reading = True
             self._transport.resume_reading()
 
-    def watch_progress(self) -> None:
-        """Read more from a client that may be stuck in its send call. End it if no memory is left."""
+    def check_progress(self) -> None:
+        """Read more from a client that may be stuck in sending. Evict it if there is no memory for that.
+
+        A client can be stuck only if its replies or its blocking command hold up the queue. If it merely
+        waits for a slow leader, reading more would fill the memory without helping it.
+        """
         if self._is_reading or self.closing:
             return
-        proxy = self.proxy
-        options = proxy.options
+        now = self.proxy.now
         self.owner.wait_for_tick()
-        before = self._progress
-        self._progress = (self._input_bytes, self._transport.get_write_buffer_size())
-        if before != self._progress or not (self.is_slow or self.owner.is_blocked):
-            self._progress_at = proxy.now
-        elif proxy.now - self._progress_at < STALL_S:
-            pass
-        elif self.parser.trusted and proxy.memory + STEP_BYTES <= options.maxmemory_clients * 3 // 4:
+        before = self._buffered
+        self._buffered = (self._input_bytes, self._transport.get_write_buffer_size())
+        if self._buffered != before or not (self.is_slow or self.owner.is_blocked):
+            self._progress_at = now
+            return
+        stalled_s = now - self._progress_at
+        if stalled_s < STALL_S:
+            return
+        # Leave a quarter of the memory to other clients, and give none to a client that is not logged in.
+        allowed = self.proxy.options.maxmemory_clients * 3 // 4
+        if self.parser.trusted and self.proxy.memory + STEP_BYTES <= allowed:
             self._input_max = self._input_bytes + STEP_BYTES
             self._read_on()
-        elif proxy.now - self._progress_at > LINGER_S:
+        elif stalled_s > LINGER_S:
             self.evict()
 
     # -- replies
 
     def write(self, wire: bytes) -> None:
-        """Add a whole reply to the output."""
+        """Add a whole reply to the output. If the client has a part of a reply, this must be that reply."""
         if self.partial is None:
             self._out.append(wire)
         else:
             self.write_part(wire, is_last=True)
 
     def write_at_once(self, data: bytes) -> None:
-        """Send whole replies. No other output may be waiting."""
+        """Send whole replies without waiting for `flush`. No other output may be waiting."""
         self._transport.write(data)
-        self.proxy.grown += len(data)
+        self.proxy.grown += len(data)  # this is the path of most replies, so leave the check to the next tick
 
     def write_part(self, data: bytes, *, is_last: bool) -> None:
         """Add a part of a reply. Close the connection if it does not continue what the client has."""
-        partial = self.partial = self.partial or PartialReply()
-        new = partial.add(data)
-        if new is None or (is_last and partial.is_behind):
+        if self.partial is None:
+            self.partial = PartialReply()
+        new = self.partial.add(data)
+        if new is None or (is_last and self.partial.is_behind):
             self.give_up("a reply that it had partly received has changed")
             return
         self._out.append(new)
@@ -265,21 +314,25 @@ class ClientSocket(asyncio.Protocol):
             self._pushes = []
 
     def push(self, wire: bytes) -> None:
-        """Add a message that is no reply. It never interrupts one."""
-        (self._out if self.partial is None else self._pushes).append(wire)
+        """Add a message to the output. In the middle of a reply it would corrupt the stream, so it waits."""
+        if self.partial is None:
+            self._out.append(wire)
+        else:
+            self._pushes.append(wire)
 
     def flush(self) -> None:
+        """Send the collected output in one write."""
         if self._out:
             data = b"".join(self._out)
             self._out.clear()
             if not self.closing:
                 self._transport.write(data)
 
-    # -- the end
+    # -- the end of the connection
 
     @property
     def memory(self) -> int:
-        """Approximate bytes of its requests and replies."""
+        """Approximate bytes of the unparsed input and the unsent output."""
         unsent = self._transport.get_write_buffer_size() + sum(map(len, self._pushes))
         return self._input_bytes + self.parser.held + self.parser.overhead + unsent
 
@@ -289,25 +342,27 @@ class ClientSocket(asyncio.Protocol):
         self.owner.advance()
 
     def close(self, last: bytes = b"") -> None:
-        """Send the output and `last`, then close the connection."""
+        """Send the waiting output and `last`, then close the connection."""
         if self.closing:
             return
-        if self.partial is None:
+        if self.partial is None:  # otherwise the client would take `last` for the rest of its reply
             self._out.append(last)
         self.flush()
         self._end()
         self._transport.close()
+        # The transport now waits for the client to read, or to end TLS. The client may never do that.
         if self._transport.get_write_buffer_size() or self._transport.get_extra_info("sslcontext"):
             self.proxy.network.call_later(LINGER_S, self._transport.abort)
 
     def give_up(self, reason: str, last: bytes = b"") -> None:
-        """Close a connection that cannot continue at another leader."""
+        """Close a connection that the proxy cannot continue faithfully, and log the reason."""
         if not self.closing:
             log.info("closing %s: %s", self.address, reason)
             self.proxy.statistics.unrestored_connections += 1
             self.close(last)
 
     def evict(self) -> None:
+        """Close the connection at once and discard its output, to free its memory."""
         held = self.owner.memory
         log.warning("closing %s, which holds %d bytes: see --maxmemory-clients", self.address, held)
         self.proxy.statistics.evicted_clients += 1

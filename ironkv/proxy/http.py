@@ -12,7 +12,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector, CollectorRegistry
 
-from ironkv.proxy.proxy import Proxy
+from ironkv.proxy.core import ProxyCore
 from ironkv.system.listening import naming_port
 
 COUNTERS: Final = {
@@ -26,32 +26,34 @@ COUNTERS: Final = {
     "unknown_replies": "Requests answered with UNKNOWN by the proxy.",
     "refused_requests": "Requests answered with CLUSTERDOWN by the proxy.",
 }
-"""Help texts by field of `Statistics`."""
+"""Help text of each counter, by its field in `ProxyStatistics`."""
 
 
-class _Metrics(Collector):
-    def __init__(self, proxy: Proxy) -> None:
+class _ProxyMetrics(Collector):
+    """Collector that reads the proxy's counters and gauges at each scrape."""
+
+    def __init__(self, proxy: ProxyCore) -> None:
         self._proxy = proxy
 
     def collect(self) -> Iterator[Metric]:
         proxy = self._proxy
-        leader = self._proxy.shard.leader.current
+        leader = proxy.shard.tracker.leader
         for name, text in COUNTERS.items():
             yield CounterMetricFamily(f"ironkv_proxy_{name}", text, value=getattr(proxy.statistics, name))
         for name, text, value in (
             ("connected_clients", "Open connections of clients.", len(proxy.clients)),
             ("client_memory_bytes", "Bytes in the buffers of all clients.", proxy.memory),
             ("has_leader", "1 if the proxy knows the leader.", leader is not None),
-            ("reachable_nodes", "Nodes that answer the proxy.", len(proxy.shard.leader.nodes())),
+            ("reachable_nodes", "Nodes that answer the proxy.", len(proxy.shard.tracker.nodes())),
         ):
             yield GaugeMetricFamily(f"ironkv_proxy_{name}", text, value=float(value))
 
 
 @contextlib.asynccontextmanager
-async def http_port(proxy: Proxy, host: str, port: int) -> AsyncIterator[None]:
-    """Serve during the block. Raises OSError."""
+async def http_port(proxy: ProxyCore, host: str, port: int) -> AsyncIterator[None]:
+    """Serve the three paths during the `async with` block. Raises OSError if the port cannot be opened."""
     registry = CollectorRegistry()
-    registry.register(_Metrics(proxy))
+    registry.register(_ProxyMetrics(proxy))
     registry.register(ProcessCollector(registry=None))
 
     async def livez(request: web.Request) -> web.Response:

@@ -1,4 +1,4 @@
-"""Link: a connection to a node's client port, and the network through which the proxy makes it."""
+"""Link: a connection from the proxy to a node's client port, and the network through which it is made."""
 
 from __future__ import annotations
 
@@ -8,120 +8,134 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, cast
 
 import hiredis
 
-from ironkv.proxy.splitter import Splitter
+from ironkv.proxy.replies import PUSH
+from ironkv.resp.spans import ReplySplitter
 from ironkv.state.commands.table import Args
 
 HOLD_MAX: Final = 1 << 20
-"""Bytes of an incomplete reply from which it is passed on in parts."""
+"""Bytes of an incomplete reply from which it is passed on in parts, instead of being collected in memory."""
 COUNTED_MAX: Final = 64 << 10
-"""Maximum bytes of a chunk that is offered whole. A larger one seldom ends with a reply."""
+"""Maximum bytes of a chunk that is offered to `LinkOwner.take_chunk`. Larger ones seldom end with a reply."""
 
-Then: TypeAlias = Callable[[bytes], None]
+OnReply: TypeAlias = Callable[[bytes], None]
 """Receives the encoded reply to a request of the proxy itself."""
 
 
-class Address(NamedTuple):
-    """Client port of a node."""
+class NodeAddress(NamedTuple):
+    """Address of a node's client port."""
 
     host: str
     port: int
     node: str = ""
-    """Id of the node, if a member has named it. The node's certificate may be for the id."""
+    """Id of the node, if the address is from a list of members. Its certificate may be for this id."""
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        if ":" in self.host:
+            return f"[{self.host}]:{self.port}"
+        return f"{self.host}:{self.port}"
 
 
-class Network(Protocol):
-    """All that the proxy needs of the world."""
+class ProxyNetwork(Protocol):
+    """The proxy's only access to clocks, timers and outgoing connections. Tests supply a virtual one."""
 
     def now(self) -> float:
         """Return the time of a steady clock, in seconds."""
 
-    def call_later(self, delay_s: float, work: Callable[[], None]) -> None: ...
+    def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
+        """Call `work` after `delay_s` seconds, and never from within this call."""
 
-    def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
-        """Connect in the background. A failure is reported through `connection_lost` alone."""
+    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
+        """Connect in the background. A failure calls `connection_lost`, without `connection_made`."""
 
 
-class Receiver:
-    """Owner of a link. Its methods do nothing until they are overridden."""
+class LinkOwner:
+    """Receiver of all that arrives on a link. By default, everything is ignored."""
 
     __slots__ = ()
 
     def is_push(self, wire: bytes) -> bool:
-        """Return whether this is a message, and so no reply to a request of `Link.ask`."""
-        return wire[0] == 0x3E  # >
+        """Return whether `wire` is a message, which must not be taken for the reply to `NodeLink.ask`."""
+        return wire[0] == PUSH
 
-    def on_whole(self, data: bytes, splitter: Splitter) -> bool:
-        """Take a chunk that begins with a reply, in place of all other calls. Return False to decline."""
+    def take_chunk(self, data: bytes) -> bool:
+        """Handle a whole chunk that begins with a reply. Return False to have it split into replies.
+
+        After True, no other method is called for this chunk.
+        """
         return False
 
     def on_reply(self, wire: bytes) -> None:
-        """Handle a message, or a reply to a request of `Link.write`."""
+        """Handle a message, or the reply to a request that was sent with `NodeLink.write`."""
 
     def takes_parts(self) -> bool:
-        """Return whether the next reply may come in parts."""
+        """Return whether the next reply may be passed to `on_part` before it is complete."""
         return False
 
     def on_part(self, data: bytes, *, is_last: bool) -> None:
         """Handle a part of a large reply."""
 
     def on_chunk_end(self, size: int) -> None:
-        """Continue after all replies of a chunk of `size` bytes."""
+        """Continue, now that all replies in a chunk of `size` bytes are handled."""
 
     def on_lost(self, error: Exception | None) -> None:
-        """Handle the end of the link, unless the owner has ended it."""
+        """Handle the end of the link. `error` is None after an orderly close. `abort` does not call this."""
 
 
-_NOBODY: Final = Receiver()
+_NOBODY: Final = LinkOwner()
+"""Owner of a link that has ended. An owner may abort a link amid a chunk, and must not get the rest."""
 
 
 def encode(requests: Iterable[Args]) -> bytes:
+    """Return requests in RESP."""
     return b"".join(map(hiredis.pack_command, map(tuple, requests)))  # type: ignore[arg-type]
 
 
-class Link(asyncio.Protocol):
-    """Connection to a node. Requests may be written at once, and wait until it is made."""
+class NodeLink(asyncio.Protocol):
+    """Connection to a node. Requests can be written at once, and are sent when the connection is made."""
 
     __slots__ = (
-        "_asked", "_early", "_is_in_parts", "_is_paused", "_receiver", "_splitter", "_transport", "is_ended"
+        "_asked", "_early", "_is_in_parts", "_is_paused", "_owner", "_splitter", "_transport", "is_ended"
     )  # fmt: skip
 
-    def __init__(self, network: Network, address: Address, receiver: Receiver) -> None:
-        self._receiver = receiver
+    def __init__(self, network: ProxyNetwork, address: NodeAddress, owner: LinkOwner) -> None:
+        self._owner = owner
         self._transport: asyncio.Transport | None = None
         self._early: list[bytes] = []
-        """Requests that wait for the connection."""
-        self._splitter = Splitter()
-        self._asked: Then | None = None
-        """Callback of the open call of `ask`."""
-        self._is_in_parts = self._is_paused = False
+        """Requests that were written before the connection was made."""
+        self._splitter = ReplySplitter()
+        self._asked: OnReply | None = None
+        """Function that waits for the reply to `ask`."""
+        self._is_in_parts = False
+        """Whether the owner has got a part of the incomplete reply."""
+        self._is_paused = False
         self.is_ended = False
-        """Whether `end_requests` has half-closed it."""
+        """Whether `end_requests` has half-closed the connection."""
         network.connect(address, self)
 
     @property
     def memory(self) -> int:
-        """Bytes in its buffers."""
-        return self._splitter.held + (self._transport.get_write_buffer_size() if self._transport else 0)
+        """Bytes of the incomplete reply and of the unsent requests."""
+        if self._transport is None:
+            return self._splitter.held
+        return self._splitter.held + self._transport.get_write_buffer_size()
 
-    def ask(self, request: Args, then: Then) -> None:
-        """Send one request of the proxy itself. No other request may be in flight.
+    def ask(self, request: Args, then: OnReply) -> None:
+        """Send one request of the proxy itself, and call `then` with its reply. No other may be in flight.
 
-        There is no way to ask for several at once, because a node may refuse the first and run the others.
+        There is deliberately no way to send several, because a node may refuse the first and run the others.
         """
         self._asked = then
         self.write(encode([request]))
 
     def write(self, data: bytes) -> None:
+        """Send encoded requests, whose replies go to the owner."""
         if self._transport is None:
             self._early.append(data)
         else:
             self._transport.write(data)
 
     def end_requests(self) -> bool:
-        """Tell the node that no more requests come. Return False if the connection cannot be half-closed."""
+        """Half-close the connection. Return False if that is impossible, as it is with TLS."""
         if self._transport is None or not self._transport.can_write_eof():
             return False
         if not self.is_ended:
@@ -130,20 +144,22 @@ class Link(asyncio.Protocol):
         return True
 
     def pause(self) -> None:
+        """Stop reading, so that further replies wait at the node and under its limits."""
         if self._transport is not None and not self._is_paused:
             self._is_paused = True
             self._transport.pause_reading()
 
     def resume(self) -> None:
+        """Read again after `pause`."""
         if self._transport is not None and self._is_paused:
             self._is_paused = False
             self._transport.resume_reading()
 
     def abort(self) -> None:
-        """End the link. No callback follows."""
+        """End the link at once. The owner gets no further call."""
         transport = self._transport
         self._transport = None
-        self._receiver = _NOBODY
+        self._owner = _NOBODY
         self._asked = None
         if transport is not None:
             transport.abort()
@@ -152,51 +168,57 @@ class Link(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if self._receiver is _NOBODY:
+        if self._owner is _NOBODY:  # the link was aborted while it was connecting
             self.abort()
         elif self._early:
             self._transport.write(b"".join(self._early))
         self._early.clear()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        receiver = self._receiver
         self._transport = None
+        self._fail(exc)
+
+    def _fail(self, error: Exception | None) -> None:
+        owner = self._owner
         self.abort()
-        receiver.on_lost(exc)
+        owner.on_lost(error)
 
     def data_received(self, data: bytes) -> None:
         splitter = self._splitter
         may_be_whole = not (self._asked or splitter.is_inside) and len(data) <= COUNTED_MAX
-        if may_be_whole and self._receiver.on_whole(data, splitter):
+        if may_be_whole and self._owner.take_chunk(data):
             return
         try:
-            replies = splitter.feed(data)
+            replies = splitter.split(data)
         except ValueError:
-            receiver = self._receiver
-            self.abort()
-            receiver.on_lost(OSError("this is not the client port of a node"))
+            self._fail(OSError("this is not the client port of a node"))
             return
-        receiver = self._receiver
+        # Even if a reply makes the owner abort the link, the owner needs `on_chunk_end` to flush its output.
+        owner = self._owner
         for wire in replies:
             self._deliver(wire)
         if splitter.held and (self._is_in_parts or self._begins_parts()):
             self._is_in_parts = True
-            self._receiver.on_part(splitter.take(), is_last=False)
-        receiver.on_chunk_end(len(data))
+            self._owner.on_part(splitter.take(), is_last=False)
+        owner.on_chunk_end(len(data))
 
     def _begins_parts(self) -> bool:
+        """Return whether to pass on the incomplete reply in parts. The proxy reads some kinds only whole."""
         splitter = self._splitter
-        if splitter.held < HOLD_MAX or self._asked or splitter.first_byte in b">-+":
+        if splitter.held < HOLD_MAX or self._asked:
             return False
-        return self._receiver.takes_parts()
+        if splitter.first_byte in b">-+":  # a push, an error or a status
+            return False
+        return self._owner.takes_parts()
 
     def _deliver(self, wire: bytes) -> None:
+        """Hand over a complete reply, or the rest of one whose beginning the owner already has."""
         if self._is_in_parts:
             self._is_in_parts = False
-            self._receiver.on_part(wire, is_last=True)
-        elif self._asked and not self._receiver.is_push(wire):
+            self._owner.on_part(wire, is_last=True)
+        elif self._asked and not self._owner.is_push(wire):
             then = self._asked
             self._asked = None
             then(wire)
         else:
-            self._receiver.on_reply(wire)
+            self._owner.on_reply(wire)

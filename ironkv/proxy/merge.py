@@ -1,7 +1,9 @@
-"""Merge: makes one sequence of messages out of those that several nodes send for the same subscriptions.
+"""Merge: makes one sequence out of the messages that several nodes send for the same subscriptions.
 
-Each node sends the messages of an origin in order and without a gap. So a message
-is new if it lies behind the last one of its origin, whichever node is first with it.
+Each message has a position, which names its *origin* (the log, or the node at which it was published) and its
+place among the messages of that origin (`resp.positions`). Each node sends the messages of an origin in order
+and without a gap (`features.pubsub.subscription_links`). So the proxy needs no set of all messages that it
+has seen. A message is new exactly if it lies behind the last one of its origin, whichever node sends it.
 """
 
 from __future__ import annotations
@@ -13,95 +15,112 @@ from typing import Final, NamedTuple, TypeAlias
 from ironkv.resp.positions import EVENTS, LOG, UNNUMBERED
 
 Name: TypeAlias = tuple[bytes, bytes]
-"""A subscription: the prefix of its command, and its channel or pattern."""
+"""One subscription: (prefix of its command, which is empty, `p` or `s`; channel or pattern)."""
 Progress: TypeAlias = Mapping[int, int]
-"""Number of the last message of each origin."""
+"""Origin -> number of its last message."""
 
-_head_of: Final = re.compile(rb">[67]\r\n\$\d\r\n([ps]?)message\r\n\$(\d+)\r\n").match
+_match_head: Final = re.compile(rb">[67]\r\n\$\d\r\n([ps]?)message\r\n\$(\d+)\r\n").match
+"""Matches a message up to its channel or pattern. The groups are the prefix and the length of that name."""
+_ARRAY_HEADER_BYTES: Final = len(b">6\r\n")
 
 
-class Message(NamedTuple):
-    """A message from a feed."""
+class LinkMessage(NamedTuple):
+    """Published message as it arrives on a subscription link."""
 
     name: Name
+    """Subscription for which the node has sent it."""
     origin: int
     position: tuple[int, int]
-    """Its number and its part."""
+    """(number, part) within the origin."""
     items: bytes
-    """Its items for the client, without the last line end."""
+    """Encoded items that the client gets, without the final line end."""
 
     @staticmethod
-    def parse(wire: bytes) -> Message | None:
-        """Return the message in a push, or None for another push."""
-        head = _head_of(wire)
+    def parse(wire: bytes) -> LinkMessage | None:
+        """Return the message in one whole reply, or None if the reply is something else."""
+        head = _match_head(wire)
         if head is None:
             return None
-        items, origin, number, part = wire[4:].rsplit(b"\r\n:", 3)
-        name = wire[head.end() : head.end() + int(head[2])]
-        return Message((head[1], name), int(origin), (int(number), int(part)), items)
+        prefix, name_length = head.groups()
+        name = wire[head.end() : head.end() + int(name_length)]
+        # The position is the last three items. Searching from the end never looks into the message's text.
+        items, origin, number, part = wire[_ARRAY_HEADER_BYTES:].rsplit(b"\r\n:", 3)
+        return LinkMessage((prefix, name), int(origin), (int(number), int(part)), items)
 
     def wire(self, proto: int) -> bytes:
-        """Return it as a node sends it to an ordinary subscriber."""
-        return b"%b%d\r\n%b\r\n" % (
-            b">" if proto == 3 else b"*",
-            4 if self.name[0] == b"p" else 3,
-            self.items,
-        )
+        """Return the message as a node would send it to an ordinary subscriber with this protocol version."""
+        type_byte = b">" if proto == 3 else b"*"
+        count = 4 if self.name[0] == b"p" else 3
+        return b"%b%d\r\n%b\r\n" % (type_byte, count, self.items)
 
 
-class Merge:
-    """What one client has received."""
+class MessageMerge:
+    """Record of which messages one client has received."""
 
     __slots__ = ("_last", "covered", "since")
 
     def __init__(self) -> None:
         self.since: dict[Name, Progress] = {}
-        """Subscriptions that have begun, each with the progress behind which it has."""
+        """Subscriptions that are in effect, each with the progress after which it gets messages."""
         self.covered: dict[int, int] = {}
-        """Progress up to which no message is missing."""
+        """Progress up to which the client has missed no message."""
         self._last: dict[int, tuple[tuple[int, int], set[Name]]] = {}
-        """By origin: the position of its last message, and the subscriptions that have got that one."""
+        """Origin -> (position of the last message passed on, subscriptions for which it was passed on)."""
 
     def cover(self, progress: Progress) -> None:
-        """Note that a feed without a gap has come this far."""
+        """Record that a trusted link has delivered all messages up to this progress."""
         _advance(self.covered, progress)
 
     def covers(self, progress: Progress) -> bool:
+        """Return whether trusted links have delivered all messages up to this progress."""
         return all(number <= self.covered.get(origin, 0) for origin, number in progress.items())
 
-    def begin(self, names: Iterable[Name], progress: Iterable[Progress]) -> None:
-        """Let subscriptions begin behind the progress of each feed. Of earlier messages, each sends some."""
+    def begin(self, names: Iterable[Name], progress_of_links: Iterable[Progress]) -> None:
+        """Let subscriptions take effect after the furthest progress of any link.
+
+        The nodes have subscribed at different moments, so each has sent a different share of the earlier
+        messages. Passing those on could give the client one message and then skip the next.
+        """
         since = dict(self.covered)
-        for each in progress:
-            _advance(since, each)
+        for progress in progress_of_links:
+            _advance(since, progress)
         self.since.update(dict.fromkeys(names, since))
 
     def end(self, names: Iterable[Name]) -> None:
+        """Admit no further messages for these subscriptions."""
         for name in names:
             self.since.pop(name, None)
 
     def has_seen(self, origin: int) -> bool:
+        """Return whether the client has received any message of this origin."""
         return origin in self._last
 
-    def admit(self, message: Message) -> bool:
-        """Return whether the client must get a message now."""
+    def admit(self, message: LinkMessage) -> bool:
+        """Return whether a message is new to the client. If so, the caller must pass it on."""
         name, origin, position, _ = message
         since = self.since.get(name)
-        if since is None or origin == UNNUMBERED:  # there is only one feed while such messages occur
-            return since is not None
-        if position[0] <= since.get(LOG if origin == EVENTS else origin, 0):
+        if since is None:
+            return False
+        if origin == UNNUMBERED:  # from an old node; the proxy then has only one link, and so no duplicates
+            return True
+        # Keyspace notifications are numbered by the log's entries, and have no progress of their own.
+        numbered_by = LOG if origin == EVENTS else origin
+        if position[0] <= since.get(numbered_by, 0):
             return False
         last = self._last.get(origin)
         if last is None or position > last[0]:
-            self._last[origin] = position, {name}
-        elif position < last[0] or name in last[1]:
+            self._last[origin] = (position, {name})
+            return True
+        # A message that matches several subscriptions arrives once for each, always with the same position.
+        last_position, served = last
+        if position < last_position or name in served:
             return False
-        else:
-            last[1].add(name)
+        served.add(name)
         return True
 
 
 def _advance(progress: dict[int, int], other: Progress) -> None:
+    """Raise each number in `progress` to that in `other`."""
     for origin, number in other.items():
         if number > progress.get(origin, 0):
             progress[origin] = number

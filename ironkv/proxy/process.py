@@ -16,8 +16,8 @@ from typing import Any, Final, cast
 
 from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
 from ironkv.proxy.client_socket import ClientSocket
-from ironkv.proxy.link import Address
-from ironkv.proxy.proxy import TICK_S, Options, Proxy
+from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
+from ironkv.proxy.link import NodeAddress
 from ironkv.system import tls
 from ironkv.system.certificates import Certificates
 from ironkv.system.keepalive import keep_alive
@@ -28,17 +28,19 @@ from ironkv.system.systemd import sd_notify
 log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 5.0
+"""Maximum seconds for connecting to a node, including the TLS handshake."""
 KEEPALIVE_S: Final = 60
+"""Idle seconds after which TCP begins to probe a connection."""
 DRAIN_S: Final = 5.0
-"""Maximum seconds that a stop waits for replies in flight."""
+"""Maximum seconds that a stopping proxy waits for the replies in flight."""
 
 Contexts = tuple[ssl.SSLContext | None, ssl.SSLContext | None]
-"""TLS contexts for clients and for nodes."""
+"""(TLS context for accepting clients, TLS context for connecting to nodes). None means plain TCP."""
 
 
 @dataclass(frozen=True, slots=True)
-class Ports:
-    """Where the proxy listens, and how it speaks TLS. Port 0 is closed."""
+class ProxyPorts:
+    """Addresses on which the proxy listens, and its TLS settings. A port with the number 0 is not opened."""
 
     bind: str
     port: int
@@ -48,21 +50,22 @@ class Ports:
     http_bind: str
     http_port: int
     contexts: Callable[[], Contexts]
-    """Reads the files again. Raises TlsError."""
+    """Function that reads the certificate files anew at each call. It raises TlsError."""
     own_certificates: tuple[tls.Files, ...]
-    """Files whose change reloads the contexts."""
+    """Certificate files of the proxy itself. When one of them changes, both contexts are made anew."""
     sni: str
+    """Name that the nodes' certificates must have; empty for the host of each address."""
 
 
 class HasShards(Exception):
-    """A cluster that has shards, or has got them while the proxy was running."""
+    """Error for a cluster with shards, which the proxy cannot serve. A running proxy may meet it, too."""
 
 
-class _Sockets:
-    """The real `Network`."""
+class _SocketNetwork:
+    """`ProxyNetwork` of real sockets and the clock of the event loop."""
 
     def __init__(self, context: ssl.SSLContext | None, sni: str) -> None:
-        self.context = context
+        self._context = context
         self._sni = sni
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -73,33 +76,45 @@ class _Sockets:
     def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
         self._loop.call_later(delay_s, work)
 
+    def use_context(self, context: ssl.SSLContext | None) -> None:
+        """Make future connections with this TLS context. Open connections are not affected."""
+        self._context = context
+
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine in the background. The event loop alone would not keep its task alive."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
+    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         self.spawn(self._connect(address, protocol))
 
-    async def _connect(self, address: Address, protocol: asyncio.Protocol) -> None:
+    async def _connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         name = self._sni or address.host
-        checked = _Checked(protocol, self.context, [each for each in (name, address.node) if each])
+        accepted_names = [each for each in (name, address.node) if each]
+        check = _CertificateCheck(protocol, self._context, accepted_names)
         try:
             async with asyncio.timeout(CONNECT_S):
                 await self._loop.create_connection(
-                    lambda: checked,
+                    lambda: check,
                     address.host,
                     address.port,
-                    ssl=self.context,
-                    server_hostname=name if self.context else None,
+                    ssl=self._context,
+                    server_hostname=name if self._context else None,
                 )
         except (OSError, UnicodeError) as error:
-            # Not the error itself: a reset would look like a node that closes a client on purpose.
-            checked.connection_lost(OSError(str(getattr(error, "strerror", None) or error) or "timed out"))
+            # Report a plain OSError. A ConnectionResetError would look as if the node had closed a client on
+            # purpose (`Backend.on_lost`).
+            reason = str(getattr(error, "strerror", None) or error)
+            check.connection_lost(OSError(reason or "timed out"))
 
 
-class _Checked(asyncio.Protocol):
-    """Protocol that hands a new connection over to a link, if the certificate is that of the node."""
+class _CertificateCheck(asyncio.Protocol):
+    """Protocol that hands a new connection over to a link, if the peer's certificate has one of `names`.
+
+    The `ssl` module can check only one name, and a node's certificate may be for its host or for its id. The
+    link sends passwords as soon as it has the connection, so this check must come first.
+    """
 
     def __init__(self, link: asyncio.Protocol, context: ssl.SSLContext | None, names: list[str]) -> None:
         self._link = link
@@ -119,8 +134,8 @@ class _Checked(asyncio.Protocol):
         self._link.connection_lost(exc)
 
 
-class _Accepted(ClientSocket):
-    """A client's socket of the operating system."""
+class _TunedClientSocket(ClientSocket):
+    """Client socket on a real connection, which needs the options of `_tune`."""
 
     __slots__ = ()
 
@@ -130,6 +145,7 @@ class _Accepted(ClientSocket):
 
 
 def _tune(transport: asyncio.BaseTransport) -> None:
+    """Make a TCP connection send small writes at once, and notice a peer that has vanished."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family != socket.AF_UNIX:
         with contextlib.suppress(OSError):  # the peer has already left
@@ -137,26 +153,35 @@ def _tune(transport: asyncio.BaseTransport) -> None:
             keep_alive(sock, KEEPALIVE_S)
 
 
-async def serve(options: Options, ports: Ports) -> None:
-    """Run a proxy until SIGTERM or SIGINT. SIGHUP reloads the certificates. Raises OSError, HasShards."""
+async def serve(options: ProxyOptions, ports: ProxyPorts) -> None:
+    """Run a proxy until SIGTERM or SIGINT. SIGHUP reloads the certificates.
+
+    Raises OSError if a port cannot be opened, TlsError if a certificate cannot be loaded at the start, and
+    HasShards if the cluster has shards.
+    """
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
     of_clients, of_nodes = ports.contexts()
-    network = _Sockets(of_nodes, ports.sni)
-    proxy = Proxy(options, network)
-    proxy.on_shards = stopping.set
+    network = _SocketNetwork(of_nodes, ports.sni)
+    proxy = ProxyCore(options, network, on_shards=stopping.set)
     limits = tls.PortLimits(
         CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
     )
-    plain, encrypted = (tls.Port(lambda: ProxyClient(proxy, _Accepted).socket, limits) for _ in range(2))
 
-    def install() -> None:
-        of_clients, network.context = ports.contexts()
+    def accept() -> ClientSocket:
+        return ProxyClient(proxy, _TunedClientSocket).socket
+
+    plain = tls.Port(accept, limits)
+    encrypted = tls.Port(accept, limits)
+
+    def reload_certificates() -> None:
+        of_clients, of_nodes = ports.contexts()
+        network.use_context(of_nodes)
         network.spawn(encrypted.renew(of_clients))
 
     def on_hangup() -> None:
         try:
-            install()
+            reload_certificates()
             log.info("certificates reloaded for new connections")
         except tls.TlsError as error:
             log.error("keeping the old certificates: %s", error)
@@ -167,9 +192,10 @@ async def serve(options: Options, ports: Ports) -> None:
     async with contextlib.AsyncExitStack() as stack:
         stack.callback(proxy.stop)
         for files in ports.own_certificates:
-            certificates = Certificates(partial(tls.Files, *files), install)
+            certificates = Certificates(partial(tls.Files, *files), reload_certificates)
             certificates.watch()
             stack.callback(certificates.close)
+        # The ports for clients close first. The HTTP port stays open while the proxy drains.
         with contextlib.ExitStack() as listening:
             listening.callback(plain.close)
             listening.callback(encrypted.close)
@@ -185,17 +211,22 @@ async def serve(options: Options, ports: Ports) -> None:
             sd_notify("READY=1")
             await stopping.wait()
         sd_notify("STOPPING=1")
-        if proxy.shard.leader.has_shards:
+        if proxy.shard.tracker.has_shards:
             raise HasShards
         log.info("stopping")
-        proxy.drain()
-        ends_at = loop.time() + DRAIN_S
-        while proxy.clients and loop.time() < ends_at:  # noqa: ASYNC110
-            await asyncio.sleep(TICK_S)
+        await _drain(proxy)
+
+
+async def _drain(proxy: ProxyCore) -> None:
+    """Wait until all clients have their replies and are closed, but at most for `DRAIN_S`."""
+    proxy.drain()
+    ends_at = proxy.network.now() + DRAIN_S
+    while proxy.clients and proxy.network.now() < ends_at:  # noqa: ASYNC110
+        await asyncio.sleep(TICK_S)
 
 
 async def _listen(
-    ports: Ports, plain: tls.Port, encrypted: tls.Port, context: ssl.SSLContext | None
+    ports: ProxyPorts, plain: tls.Port, encrypted: tls.Port, context: ssl.SSLContext | None
 ) -> list[str]:
     """Open the ports for clients, and return their addresses. Raises OSError."""
     opened = []
@@ -203,9 +234,8 @@ async def _listen(
         opened += await open_port("--port", ports.bind, ports.port, lambda h: plain.open(h, ports.port, None))
     if ports.tls_port:
         listen = partial(encrypted.open, port=ports.tls_port, context=context)
-        opened += [
-            f"{each} (TLS)" for each in await open_port("--tls-port", ports.bind, ports.tls_port, listen)
-        ]
+        addresses = await open_port("--tls-port", ports.bind, ports.tls_port, listen)
+        opened += [f"{address} (TLS)" for address in addresses]
     if ports.unixsocket:
         await plain.adopt(listen_unix(ports.unixsocket, ports.unixsocketperm, "--unixsocket"), None)
         opened.append(ports.unixsocket)

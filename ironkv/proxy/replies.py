@@ -1,4 +1,8 @@
-"""Replies that the proxy recognizes, changes or makes itself."""
+"""Replies that the proxy recognizes, changes or makes itself.
+
+Throughout the package, `wire` is one whole reply in its encoded form. `resp.spans` finds where replies end.
+The proxy decodes only the few replies whose contents it needs, and leaves that to hiredis.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,11 @@ from ironkv.resp.spans import items_of
 from ironkv.state.commands.table import Command
 from ironkv.state.commands.transactions import ABORTED
 
+# The first byte of a reply gives its type.
 ERROR: Final = ord("-")
+ARRAY: Final = ord("*")
+PUSH: Final = ord(">")
+
 OK: Final = b"+OK\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 UNKNOWN: Final = errors.OutcomeUnknown(errors.UNKNOWN).wire
@@ -27,6 +35,7 @@ DENIED: Final = (
     b"with '--protected-mode no' if it is not accessible from untrusted networks.\r\n"
 )
 INVALIDATE_CHANNEL: Final = b"__redis__:invalidate"
+"""Channel on which a RESP2 client receives the invalidations of client-side caching."""
 
 _NOT_SERVED: Final = re.compile(
     rb"-(?:%b: )?(?:CLUSTERDOWN |NOTLEADER |LOADING Redis is|MOVED \d+ \S+:\d+\r|REDIRECT \S+:\d+\r"
@@ -38,18 +47,20 @@ _NOT_SERVED: Final = re.compile(
 def is_not_served(wire: bytes) -> bool:
     """Return whether a node has refused a request because it does not lead, or has no state to serve.
 
-    Where an application's script might return the same code, the text counts, too.
+    Such a request has not happened, and another node can serve it. Scripts can return any error, and
+    applications use codes such as TRYAGAIN for their own purposes. For those codes the text must match, too,
+    or the proxy would hide the application's error and try the request again.
     """
     return wire[0] == ERROR and _NOT_SERVED.match(wire) is not None
 
 
 def is_unknown(wire: bytes) -> bool:
-    """Return whether a node does not know the outcome of a write. The next leader may."""
+    """Return whether a node says that it does not know the outcome of a write. The next leader may know."""
     return wire.startswith((UNKNOWN, b"-UNKNOWN this node may differ"))
 
 
 def decode(wire: bytes) -> Any:
-    """Return the value of one whole reply. An error is returned, not raised."""
+    """Return the value of one whole reply. For an error or for invalid RESP, return an exception object."""
     reader = hiredis.Reader()
     try:
         reader.feed(wire)
@@ -59,6 +70,7 @@ def decode(wire: bytes) -> Any:
 
 
 def text_of(error: bytes) -> str:
+    """Return the beginning of an encoded error as text, for the log."""
     return error[1:200].decode(errors="replace").strip()
 
 
@@ -68,21 +80,24 @@ def refused_by_leader(refusal: bytes) -> bytes:
 
 
 def direct_only(command: Command) -> bytes:
+    """Return the error for a command that needs a direct connection to a node, such as SYNC."""
     name = command.lower_name.encode()
     return b"-ERR '%b' is not available through the proxy: connect to a node\r\n" % name
 
 
 def aborted(error: bytes) -> bytes:
+    """Return the EXECABORT reply for a transaction that has not run because of `error`."""
     return b"-%b: %b" % (ABORTED.encode(), error[1:])
 
 
 def invalidate_all(proto: int) -> bytes:
     """Return the message that makes a client drop all that it has cached."""
-    words = [b"invalidate"] if proto == 3 else [b"message", INVALIDATE_CHANNEL]
-    return encode(Push([*words, None]), proto)
+    if proto == 3:
+        return encode(Push([b"invalidate", None]), proto)
+    return encode(Push([b"message", INVALIDATE_CHANNEL, None]), proto)
 
 
-# -- one standalone master
+# -- appearing as one standalone master
 
 _INFO_FIELDS: Final = (
     (re.compile(rb"^redis_mode:cluster", re.M), b"redis_mode:standalone"),
@@ -92,10 +107,15 @@ _INFO_FIELDS: Final = (
         b"role:master\r\nconnected_slaves:0\r\n",
     ),
 )
+"""(Lines of INFO that reveal the cluster, their replacement)."""
 
 
 def as_standalone(command: Command, wire: bytes) -> bytes:
-    """Return a reply as a master without replicas would give it, so that no client goes to a node."""
+    """Return the reply to HELLO, ROLE, INFO or a command of CLUSTER as a master without replicas gives it.
+
+    Many libraries look for a cluster or for replicas in these replies, and then connect to the nodes that
+    they find. They would bypass the proxy, and lose their connections at the next failover.
+    """
     if wire[0] == ERROR or wire == QUEUED:
         return wire
     match command.name:
@@ -104,7 +124,11 @@ def as_standalone(command: Command, wire: bytes) -> bytes:
             return wire.replace(b"role\r\n$7\r\nreplica\r\n", b"role\r\n$6\r\nmaster\r\n")
         case "ROLE":
             items = items_of(wire)
-            return b"*3\r\n$6\r\nmaster\r\n%b*0\r\n" % (items[1] if len(items) == 3 else items[-1])
+            if len(items) == 3:  # master, offset, replicas
+                offset = items[1]
+            else:  # slave, host, port, state, offset
+                offset = items[-1]
+            return b"*3\r\n$6\r\nmaster\r\n%b*0\r\n" % offset
         case "INFO":
             text = wire[wire.index(b"\n") + 1 : -2]
             for field, value in _INFO_FIELDS:

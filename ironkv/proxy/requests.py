@@ -1,4 +1,8 @@
-"""Requests: how each one travels to the leader. The command table has the facts."""
+"""Requests: how the proxy must handle each command, and where a request group ends.
+
+The proxy has no list of commands of its own. It derives everything from the rows of the command table, so a
+new command needs no change here.
+"""
 
 from __future__ import annotations
 
@@ -16,36 +20,38 @@ from ironkv.state.commands.table import TABLE, WRITE, Args, Command, find
 from ironkv.state.tables.sessions import GROUP_MAX
 
 INVALID: Final = [b"GET"]
-"""A request that every node refuses, and that thereby fails an open transaction."""
+"""Request that every node refuses. The proxy sends it to fail a transaction that is open at the node."""
 REQUESTS_MAX: Final = GROUP_MAX
-"""Maximum number of requests in a run. The leader would divide a longer one, which costs a new connection."""
+"""Maximum requests in a group. The leader would refuse the rest of a longer one, which costs a new link."""
 
 
-class Way(Flag):
-    """What the proxy must do for a request. With none of these, it can simply be sent again."""
+class Handling(Flag):
+    """What the proxy must do for a request beyond passing it on."""
 
     RECORDED = auto()
-    """It may write or publish, so the log must keep its reply."""
+    """The request may write or publish, so the cluster must keep its reply."""
     OBSERVED = auto()
-    """The proxy looks at its reply."""
+    """The proxy must look at the reply, because it may change the connection state or has to be changed."""
     ALONE = auto()
-    """It is a run of its own."""
+    """The request is a group of its own, because the proxy may change it or needs its outcome to go on."""
 
 
-PLAIN: Final = Way(0)
-"""No flag. Compare it with `is`, because each operation of a `Flag` is a slow call."""
+PLAIN: Final = Handling(0)
+"""No special handling. Compare with `is`, because each operator of a `Flag` is a slow call."""
 
 
 def command_of(args: Args) -> Command | None:
-    """Return the command of a request, or None if this version would refuse it."""
+    """Return the command of a request; None if this version does not know it, or its arity is wrong."""
     try:
         return find(args)
     except CommandError:
         return None
 
 
-def _way_of(command: Command) -> Way:
-    way = Way.RECORDED if command.route is WRITE or command.publishes else PLAIN
+def _handling_of_command(command: Command) -> Handling:
+    handling = PLAIN
+    if command.route is WRITE or command.publishes:
+        handling = Handling.RECORDED
     is_alone = (
         command.not_repeated
         or command.direct_only
@@ -54,52 +60,68 @@ def _way_of(command: Command) -> Way:
         or "blocking" in command.flags
     )
     if is_alone:
-        return way | Way.OBSERVED | Way.ALONE
+        return handling | Handling.OBSERVED | Handling.ALONE
     if command.changes_connection or command.not_queued or command.shows_role:
-        return way | Way.OBSERVED
-    return way
+        return handling | Handling.OBSERVED
+    return handling
 
 
-def way_of(args: Args) -> Way:
+def handling_of(args: Args) -> Handling:
+    """Return what the proxy must do for a request."""
     if args[0] in READS:
         return PLAIN
     if args[0] in WRITES:
-        return Way.RECORDED
+        return Handling.RECORDED
     command = command_of(args)
-    if command is None:  # a newer node may know it
-        return Way.RECORDED | Way.OBSERVED
-    if command.blocks and not _may_wait(command, args):
-        return _way_of(command) & Way.RECORDED
-    return _way_of(command)
+    if command is None:  # a newer node may know the command, and it may be a write
+        return Handling.RECORDED | Handling.OBSERVED
+    if command.blocks and not _may_wait(command, args):  # for example, XREAD without BLOCK
+        return _handling_of_command(command) & Handling.RECORDED
+    return _handling_of_command(command)
 
 
-def _names(way: Way) -> frozenset[bytes]:
-    return frozenset(name for name, each in TABLE.items() if not each.subcommands and _way_of(each) == way)
+def _names_with(handling: Handling) -> frozenset[bytes]:
+    return frozenset(
+        name
+        for name, command in TABLE.items()
+        if not command.subcommands and _handling_of_command(command) == handling
+    )
 
 
-READS: Final = _names(PLAIN)
-WRITES: Final = _names(Way.RECORDED)
-"""Names of the commands whose replies pass unseen."""
+READS: Final = _names_with(PLAIN)
+"""Names of the commands that can simply be sent again, and whose replies the proxy need not look at."""
+WRITES: Final = _names_with(Handling.RECORDED)
+"""Names of the commands whose replies must be kept, and that need no other handling."""
 
 
-def extent(requests: Iterable[Args]) -> tuple[int, int, Way]:
-    """Return the size of the next run, how many of its requests are recorded, and all their ways."""
-    size = recorded = 0
-    ways = PLAIN
+def plan_group(requests: Iterable[Args]) -> tuple[int, int, Handling]:
+    """Return (size, recorded, handling) of the group that begins with the first of these requests.
+
+    `size` is the number of requests in the group. `recorded` counts them up to and including the last one
+    that may write. Reads in front of a write are recorded, too: repeated after a failover, they would see the
+    effect of that later write. `handling` is `PLAIN` if all requests are in `READS` or `WRITES`, and
+    otherwise has the flags of the other requests.
+    """
+    size = 0
+    recorded = 0
+    combined = PLAIN
     for args in islice(requests, REQUESTS_MAX):
         if args[0] in WRITES:
             recorded = size + 1
         elif args[0] not in READS:
-            way = way_of(args)
-            if Way.ALONE in way:
-                return (size, recorded, ways) if size else (1, int(Way.RECORDED in way), way)
-            recorded = size + 1 if Way.RECORDED in way else recorded
-            ways |= way
+            handling = handling_of(args)
+            if Handling.ALONE in handling and size > 0:
+                break
+            if Handling.RECORDED in handling:
+                recorded = size + 1
+            if Handling.ALONE in handling:
+                return 1, recorded, handling
+            combined |= handling
         size += 1
-    return size, recorded, ways
+    return size, recorded, combined
 
 
-# -- requests that wait
+# -- blocking requests
 
 
 def _may_wait(command: Command, args: Args) -> bool:
@@ -110,36 +132,49 @@ def _may_wait(command: Command, args: Args) -> bool:
 
 
 def with_less_time(command: Command, args: Args, waited_ms: int) -> Args:
-    """Return a blocking request, or a WAIT, with the timeout that remains."""
+    """Return a blocking request or a WAIT with its timeout reduced by `waited_ms`, but never to 0."""
     if command.blocks:
         return blocking.with_less_time(command, args, waited_ms)
-    timeout_ms = int(args[-1]) if args[-1].isdigit() and len(args[-1]) < 19 else 0
-    return [*args[:-1], b"%d" % max(timeout_ms - waited_ms, 1)] if timeout_ms else args
+    timeout = args[-1]
+    if not timeout.isdigit() or len(timeout) >= 19:  # leave an odd timeout to the node
+        return args
+    if int(timeout) == 0:  # which means for ever
+        return args
+    return [*args[:-1], b"%d" % max(int(timeout) - waited_ms, 1)]
 
 
 def last_entries_request(command: Command, args: Args) -> Args | None:
-    """Return the request for the last entry of each stream that an XREAD reads from `$`, if there is one.
+    """Return the request for the last entry of each stream that an XREAD reads from `$`; None if it has none.
 
-    At the next leader, `$` would skip what was added meanwhile. The request needs no other permission.
+    `$` means the end of the stream at the moment when the XREAD runs. Sent again after a failover, it would
+    skip the entries that were added in between. So the proxy replaces `$` by an id before it first sends the
+    XREAD. The lookup is an XREAD, too, so that the user needs no further permission.
     """
     if command.name != "XREAD":
         return None
     request = parse_read(args)
     keys = [key for key, id_ in zip(request.keys, request.ids, strict=True) if id_ == b"$"]
-    return [b"XREAD", b"STREAMS", *keys, *[b"+"] * len(keys)] if keys else None
+    if not keys:
+        return None
+    return [b"XREAD", b"STREAMS", *keys, *[b"+"] * len(keys)]
 
 
 def reads_from_end(args: Args) -> bool:
-    """Return whether a valid blocking request is an XREAD that still reads from `$`."""
+    """Return whether a valid blocking request is an XREAD that still has a `$`."""
     return last_entries_request(find(args), args) is not None
 
 
 def with_last_ids(args: Args, last_entries: bytes) -> Args:
-    """Return an XREAD with ids in place of `$`, given the reply to `last_entries_request`."""
-    streams: Any = dict(decode(last_entries) or ())
+    """Return an XREAD with ids in place of `$`, given the encoded reply to `last_entries_request`."""
+    entries_by_key: Any = dict(decode(last_entries) or ())
     request = parse_read(args)
-    ids = [
-        id_ if id_ != b"$" else streams[key][-1][0] if streams.get(key) else b"0-0"
-        for key, id_ in zip(request.keys, request.ids, strict=True)
-    ]
+    ids = []
+    for key, id_ in zip(request.keys, request.ids, strict=True):
+        if id_ != b"$":
+            ids.append(id_)
+        elif entries_by_key.get(key):
+            last_entry = entries_by_key[key][-1]
+            ids.append(last_entry[0])
+        else:  # the stream is empty or missing, so each of its entries will be new
+            ids.append(b"0-0")
     return [*args[: -len(ids)], *ids]

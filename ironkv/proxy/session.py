@@ -1,6 +1,8 @@
-"""Session: numbers the proxy's runs, so that a later leader can say what became of each (decision 32).
+"""Session: gives each request group an identity, so that a later leader can say what became of the group.
 
-The log keeps the replies of a run in one of the session's *slots*, until the next run in that slot.
+A session has many *lanes*, and each open group occupies one. The cluster keeps the replies of the newest
+group in each lane. Using a lane again therefore tells the cluster that the previous replies have arrived, and
+the proxy needs no separate acknowledgements (docs/decisions/0032-sessions.md).
 """
 
 from __future__ import annotations
@@ -11,57 +13,86 @@ from typing import Final
 
 from ironkv.state.commands.table import Args
 
-SLOTS: Final = 1 << 16
+LANES_MAX: Final = 1 << 16
+"""Maximum number of lanes that a proxy uses, and so of groups with writes that can be recorded at once."""
 RETRY_S: Final = 1.0
-"""Seconds after an attempt to open a session before the next one."""
+"""Seconds after an unanswered or refused attempt to open a session before the next one."""
 
 
 @dataclass(slots=True)
-class Run:
-    """Requests in flight that must not simply be sent again."""
+class OpenRequestGroup:
+    """Request group that was sent, and that must not simply be sent again."""
 
     count: int
-    """Number of requests, through the last one that may write."""
+    """Number of requests, up to and including the last one that may write. Later reads can be repeated."""
     session: bytes = b""
-    """Empty if the replies are not recorded. Their loss then leaves the outcome unknown."""
-    slot: int = 0
+    """Id of the session; empty if no node keeps the replies, so that their loss means UNKNOWN."""
+    lane: int = 0
     number: int = 0
+    """Number of the group within the session. Later groups have higher numbers."""
     answered: int = 0
-    """Number of requests whose replies the client has."""
+    """Number of requests whose replies the client already has."""
+
+    @property
+    def unanswered(self) -> int:
+        return self.count - self.answered
+
+    def count_replies(self, replies: int) -> bool:
+        """Record that the client has got further replies. Return whether the group is now complete."""
+        self.answered += replies
+        return self.answered >= self.count
 
     def header(self, term: int) -> Args:
-        numbers = (term, self.slot, self.number, self.count)
+        """Return the request that precedes the group, and makes the leader of `term` keep its replies.
+
+        Every other term refuses the group. Otherwise a copy that waits in the socket of a frozen leader could
+        run when that node leads again, long after the proxy has sent the same requests elsewhere.
+        """
+        numbers = (term, self.lane, self.number, self.count)
         return [b"IRONKV", b"SESSION-RUN", self.session, *(b"%d" % each for each in numbers)]
 
-    def resume(self) -> Args:
-        return [b"IRONKV", b"SESSION-RESUME", self.session, b"%d" % self.slot, b"%d" % self.number]
+    def resume_request(self) -> Args:
+        """Return the request that ends the group for good, and whose reply lists the kept replies."""
+        return [b"IRONKV", b"SESSION-RESUME", self.session, b"%d" % self.lane, b"%d" % self.number]
 
 
-class Session:
-    """The one session of a proxy. The first client that writes opens it, because that needs a login."""
+class ProxySession:
+    """Session that all clients of a proxy share.
+
+    Opening a session needs a login, and the proxy has no password of its own. So the first client that writes
+    opens the session on its link, while other writers wait.
+    """
 
     def __init__(self) -> None:
         self.id = b""
+        """Id that the leader has chosen; empty while there is no session."""
         self._opener: object = None
-        """Backend that waits for the reply to SESSION-OPEN."""
+        """Backend that waits for the reply to IRONKV SESSION-OPEN."""
         self._retry_at = 0.0
-        """Time until which clients wait for the opener."""
+        """Time at which another backend may try, even if the opener still has no reply."""
         self._refused: dict[bytes, float] = {}
-        """Time until which the clients of a user do without a session, because the leader has refused one.
+        """User -> time until which its clients write without a session, because the leader has refused one.
 
-        Other users still ask. Otherwise a user that has opened too many would leave all without a session.
+        Other users still ask. Otherwise one user that has opened too many sessions would leave all clients
+        of the proxy without one.
         """
-        self._free: list[int] = []
-        """Heap of the free slots below `_slots`."""
-        self._slots = 0
-        self._runs = 0
+        self._lanes_used = 0
+        """Number of lanes that have ever been used in this session."""
+        self._free_lanes: list[int] = []
+        """Heap of the used lanes that are free again. Reusing the lowest keeps few replies in the cluster."""
+        self._last_number = 0
+
+    # -- opening
 
     @property
     def is_opening(self) -> bool:
         return self._opener is not None
 
     def begin_opening(self, opener: object, user: bytes, now: float) -> bool:
-        """Return whether `opener` should send SESSION-OPEN now. It must then report the outcome."""
+        """Return whether `opener` should send IRONKV SESSION-OPEN now, as `user`.
+
+        If so, it must later call `opened`, `refused` or `abandon_opening`.
+        """
         if now < max(self._retry_at, self._refused.get(user, 0.0)):
             return False
         self._opener = opener
@@ -69,39 +100,50 @@ class Session:
         return True
 
     def abandon_opening(self, opener: object) -> None:
-        """Let another client try at once, if `opener` was the one that tried."""
+        """Let another backend try at once, if `opener` is the one that was trying."""
         if self._opener is opener:
-            self._opener = None
-            self._retry_at = 0.0
+            self._stop_opening()
 
     def refused(self, user: bytes, now: float) -> None:
-        self._opener = None
-        self._retry_at = 0.0
+        """Record that the leader has refused to open a session for this user."""
+        self._stop_opening()
         self._refused[user] = now + RETRY_S
 
+    def _stop_opening(self) -> None:
+        self._opener = None
+        self._retry_at = 0.0
+
     def opened(self, id_: bytes) -> None:
+        """Use a new session, unless another backend was faster. An unused session expires by itself."""
         self._opener = None
         if not self.id:
             self.id = id_
-            self._free = []
-            self._slots = 0
+            self._free_lanes = []
+            self._lanes_used = 0
 
     def expired(self, id_: bytes) -> None:
+        """Forget a session that the cluster no longer has, unless it was replaced already."""
         if self.id == id_:
             self.id = b""
             self._retry_at = 0.0
 
-    def begin(self, count: int) -> Run:
-        """Return a new run. Without a session, it is not recorded."""
-        if not self.id or (self._slots == SLOTS and not self._free):
-            return Run(count)
-        if not self._free:
-            self._free.append(self._slots)
-            self._slots += 1
-        self._runs += 1
-        return Run(count, self.id, heappop(self._free), self._runs)
+    # -- request groups
 
-    def end(self, run: Run) -> None:
-        """Free the slot of a run whose replies are known, or no longer wanted."""
-        if run.session and run.session == self.id:
-            heappush(self._free, run.slot)
+    def begin_group(self, count: int) -> OpenRequestGroup:
+        """Return a new group of `count` requests. Without a session or a free lane, it is not recorded."""
+        if not self.id:
+            return OpenRequestGroup(count)
+        if self._free_lanes:
+            lane = heappop(self._free_lanes)
+        elif self._lanes_used < LANES_MAX:
+            lane = self._lanes_used
+            self._lanes_used += 1
+        else:
+            return OpenRequestGroup(count)
+        self._last_number += 1
+        return OpenRequestGroup(count, self.id, lane, self._last_number)
+
+    def end_group(self, group: OpenRequestGroup) -> None:
+        """Free the lane of a group whose replies have arrived, or are no longer wanted."""
+        if group.session and group.session == self.id:
+            heappush(self._free_lanes, group.lane)

@@ -1,33 +1,122 @@
-"""Spans of encoded replies: splits replies without decoding them."""
+"""Spans of encoded replies: finds where each reply ends, without decoding it.
+
+The proxy and a forwarding node pass replies on unchanged. Decoding and encoding them again would cost time,
+and would lose details such as the format of a double or the difference between a set and an array.
+"""
 
 from __future__ import annotations
 
+from typing import Final
+
+_STRINGS: Final = frozenset(b"$=!")
+"""First bytes of the types whose header gives a length: bulk strings, verbatim strings and bulk errors."""
+_ITEMS_PER_ELEMENT: Final = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2, ord("|"): 2}
+"""First byte of an aggregate -> items for each element that its header counts. A map counts pairs."""
+_ATTRIBUTE: Final = ord("|")
+
+
+def _skip(data: bytes, at: int, left: int) -> tuple[int, int]:
+    """Skip `left` items from the index `at` on. Return the new index, and the number of items still to skip.
+
+    A single counter is enough for any nesting, because an aggregate simply adds its items to those that are
+    left. If items are left in the end, `data` lacks the first line of the next one. The returned index lies
+    beyond `data` if `data` ends within a string. Raises ValueError if a length is not a number.
+    """
+    while left:
+        line_end = data.find(b"\n", at)
+        if line_end < 0:
+            break
+        kind = data[at]
+        left -= 1
+        if kind in _STRINGS:
+            length = int(data[at + 1 : line_end])
+            if length >= 0:  # -1 is the null of RESP2
+                line_end += length + 2
+        elif kind in _ITEMS_PER_ELEMENT:
+            left += _ITEMS_PER_ELEMENT[kind] * max(int(data[at + 1 : line_end]), 0)
+            if kind == _ATTRIBUTE:  # the reply that it describes is still to come
+                left += 1
+        at = line_end + 1
+    return at, left
+
 
 def items_of(array: bytes) -> list[bytes]:
-    """Return the encoded items of an encoded array."""
-    head = array.index(b"\r\n")
-    at = head + 2
+    """Return the encoded items of an encoded array; none for a null array.
+
+    Raises ValueError if the array is cut short, unless the cut lies within its very last string.
+    """
+    header_end = array.index(b"\r\n")
+    start = header_end + 2
     items = []
-    for _ in range(int(array[1:head])):
-        end = _end(array, at)
-        items.append(array[at:end])
-        at = end
+    for _ in range(int(array[1:header_end])):
+        end, missing = _skip(array, start, 1)
+        if missing:
+            raise ValueError("the array is incomplete")
+        items.append(array[start:end])
+        start = end
     return items
 
 
-def _end(data: bytes, at: int) -> int:
-    """Return the index after the reply that begins at `at`."""
-    left = 1
-    while left:
-        stop = data.index(b"\r\n", at)
-        kind = data[at : at + 1]
-        text = data[at + 1 : stop]
-        at = stop + 2
-        left = left - 1
-        if kind in (b"*", b"~", b">"):
-            left += max(int(text), 0)
-        elif kind == b"%":
-            left += 2 * int(text)
-        elif kind in (b"$", b"=") and int(text) >= 0:
-            at += int(text) + 2
-    return at
+class ReplySplitter:
+    """Splitter of one connection's stream of bytes into encoded replies, however the stream is divided."""
+
+    __slots__ = ("_items_left", "_line", "_pieces", "_string_left", "held", "is_inside")
+
+    def __init__(self) -> None:
+        self.is_inside = False
+        """Whether a reply has begun and is still incomplete."""
+        self.held = 0
+        """Bytes of the incomplete reply that `take` would return."""
+        self._pieces: list[bytes] = []
+        """These bytes. They are joined only once, so that a large reply does not take quadratic time."""
+        self._line = b""
+        """Beginning of a line whose end has not arrived. It is read again with the next chunk."""
+        self._items_left = 0
+        """Number of items of the incomplete reply whose first line is still to come."""
+        self._string_left = 0
+        """Bytes that are still missing from the current string."""
+
+    def split(self, data: bytes) -> list[bytes]:
+        """Take the next chunk, and return the replies that it completes. Raises ValueError unless RESP."""
+        if self._line:
+            data = self._line + data
+            self._line = b""
+        replies = []
+        size = len(data)
+        start = 0
+        at = self._string_left
+        left = self._items_left
+        while start < size:
+            if not self.is_inside:
+                self.is_inside = True
+                left = 1
+            at, left = _skip(data, at, left)
+            if left or at > size:
+                break
+            reply = data[start:at]
+            if self._pieces:
+                reply = self.take() + reply
+            replies.append(reply)
+            self.is_inside = False
+            start = at
+        if at < size:  # the chunk ends within a line
+            self._line = data[at:]
+            size = at
+        self._items_left = left
+        self._string_left = at - size
+        if start < size:
+            self._pieces.append(data[start:size])
+            self.held += size - start
+        return replies
+
+    @property
+    def first_byte(self) -> bytes:
+        """First byte of what `take` would return. `held` must not be 0."""
+        return self._pieces[0][:1]
+
+    def take(self) -> bytes:
+        """Remove and return what has arrived of the incomplete reply. `split` will return only the rest."""
+        pieces = self._pieces
+        self._pieces = []
+        self.held = 0
+        return b"".join(pieces)

@@ -833,7 +833,7 @@ PLANTS: Final = (
     Plant(
         "the proxy sends a write again although its reply was kept",
         "proxy/backend.py",
-        "on_kept(decode(wire)[run.answered :])",
+        "on_kept(decode(wire)[group.answered :])",
         "on_kept([])",
         ("tests/proxy/test_failover.py", WHOLE),
     ),

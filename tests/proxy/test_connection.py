@@ -230,7 +230,9 @@ def test_it_is_one_standalone_master(make_cluster: Maker) -> None:
 
 
 @pytest.mark.parametrize("requests", [["MULTI", "GET k", "EXEC"], ["SET a 1", "GET k", "SET b 1"]])
-def test_reads_of_a_recorded_run_are_tracked(cluster: Cluster, app: Application, requests: list[str]) -> None:
+def test_reads_of_a_recorded_group_are_tracked(
+    cluster: Cluster, app: Application, requests: list[str]
+) -> None:
     app.ask("HELLO 3", "SET k 1", "CLIENT TRACKING ON")
     assert len(app.ask(*requests)) == len(requests)
     cluster.leader().client().ask("SET k 2")

@@ -184,7 +184,7 @@ def test_a_single_node_may_restart(make_cluster: Maker) -> None:
     assert app.ask("GET n") == [b"2"]
 
 
-def test_a_leader_that_interrupts_a_run_does_not_close_the_client(
+def test_a_leader_that_interrupts_a_request_group_does_not_close_the_client(
     cluster: Cluster, proxy: VirtualProxy, app: Application
 ) -> None:
     app.send("BLPOP list 0")

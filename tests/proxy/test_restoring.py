@@ -125,7 +125,7 @@ def test_a_limited_request_of_the_proxy_fails_no_transaction(cluster: Cluster, a
     assert soon(app, cluster, "INCR n", "EXEC") == [b"QUEUED", [1]]
 
 
-def test_a_run_is_resumed_under_a_tight_limit(
+def test_a_request_group_is_resumed_under_a_tight_limit(
     cluster: Cluster, proxy: VirtualProxy, app: Application
 ) -> None:
     app.ask("ACL SETUSER ann on >secret ~* +@all", "AUTH ann secret")
@@ -195,7 +195,7 @@ def test_a_receiver_of_invalidations_does_not_stay_without_a_link(cluster: Clust
 # -- subscribers
 
 
-def feed_count(cluster: Cluster) -> int:
+def subscription_link_count(cluster: Cluster) -> int:
     clients = [client for node in cluster.nodes.values() for client in node.server.clients.by_id.values()]
     return sum(client.state(SubscriptionLinkState) is not None for client in clients)
 
@@ -220,17 +220,17 @@ def test_many_subscriptions_are_restored(cluster: Cluster, proxy: VirtualProxy, 
     assert len(soon(app, cluster, " ".join(["SUBSCRIBE", *names]))) == 1000
     proxy.fail_over()
     assert soon(app, cluster, "PING") == [[b"pong", b""]]
-    assert feed_count(cluster) == 2
+    assert subscription_link_count(cluster) == 2
 
 
-def test_subscriptions_of_several_users_get_new_feeds(
+def test_subscriptions_of_several_users_get_new_links(
     cluster: Cluster, proxy: VirtualProxy, app: Application
 ) -> None:
     app.ask("ACL SETUSER ann on >p &a +subscribe", "ACL SETUSER bob on >p &b +subscribe")
     app.ask("HELLO 3 AUTH ann p", "SUBSCRIBE a", "AUTH bob p", "SUBSCRIBE b")
     proxy.fail_over()
     cluster.advance(1500)
-    assert feed_count(cluster) == 2
+    assert subscription_link_count(cluster) == 2
     assert proxy.client().ask("PUBLISH a x", "PUBLISH b y") == [1, 1]
     assert [message[-1] for message in app.take()] == [b"x", b"y"]
 

@@ -8,19 +8,19 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
-from ironkv.proxy import feeds, link
+from ironkv.proxy import link, subscription_links
 from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
-# node2 leads, so a subscriber's feeds are at node2 and node1.
+# node2 leads, so a subscriber's links are at node2 and node1.
 
 
 def texts(app: Application) -> list[Any]:
     return [message[-1] for message in app.take()]
 
 
-def feeds_at(cluster: Cluster) -> list[str]:
+def links_at(cluster: Cluster) -> list[str]:
     nodes = sorted(cluster.nodes.items())
     return [
         name
@@ -53,7 +53,7 @@ def test_bytes_are_those_of_a_node(proxy: VirtualProxy, app: Application, proto:
         publisher.raw(encode(["PUBLISH", "a", "x\r\n:1\r\n:2"]) + encode(["SPUBLISH", "a", ""]))
     assert b"smessage" in app.received
     assert app.received == direct.transport.sent
-    assert feeds_at(proxy.cluster) == []
+    assert links_at(proxy.cluster) == []
 
 
 def test_write_does_not_overtake_an_earlier_subscribe(proxy: VirtualProxy, app: Application) -> None:
@@ -97,11 +97,11 @@ def test_every_node_dies_in_turn(proxy: VirtualProxy, app: Application) -> None:
         cluster.boot(victim)
         notify(cluster, victim)
         cluster.advance(500)
-    assert len(feeds_at(cluster)) == 2
+    assert len(links_at(cluster)) == 2
     assert app.ask("PING") == [[b"pong", b""]]
 
 
-def test_new_feed_waits_for_the_messages_that_a_lagging_one_owes(
+def test_new_link_waits_for_the_messages_that_a_lagging_one_owes(
     proxy: VirtualProxy, app: Application
 ) -> None:
     cluster = proxy.cluster
@@ -112,7 +112,7 @@ def test_new_feed_waits_for_the_messages_that_a_lagging_one_owes(
     publisher.ask("PUBLISH a 1")
     proxy.kill("node2")
     cluster.settle()
-    assert feeds_at(cluster) == ["node1", "node3"]
+    assert links_at(cluster) == ["node1", "node3"]
     publisher.ask("PUBLISH a 2")
     assert texts(app) == []
     cluster.heal()
@@ -123,7 +123,7 @@ def test_new_feed_waits_for_the_messages_that_a_lagging_one_owes(
 
 
 @pytest.mark.parametrize("reached", ["node1", "node2"])
-def test_publishers_node_dies_having_reached_one_feed(
+def test_publishers_node_dies_having_reached_one_link(
     proxy: VirtualProxy, app: Application, reached: str
 ) -> None:
     cluster = proxy.cluster
@@ -136,7 +136,7 @@ def test_publishers_node_dies_having_reached_one_feed(
     assert (texts(app), app.is_closed) == ([b"last"], False)
 
 
-def test_message_that_has_reached_no_feed_closes_only_earlier_subscribers(
+def test_message_that_has_reached_no_link_closes_only_earlier_subscribers(
     proxy: VirtualProxy, app: Application
 ) -> None:
     cluster = proxy.cluster
@@ -166,7 +166,7 @@ def test_stall_of_the_proxy_does_not_make_a_lost_message_seem_older_than_the_sub
     proxy.mute("node2")
     cluster.nodes["node2"].client().ask("PUBLISH a lost")
     with monkeypatch.context() as patch:
-        patch.setattr("ironkv.proxy.proxy.STEP_MAX_S", 0.0)  # `Proxy.now` does not count a stall
+        patch.setattr("ironkv.proxy.core.STEP_MAX_S", 0.0)  # `ProxyCore.now` does not count a stall
         cluster.advance(600)
     proxy.kill("node2")
     cluster.heal(lose=True)
@@ -177,12 +177,12 @@ def test_stall_of_the_proxy_does_not_make_a_lost_message_seem_older_than_the_sub
 
 def test_node_never_overstates_the_age_of_a_message(cluster: Cluster) -> None:
     publisher = cluster.nodes["node2"].client()
-    feed = cluster.nodes["node3"].client()
-    feed.ask("HELLO 3")
+    client = cluster.nodes["node3"].client()
+    client.ask("HELLO 3")
     for _ in range(10):
         publisher.ask("PUBLISH a x")
         cluster.advance(17)
-        (progress,) = feed.ask("IRONKV FEED")
+        (progress,) = client.ask("IRONKV FEED")
         assert max(age_ms for _, _, age_ms in progress) <= 17
 
 
@@ -210,7 +210,7 @@ def test_messages_in_flight_precede_the_end_of_their_subscription(
     assert texts(app) == [b"1", b"2", b"3", 1]
 
 
-def test_missed_messages_close_the_client_only_if_both_feeds_lack_them(
+def test_missed_messages_close_the_client_only_if_both_links_lack_them(
     proxy: VirtualProxy, app: Application
 ) -> None:
     cluster = proxy.cluster
@@ -238,7 +238,7 @@ def test_snapshot_that_jumps_over_messages(make_cluster: Maker) -> None:
     app.ask("SUBSCRIBE a")
     cluster.nodes["node1"].keyspace.report_new_state(Cause.SNAPSHOT)
     cluster.settle()
-    assert feeds_at(cluster) == ["node2", "node3"]
+    assert links_at(cluster) == ["node2", "node3"]
     for name in ("node2", "node3"):
         cluster.nodes[name].keyspace.report_new_state(Cause.SNAPSHOT)
     cluster.settle()
@@ -270,11 +270,11 @@ def test_hanging_node_delays_a_subscription_which_counts_only_then(
     assert app.take() == [[b"subscribe", b"a", 1], [b"pong", b""]]
     cluster.nodes["node1"].resume()
     cluster.advance(100)
-    assert (counts(cluster), feeds_at(cluster)) == ({1}, ["node2", "node3"])
+    assert (counts(cluster), links_at(cluster)) == ({1}, ["node2", "node3"])
     app.ask("UNSUBSCRIBE")
     assert counts(cluster) == {0}
     cluster.advance(6000)
-    assert feeds_at(cluster) == []
+    assert links_at(cluster) == []
 
 
 def test_leader_dies_during_a_subscription(proxy: VirtualProxy, app: Application) -> None:
@@ -285,18 +285,18 @@ def test_leader_dies_during_a_subscription(proxy: VirtualProxy, app: Application
     assert texts(app) == [1, 2, b"x"]
 
 
-def test_feeds_follow_the_leader_and_leave_an_isolated_node(proxy: VirtualProxy, app: Application) -> None:
+def test_links_follow_the_leader_and_leave_an_isolated_node(proxy: VirtualProxy, app: Application) -> None:
     cluster = proxy.cluster
     app.ask("SUBSCRIBE a")
     cluster.elect("node3")
     cluster.advance(1200)
-    other, leader = feeds_at(cluster)
+    other, leader = links_at(cluster)
     assert leader == "node3"
     cluster.isolate(other)
     proxy.client().ask("PUBLISH a 1")
     cluster.advance(16_000)
-    assert other not in feeds_at(cluster)
-    assert (texts(app), len(feeds_at(cluster))) == ([b"1"], 2)
+    assert other not in links_at(cluster)
+    assert (texts(app), len(links_at(cluster))) == ([b"1"], 2)
 
 
 def test_notifications_of_one_node_arrive_until_it_dies(proxy: VirtualProxy, app: Application) -> None:
@@ -329,11 +329,11 @@ def test_channel_permissions(proxy: VirtualProxy, app: Application) -> None:
     assert (texts(app), app.is_closed) == ([], True)
 
 
-def test_feed_leaves_a_node_that_is_removed(proxy: VirtualProxy, app: Application) -> None:
+def test_link_leaves_a_node_that_is_removed(proxy: VirtualProxy, app: Application) -> None:
     app.ask("SUBSCRIBE a")
     proxy.cluster.leader().client().send("RAFT REMOVE node1")
     proxy.cluster.advance(2_000)
-    assert feeds_at(proxy.cluster) == ["node2", "node3"]
+    assert links_at(proxy.cluster) == ["node2", "node3"]
     proxy.client().ask("PUBLISH a m")
     assert texts(app) == [b"m"]
 
@@ -341,14 +341,14 @@ def test_feed_leaves_a_node_that_is_removed(proxy: VirtualProxy, app: Applicatio
 def test_subscriber_that_does_not_read_is_closed(
     proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(feeds, "UNSENT_MAX", 1 << 20)
+    monkeypatch.setattr(subscription_links, "UNSENT_MAX", 1 << 20)
     app.ask("SUBSCRIBE a")
     app.end.pause_reading()
     proxy.cluster.leader().client().ask(*[f"PUBLISH a {'x' * 100_000}"] * 15)
     assert not proxy.proxy.clients
 
 
-def test_cluster_with_an_older_node_has_one_feed(make_cluster: Maker) -> None:
+def test_cluster_with_an_older_node_has_one_link(make_cluster: Maker) -> None:
     cluster = make_cluster()
     cluster.levels["node3"] = 2
     cluster.boot().elect("node2")
@@ -357,6 +357,6 @@ def test_cluster_with_an_older_node_has_one_feed(make_cluster: Maker) -> None:
     app.ask("SUBSCRIBE a")
     cluster.nodes["node3"].links.feature_levels.clear()  # so that it sends no numbers
     cluster.nodes["node3"].client().ask("PUBLISH a x", "PUBLISH a x")
-    assert (texts(app), feeds_at(cluster)) == ([b"x", b"x"], ["node2"])
+    assert (texts(app), links_at(cluster)) == ([b"x", b"x"], ["node2"])
     proxy.fail_over()
     assert app.is_closed

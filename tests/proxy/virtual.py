@@ -10,8 +10,8 @@ import hiredis
 
 from ironkv.admin.client.connection import encode
 from ironkv.proxy.client import ProxyClient
-from ironkv.proxy.link import Address
-from ironkv.proxy.proxy import Options, Proxy
+from ironkv.proxy.core import ProxyCore, ProxyOptions
+from ironkv.proxy.link import NodeAddress
 from ironkv.server.connection import Connection
 from tests.node.virtual import Cluster, Error, VirtualNode
 from tests.proxy.sockets import End, joined
@@ -36,7 +36,7 @@ class VirtualProxy:
         """Nodes from which nothing reaches the proxy."""
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
-        self.proxy = Proxy(Options((Address("10.0.0.1", seed),), **options), self)
+        self.proxy = ProxyCore(ProxyOptions((NodeAddress("10.0.0.1", seed),), **options), self)
         self.proxy.start()
         cluster.advance(300)
 
@@ -51,7 +51,7 @@ class VirtualProxy:
     def post(self, work: Callable[[], None]) -> None:
         self.cluster.at(0, work)
 
-    def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
+    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         self.post(lambda: self._connect(address.port, protocol))
 
     def _connect(self, port: int, protocol: asyncio.Protocol) -> None:

@@ -25,8 +25,8 @@ from ironkv.config.settings import MemberSettings, Settings
 from ironkv.errors import Fault
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.node.join import join
-from ironkv.proxy.link import Address
-from ironkv.proxy.process import _Sockets
+from ironkv.proxy.link import NodeAddress
+from ironkv.proxy.process import _SocketNetwork
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.secret import BINDING_LEVEL
 from ironkv.replication.peers.shard_links import ShardLinks
@@ -302,7 +302,7 @@ async def by_proxy(authority: Authority, port: int) -> None:
         def connection_lost(self, exc: Exception | None) -> None:
             ended.set()
 
-    _Sockets(tls_context(authority.file), "").connect(Address(HOST, port, "node2"), Login())
+    _SocketNetwork(tls_context(authority.file), "").connect(NodeAddress(HOST, port, "node2"), Login())
     await ended.wait()
 
 

@@ -117,11 +117,11 @@ CONSTANTS: Final[Table] = {
     "features.sessions.sessions.SESSIONS_MAX": (0, 1, 2, 5),
     "features.forwarding.own_session.WITHOUT_MS": (1.0, 100.0),
     # the proxy
-    "proxy.proxy.SUBSCRIBING_MAX_S": (0.0, 0.02),
-    "proxy.feeds.UNSENT_MAX": (0, 100),
-    "proxy.feeds.CHECK_S": (0.05,),
-    "proxy.feeds.SILENT_S": (0.03, 0.2),
-    "proxy.feeds.ASK_EVERY_S": (0.2, 1.0),
+    "proxy.core.SUBSCRIBING_MAX_S": (0.0, 0.02),
+    "proxy.subscription_links.UNSENT_MAX": (0, 100),
+    "proxy.subscription_links.CHECK_S": (0.05,),
+    "proxy.subscription_links.SILENT_S": (0.03, 0.2),
+    "proxy.subscription_links.ASK_EVERY_S": (0.2, 1.0),
     "proxy.restoring.PIECE_BYTES": (7, 100),
     "features.restoration.PIECES_PER_TURN": (1,),
     "proxy.backend.PAUSE_MAX_S": (0.0, 0.02),
@@ -257,6 +257,8 @@ class Knobs:
 
 FIRST_NAMES: Final = {
     "features.pubsub.subscriber_counts.": "features.pubsub.census.",
+    "proxy.core.": "proxy.proxy.",
+    "proxy.subscription_links.": "proxy.feeds.",
     "state.commands.bulk.BULK_MIN": "commands.bulk.RUN_MIN",
     "features.shards.monitor.": "features.shards.watch.",
     "state.tables.sessions.GROUP_MAX": "keyspace.tables.sessions.RUN_MAX",

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.proxy.client import ProxyClient
-from ironkv.proxy.link import Address
+from ironkv.proxy.link import NodeAddress
 from ironkv.server.client import Client
 from tests.node.marks import MARK, watch_marks
 from tests.node.virtual import Error
@@ -133,7 +133,7 @@ class MarkedRequest(asyncio.Protocol):
             self._node = chance.choice([*running, *cluster.leaders()])
             assert self._node.core is not None
             self._since = self._node.core.term
-            proxies.connect(Address("10.0.0.1", FIRST_PORT + cluster.names.index(self._node.name)), self)
+            proxies.connect(NodeAddress("10.0.0.1", FIRST_PORT + cluster.names.index(self._node.name)), self)
 
     def __str__(self) -> str:
         way = "the proxy" if self._node is None else self._node.name

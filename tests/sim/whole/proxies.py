@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.proxy.client import ProxyClient
-from ironkv.proxy.link import Address
-from ironkv.proxy.proxy import Options, Proxy
+from ironkv.proxy.core import ProxyCore, ProxyOptions
+from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.replies import is_not_served
 from ironkv.server.connection import Connection
 from ironkv.state.commands.table import TABLE
@@ -59,8 +59,8 @@ class Proxies:
         )
         self._ends: list[tuple[Computer, End]] = []
         self._muted: set[Computer] = set()
-        nodes = tuple(Address("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
-        self.proxy = Proxy(Options(nodes, self.timeout_s), self)
+        nodes = tuple(NodeAddress("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
+        self.proxy = ProxyCore(ProxyOptions(nodes, self.timeout_s), self)
         self._terms = [0]
         """Terms of the leaders that the proxy has followed, in order; 0 for none."""
         self.applications = [Application(self, number) for number in range(APPLICATIONS)]
@@ -87,7 +87,7 @@ class Proxies:
     def check_refusal(self, who: str, since: int) -> None:
         """Check that the proxy may refuse a request that was sent when `note_term` returned `since`."""
         shard = self.proxy.shard
-        check_refusal(who, {*self._terms[since:]} - {0}, shard.term, shard.leader.transferred_terms())
+        check_refusal(who, {*self._terms[since:]} - {0}, shard.term, shard.tracker.transferred_terms())
 
     def start(self) -> None:
         self.proxy.start()
@@ -118,7 +118,7 @@ class Proxies:
     def piece(self) -> int:
         return self.chance.randrange(1, 60) if self.chance.random() < 0.2 else 1 << 18
 
-    def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
+    def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         self.note_term()  # no request reaches a leader without a new connection
         computer = self.cluster.computers[self.cluster.names[(address.port - FIRST_PORT) % 100]]
         self.post(lambda: self._connect(computer, protocol))

@@ -188,7 +188,7 @@ class Listener(SequentialClient):
         self._got = set()
 
     def check(self) -> None:
-        # If only a new feed has a dead node's last messages, an end waits until the proxy gives up.
+        # If only a new link has a dead node's last messages, an end waits until the proxy gives up.
         may_wait = self._ends and self.proxies.publisher.at_nodes
         must(may_wait or not self.is_waiting, "the listener gets no confirmation after the storm")
         for key, each in self.subscriptions.items():

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ironkv.proxy.splitter import Splitter
+import pytest
+
+from ironkv.resp.spans import ReplySplitter, items_of
 
 REPLIES = [
     b"+OK\r\n", b"$-1\r\n", b"*-1\r\n", b"*0\r\n", b"$0\r\n\r\n", b"$6\r\n\r\n*2\r\n\r\n", b"_\r\n",
@@ -14,17 +16,15 @@ STREAM = b"".join(REPLIES)
 
 def test_any_division() -> None:
     for size in range(1, len(STREAM) + 1):
-        splitter = Splitter()
+        splitter = ReplySplitter()
         chunks = (STREAM[at : at + size] for at in range(0, len(STREAM), size))
-        assert [reply for chunk in chunks for reply in splitter.feed(chunk)] == REPLIES
+        assert [reply for chunk in chunks for reply in splitter.split(chunk)] == REPLIES
         assert not splitter.is_inside
 
 
-def test_only_whole_plain_replies_are_counted() -> None:
-    splitter = Splitter()
-    for first in range(9):
-        ends = {len(b"".join(REPLIES[first:last])): last - first for last in range(first + 1, 10)}
-        data = b"".join(REPLIES[first:9])
-        for size in range(1, len(data) + 1):
-            assert splitter.count(data[:size]) == ends.get(size, 0)
-    assert splitter.count(b":1\r\n-ERR no\r\n") == splitter.count(b":1\r\n>1\r\n:1\r\n") == 0
+def test_items_of_an_array() -> None:
+    array = b"*%d\r\n%b" % (len(REPLIES), STREAM)
+    assert items_of(array) == REPLIES
+    assert items_of(b"*-1\r\n") == []
+    with pytest.raises(ValueError, match="incomplete"):
+        items_of(array[:-1])

@@ -1,0 +1,274 @@
+"""Core: what all clients of a proxy share, namely the options, the shard, the clock and the bound on memory.
+
+Clients have no timers for their deadlines and retries. A client that has to wait asks for the next *tick*,
+and then looks again at what it can do. So nothing has to be cancelled when a wait ends for another reason.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final, Protocol
+
+from ironkv.errors import NO_PROXY
+from ironkv.proxy.link import NodeAddress, ProxyNetwork
+from ironkv.proxy.shard import ProxyShard
+
+log = logging.getLogger(__name__)
+
+TICK_S: Final = 0.025
+"""Seconds between two ticks."""
+STEP_MAX_S: Final = 0.25
+"""Maximum seconds by which one tick advances `ProxyCore.now`.
+
+If the proxy itself was paused, that time must not count against the nodes. Otherwise the proxy would wake up,
+find that the leader has been silent for too long, and fail requests whose replies are waiting in its sockets.
+"""
+IDLE_PER_TICK: Final = 50
+"""Maximum idle clients that reconnect in one tick, so that they do not delay the clients with requests."""
+IDLE_DELAY_S: Final = 0.5
+"""Seconds after a change of leader before idle clients begin to reconnect, for the same reason."""
+SUBSCRIBING_MAX_S: Final = 3.0
+"""Maximum seconds under one leader for which a SUBSCRIBE delays the writes of other clients."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProxyOptions:
+    """Options of `ironkv proxy`, except those for its ports (docs/reference/command-line.md)."""
+
+    nodes: tuple[NodeAddress, ...]
+    failover_timeout_s: float = 10.0
+    maxclients: int = 10_000
+    maxmemory_clients: int = 512 << 20
+    protected_mode: bool = True
+
+
+@dataclass(slots=True)
+class ProxyStatistics:
+    """Counters since the start. Each field is the name of a metric, which `proxy.http.COUNTERS` describes."""
+
+    connections: int = 0
+    rejected_connections: int = 0
+    evicted_clients: int = 0
+    requests: int = 0
+    leader_changes: int = 0
+    resumed_runs: int = 0
+    unknown_replies: int = 0
+    refused_requests: int = 0
+    unrestored_connections: int = 0
+
+
+class ServedClient(Protocol):
+    """What the core and other clients need of a `proxy.client.ProxyClient`."""
+
+    @property
+    def address(self) -> str:
+        """Address of the application, for the log."""
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the client's requests, replies and messages."""
+
+    def on_tick(self) -> None:
+        """Check whether the client can continue (`ProxyCore.wait_for_tick`)."""
+
+    def on_term(self, term: int) -> None:
+        """Handle a change of leader. The term is 0 if there has been none for the whole failover timeout."""
+
+    def reconnect(self) -> None:
+        """Open a link to the leader, although no request is waiting (`ProxyCore.reconnect_later`)."""
+
+    def become_target(self) -> None:
+        """Record that another client has redirected its invalidations to this one."""
+
+    def invalidate(self) -> None:
+        """Tell the application to drop all that it has cached."""
+
+    def finish(self) -> None:
+        """Accept no more requests, and close the connection after the replies to those so far."""
+
+    def close(self, last: bytes = b"") -> None:
+        """Send the waiting output and `last`, then close the connection."""
+
+    def evict(self) -> None:
+        """Close the connection at once and discard its output, to free its memory."""
+
+
+class ProxyCore:
+    """Proxy without its ports. It works from `start` until `stop`."""
+
+    def __init__(
+        self, options: ProxyOptions, network: ProxyNetwork, on_shards: Callable[[], None] = lambda: None
+    ) -> None:
+        """Call `on_shards` at each tick once the cluster has shards, which the proxy cannot serve."""
+        self.options = options
+        self.network = network
+        self.statistics = ProxyStatistics()
+        self.shard = ProxyShard(network, options.nodes, options.failover_timeout_s, self._on_term, self.wake)
+        self.now = 0.0
+        """Seconds from the start to the last tick, without the pauses of the proxy (`STEP_MAX_S`)."""
+        self.grown = 0
+        """Bytes that may have been added to buffers since the last check of the memory (`grew`)."""
+        # Dictionaries serve as ordered sets here, so that a simulation is the same in each replay.
+        self.clients: dict[ServedClient, None] = {}
+        self.subscribing: dict[ServedClient, float] = {}
+        """Clients whose SUBSCRIBE is not in effect yet, each with the time at which it arrived."""
+        self._by_id: dict[int, ServedClient] = {}
+        self._waiting: dict[ServedClient, None] = {}
+        self._idle: dict[ServedClient, None] = {}
+        self._on_shards = on_shards
+        self._ticked_at = network.now()
+        self._is_draining = False
+        self._is_stopped = False
+
+    def start(self) -> None:
+        """Begin to tick, and thereby to look for the leader."""
+        self._tick()
+
+    def drain(self) -> None:
+        """Close each client once it has the replies to the requests that it has sent so far."""
+        self._is_draining = True
+        for client in [*self.clients]:
+            client.finish()
+
+    def stop(self) -> None:
+        """Stop ticking, and close all connections."""
+        self._is_stopped = True
+        self.shard.tracker.close()
+        for client in [*self.clients]:
+            client.close()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a load balancer should send new clients to this proxy."""
+        return self.shard.is_ready and not self._is_draining
+
+    # -- the clients
+
+    def admit(self, client: ServedClient) -> bool:
+        """Add a new client. Return False if that would exceed `maxclients`."""
+        self.statistics.connections += 1
+        if len(self.clients) >= self.options.maxclients:
+            return False
+        self.clients[client] = None
+        return True
+
+    def change_id(self, client: ServedClient, old_id: int, new_id: int) -> None:
+        """Record the CLIENT ID that a leader has given to a client. `old_id` is 0 for a new client."""
+        self._by_id.pop(old_id, None)
+        self._by_id[new_id] = client
+
+    def client_with_id(self, id_: int) -> ServedClient | None:
+        return self._by_id.get(id_)
+
+    def forget(self, client: ServedClient, id_: int) -> None:
+        """Remove a client that has been closed."""
+        self.clients.pop(client, None)
+        self._idle.pop(client, None)
+        if self._by_id.get(id_) is client:
+            del self._by_id[id_]
+        self.end_subscribing(client)
+
+    # -- time and the leader
+
+    def wait_for_tick(self, client: ServedClient) -> None:
+        """Call the client's `on_tick` once: at the next tick, or earlier if the leader answers a poll."""
+        self._waiting[client] = None
+
+    def reconnect_later(self, client: ServedClient) -> None:
+        """Call the `reconnect` of an idle client once there is a leader, and the busy clients had a start."""
+        self._idle[client] = None
+
+    def _tick(self) -> None:
+        if self._is_stopped:
+            return
+        self.network.call_later(TICK_S, self._tick)  # first, so that an exception does not stop the clock
+        before = self._ticked_at
+        self._ticked_at = self.network.now()
+        self.now += min(self._ticked_at - before, STEP_MAX_S)
+        self.shard.tick(self.now)
+        tracker = self.shard.tracker
+        if tracker.leader is None and tracker.has_shards:
+            for client in [*self.clients]:
+                client.close(NO_PROXY.wire)
+            self._on_shards()
+        self.grew(0)
+        self.wake()
+        if tracker.leader is not None and self.now >= self.shard.term_began_at + IDLE_DELAY_S:
+            for client in [*islice(self._idle, IDLE_PER_TICK)]:
+                self._idle.pop(client, None)
+                client.reconnect()
+
+    def _on_term(self, term: int) -> None:
+        if term:
+            self.statistics.leader_changes += 1
+        for client in [*self.clients]:
+            client.on_term(term)
+
+    def wake(self) -> None:
+        """Let each waiting client check whether it can continue. One that cannot must ask to wait again."""
+        if not self._waiting:
+            return
+        waiting = self._waiting
+        self._waiting = {}
+        for client in waiting:
+            try:
+                client.on_tick()
+            except Exception:  # the remaining clients are no longer in `_waiting`, and would hang for ever
+                log.exception("internal error: closing %s", client.address)
+                client.close()
+
+    # -- the order of subscriptions and writes
+
+    def begin_subscribing(self, client: ServedClient) -> None:
+        """Record that a SUBSCRIBE has arrived. Later writes of other clients wait for `end_subscribing`."""
+        self.subscribing.setdefault(client, self.now)
+
+    def end_subscribing(self, client: ServedClient) -> None:
+        """Release the writes that wait for this client's subscriptions, if there are any."""
+        if self.subscribing.pop(client, None) is not None:
+            self.network.call_later(0, self.wake)
+
+    def is_behind_subscription(self, since: float) -> bool:
+        """Return whether a write that has waited since the time `since` must wait on for a SUBSCRIBE.
+
+        Celery subscribes to the result of a task, and sends the task on another connection without waiting
+        for the confirmation. With Redis, that is safe in practice. Through the proxy, a subscription takes
+        several round trips, so the result could be published first, and Celery would wait for it for ever.
+
+        A SUBSCRIBE that has arrived after the write does not count. Otherwise a steady stream of subscribers
+        could hold back all writes.
+        """
+        for arrived_at in self.subscribing.values():
+            delayed_s = self.now - max(arrived_at, self.shard.term_began_at)
+            if arrived_at <= since and delayed_s < SUBSCRIBING_MAX_S:
+                return True
+        return False
+
+    # -- memory
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes in the buffers of all clients."""
+        return sum(client.memory for client in self.clients)
+
+    def grew(self, size: int) -> None:
+        """Record that a buffer has grown by `size` bytes, and enforce `maxmemory_clients`.
+
+        Adding up the memory of all clients is slow, so that happens only after a sixteenth of the bound has
+        passed through the proxy. As in Redis, the clients that hold most are closed first.
+        """
+        self.grown += size
+        if self.grown < self.options.maxmemory_clients // 16:
+            return
+        self.grown = 0
+        excess = self.memory - self.options.maxmemory_clients
+        if excess <= 0:
+            return
+        for client in sorted(self.clients, key=lambda each: -each.memory):
+            excess -= client.memory
+            client.evict()
+            if excess <= 0:
+                break

@@ -1,0 +1,345 @@
+"""Leader tracker: finds the leader by polling every node with IRONKV LEADER, ten times a second.
+
+A node counts as the leader only if it says so itself, and no node knows a leader of a later term. The tracker
+polls all nodes all the time, and not just after an error. A leader that is frozen or cut off causes no error:
+its connections stay open and silent, and only the other nodes can tell that it has been replaced.
+
+The tracker starts with the addresses on the command line, the *seeds*, and learns the members from their
+answers. But these are the addresses by which the members know each other. From the proxy's machine, one of
+them may lead to a different server, as 127.0.0.1 does. So an answer from a member's address counts only if it
+has that member's id and the id of the cluster. Otherwise the proxy could write to a stranger's database.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from ironkv.errors import NO_PROXY
+from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
+from ironkv.proxy.replies import NEEDS_UPGRADE, decode, text_of
+from ironkv.state.commands.table import Args
+
+POLL_EVERY_S: Final = 0.1
+"""Seconds between two polls while the leader is known. Without a leader, each tick polls."""
+SILENT_S: Final = 2.0
+"""Seconds without an answer after which the connection to a node is replaced."""
+REDIAL_S: Final = 0.2
+"""Minimum seconds between two attempts to connect to a node."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class KnownLeader:
+    """Leader as the tracker knows it.
+
+    The tracker makes a new object whenever it has lost the leader, even if it then finds the same node in the
+    same term. So an identical object means unbroken contact, on which `Backend.connect` relies.
+    """
+
+    address: NodeAddress
+    id: str
+    term: int
+
+
+class _PollAnswer(NamedTuple):
+    """Reply of one node to IRONKV LEADER."""
+
+    term: int
+    leader: str
+    """Id of the node that leads in the opinion of this one; empty if it knows none."""
+    node: str
+    """Id of the node that has answered."""
+    level: int
+    """Feature level of the cluster."""
+    members: list[NodeAddress]
+    cluster: int
+    """Id of the node's cluster; 0 while the node is loading or new."""
+    transferred: list[int]
+    """Recent terms that ended with a leadership transfer."""
+    is_old: bool
+    """Whether the node runs a version before 0.4.0, which lacks IRONKV RESTORE."""
+
+
+def _parse(wire: bytes) -> _PollAnswer | None:
+    """Return the answer in a reply; None if the reply is an error, or comes from another kind of server."""
+    try:
+        term, leader, node, level, members, cluster, *newer_fields = decode(wire)
+        addresses = [NodeAddress(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
+        transferred = []
+        if newer_fields:
+            transferred = [int(each) for each in newer_fields[0]]
+        return _PollAnswer(
+            int(term),
+            leader.decode(),
+            node.decode(),
+            int(level),
+            addresses,
+            int(cluster, 16),
+            transferred,
+            is_old=not newer_fields,
+        )
+    except (TypeError, ValueError, AttributeError):
+        return None
+
+
+class _PolledNode(LinkOwner):
+    """One address that the tracker polls, with its connection and its last answer."""
+
+    def __init__(self, tracker: LeaderTracker, address: NodeAddress) -> None:
+        self._tracker = tracker
+        self.address = address
+        self.answer: _PollAnswer | None = None
+        """Last valid answer on the present connection."""
+        self.answered_poll = 0
+        """Number of the last poll that has got a valid answer; 0 if none ever has."""
+        self.problem = ""
+        """Why the last poll has failed; empty if it has not."""
+        self.is_shard = False
+        """Whether the last reply said that the cluster has shards."""
+        self._cluster = 0
+        """Id of the cluster that must answer at this address; 0 if that is not known."""
+        self._link: NodeLink | None = None
+        self._awaits_answer = False
+        self._polled_at = -REDIAL_S
+
+    @property
+    def is_seed(self) -> bool:
+        """Whether the address is from the command line, and not from a node's list of members."""
+        return not self.address.node
+
+    def expect_cluster(self, cluster: int) -> None:
+        """Accept only answers from this cluster, unless its id is 0."""
+        if cluster:
+            self._cluster = cluster
+
+    def poll(self, number: int, request: Args) -> None:
+        """Send a poll, unless the previous one is still open or it is too early to connect again."""
+        now = self._tracker.now
+        waited_s = now - self._polled_at
+        if self._awaits_answer:
+            if waited_s >= SILENT_S:
+                self.on_lost(TimeoutError("no answer"))
+            return
+        if self._link is None:
+            if waited_s < REDIAL_S:
+                return
+            self._link = NodeLink(self._tracker.network, self.address, self)
+        self._awaits_answer = True
+        self._polled_at = now
+        self._link.ask(request, lambda wire: self._on_reply_to_poll(number, wire))
+
+    def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
+        self._awaits_answer = False
+        self.is_shard = wire == NO_PROXY.wire
+        answer = _parse(wire)
+        if answer is None and not self.is_shard:
+            # An error, such as a rate limit, says nothing about the node's role. Keep the last answer.
+            self.problem = text_of(wire)
+            self._tracker.note_alive(self.address)
+            return
+        if answer is None:
+            self.answer = None
+            self.problem = text_of(wire)
+        elif self._is_stranger(answer):
+            self.answer = None
+            self.problem = f"this is not the cluster's {self.address.node}"
+        else:
+            self.answer = answer
+            self.answered_poll = number
+            self.problem = ""
+        self._tracker.choose_leader(self)
+
+    def _is_stranger(self, answer: _PollAnswer) -> bool:
+        """Return whether a member's address has led to another server than that member."""
+        if self.is_seed:
+            return False
+        return answer.node != self.address.node or self._cluster not in (0, answer.cluster)
+
+    def describe(self) -> str:
+        """Return why this node is not the proxy's leader, for the log."""
+        if self.problem:
+            return self.problem
+        if self.answer is None:
+            return "no answer"
+        if self.answer.is_old:
+            return NEEDS_UPGRADE
+        return "does not lead"
+
+    def on_lost(self, error: Exception | None) -> None:
+        self.close()
+        if error is not None:
+            self.problem = str(getattr(error, "strerror", None) or error)
+        elif not self.problem:  # an error reply just before the end says more than this
+            self.problem = "connection closed"
+        self._tracker.choose_leader(self)
+
+    def close(self) -> None:
+        if self._link is not None:
+            self._link.abort()
+        self._link = None
+        self.answer = None
+        self._awaits_answer = False
+
+
+class LeaderTracker:
+    """Search for the leader among the seeds and all members that they name."""
+
+    def __init__(
+        self, network: ProxyNetwork, seeds: Iterable[NodeAddress], on_confirmed: Callable[[], None]
+    ) -> None:
+        """Call `on_confirmed` after each answer of the leader. Polling begins with the first `tick`."""
+        self.network = network
+        self.now = 0.0
+        """Time of the last tick."""
+        self.leader: KnownLeader | None = None
+        self.has_old_leader = False
+        """Whether the cluster has a leader whose version is too old for this proxy. `leader` is then None."""
+        self.level = 0
+        """Highest feature level that a leader has reported."""
+        self.heard_at = 0.0
+        """Time at which any leader last replied."""
+        self.confirmed_poll = 0
+        """Number of the last poll that the leader has answered."""
+        self._member_ids: set[str] = set()
+        """Ids of the members, as the leader last listed them."""
+        self._on_confirmed = on_confirmed
+        self._seeds = set(seeds)
+        self._polled = {address: _PolledNode(self, address) for address in seeds}
+        self._last_poll = 0
+        """Number of the last poll that was sent."""
+        self._requested_poll = 0
+        """Number that `request_poll` last returned."""
+        self._polled_at = -POLL_EVERY_S
+
+    # -- what the proxy asks
+
+    def request_poll(self) -> int:
+        """Poll at the next tick, and return the number of that poll.
+
+        Once `confirmed_poll` has reached this number, the leader has answered a poll that was sent after this
+        call. An answer that was already under way would not show that the leader is still alive.
+        """
+        self._requested_poll = self._last_poll + 1
+        return self._requested_poll
+
+    def nodes(self) -> dict[str, NodeAddress]:
+        """Return the address of each member that answers and is new enough, by the member's id."""
+        addresses = {}
+        # Seeds come first, so that a member's own address replaces that of a seed.
+        for polled in sorted(self._polled.values(), key=lambda each: not each.is_seed):
+            answer = polled.answer
+            if answer is not None and not answer.is_old and not self.is_removed(answer.node):
+                addresses[answer.node] = polled.address
+        return addresses
+
+    def transferred_terms(self) -> set[int]:
+        """Return the recent terms that ended with a leadership transfer, as far as any node knows."""
+        return {term for _, answer in self._answers() for term in answer.transferred}
+
+    def is_removed(self, node: str) -> bool:
+        """Return whether a node is no longer a member. It may still answer, but the log does not reach it."""
+        return bool(self._member_ids) and node not in self._member_ids
+
+    @property
+    def has_shards(self) -> bool:
+        """Whether a node of this cluster says that it has shards, and no node answers normally.
+
+        This ends the proxy, so a stranger must not be able to cause it. A member's address counts only if it
+        has answered as that member before.
+        """
+        if self._answers():
+            return False
+        return any(each.is_shard and (each.is_seed or each.answered_poll) for each in self._polled.values())
+
+    def problems(self) -> str:
+        """Return what each node says, for the log line about a missing leader."""
+        texts = {str(polled.address): polled.describe() for polled in self._polled.values()}
+        return "; ".join(f"{address}: {text}" for address, text in texts.items())
+
+    def tick(self, now: float, session: bytes) -> None:
+        """Poll all nodes if it is time. The poll also keeps the `session` of an idle proxy from expiring."""
+        self.now = now
+        is_sure = self.leader is not None and self.confirmed_poll >= self._requested_poll
+        if is_sure and now - self._polled_at < POLL_EVERY_S:
+            return
+        self._last_poll += 1
+        self._polled_at = now
+        request = [b"IRONKV", b"LEADER"]
+        if session:
+            request.append(session)
+        for polled in [*self._polled.values()]:
+            polled.poll(self._last_poll, request)
+
+    def close(self) -> None:
+        for polled in self._polled.values():
+            polled.close()
+
+    # -- what the polled nodes report
+
+    def note_alive(self, address: NodeAddress) -> None:
+        """Record that a node has replied with an error. If it is the leader, the leader is not silent."""
+        if self.leader is not None and self.leader.address == address:
+            self.heard_at = self.now
+
+    def choose_leader(self, changed: _PolledNode) -> None:
+        """Decide anew which node leads, after `changed` has got an answer or has lost its last one."""
+        term = max((answer.term for _, answer in self._answers() if answer.leader), default=0)
+        if changed.answer is not None and changed.answer.term >= term:
+            self._add_members(changed.answer)
+        found = self._find_leader(term)
+        if found is None:
+            self.leader = None
+            self.has_old_leader = False
+            return
+        polled, answer = found
+        self.has_old_leader = answer.is_old
+        if answer.is_old:
+            self.leader = None
+        elif self.leader is None or (self.leader.address, self.leader.term) != (polled.address, term):
+            self.leader = KnownLeader(polled.address, answer.node, term)
+            self._confirm(polled, answer)
+        elif changed is polled:  # only the leader's own answer shows that it is still alive
+            self._confirm(polled, answer)
+
+    def _answers(self) -> list[tuple[_PolledNode, _PollAnswer]]:
+        return [(polled, polled.answer) for polled in self._polled.values() if polled.answer is not None]
+
+    def _find_leader(self, term: int) -> tuple[_PolledNode, _PollAnswer] | None:
+        """Return the address at which a node says that it leads in `term`, with that answer; or None.
+
+        A seed may be a load balancer, which would take the next connection to a different node. So a seed
+        serves only if the leader's own address is unknown or has failed.
+        """
+        not_failed = {polled.address.node for polled in self._polled.values() if not polled.problem}
+        through_seed = None
+        for polled, answer in self._answers():
+            if answer.leader != answer.node or answer.term != term:
+                continue
+            if not polled.is_seed:
+                return polled, answer
+            if through_seed is None and answer.node not in not_failed:
+                through_seed = (polled, answer)
+        return through_seed
+
+    def _confirm(self, leader: _PolledNode, answer: _PollAnswer) -> None:
+        """Adopt the leader's answer, and stop polling the nodes that it no longer lists as members."""
+        self.level = max(self.level, answer.level)
+        self.heard_at = self.now
+        self.confirmed_poll = leader.answered_poll
+        self._member_ids = {answer.node, *(address.node for address in answer.members)}
+        wanted = {*self._seeds, *answer.members, leader.address}
+        for address in sorted(self._polled.keys() - wanted):
+            self._polled.pop(address).close()
+        self._on_confirmed()
+
+    def _add_members(self, answer: _PollAnswer) -> None:
+        """Begin to poll the members that a node lists."""
+        if len(answer.members) <= 1:
+            # A standalone node has no cluster id by which the proxy could tell it from a stranger.
+            return
+        for address in answer.members:
+            if address.host and address.port:
+                if address not in self._polled:
+                    self._polled[address] = _PolledNode(self, address)
+                self._polled[address].expect_cluster(answer.cluster)

@@ -1,0 +1,392 @@
+"""Subscription links: holds a client's subscriptions at two nodes, so that losing one costs it no message.
+
+Nodes keep no published messages. With a single link, whatever is published between the death of its node and
+the next subscription would be lost without a trace. With two, the client gets each message from the link that
+has it first, and `merge` drops the second copy.
+
+**Replacing a link.** A new link starts at its node's present progress, which may be ahead of the remaining
+link. Passing on its messages at once would make `merge` drop the earlier ones as duplicates. So they wait
+until the new link is *trusted*, which it is once a trusted link has reached the new link's start. If the last
+trusted link fails, or never gets that far, the client may have missed a message, and the proxy closes it.
+
+**Subscribing** takes two steps. First all links subscribe, and the subscription takes effect after the
+furthest progress that they report. Only then are the nodes told to count it. So if PUBLISH has counted this
+client, the message is on all links.
+
+**Unsubscribing** takes two steps as well. First all links deliver what their nodes already have, and only
+then do they unsubscribe. So the confirmation overtakes no message. Nor can a link that has unsubscribed run
+ahead, and make `merge` drop messages that the other link still owes.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.connection_state import ConnectionState
+from ironkv.proxy.merge import LinkMessage, MessageMerge, Name
+from ironkv.proxy.subscription_link import SubscriptionLink
+from ironkv.resp.positions import EVENTS, LOG
+from ironkv.state.commands.table import Args
+from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
+
+CHECK_S: Final = 0.5
+"""Seconds between two checks of a client's links. This is long, because a proxy may have thousands."""
+ASK_EVERY_S: Final = 5.0
+"""Seconds between two routine requests for the progress, which reveal a dead link or a node that lags."""
+SILENT_S: Final = 1.0
+"""Seconds without an answer after which a link is replaced, provided that the client can do without it."""
+RETRY_FIRST_S: Final = 0.2
+"""Seconds before a node is tried again after its link has failed. Each further failure doubles the pause."""
+RETRY_MAX_S: Final = 30.0
+"""Maximum seconds of that pause."""
+RETRY_REFUSED_MAX_S: Final = 1.0
+"""The maximum after a refusal that may pass. It is short, so that the client soon has two links again."""
+UNSENT_MAX: Final = 32 << 20
+"""Bytes of messages that may wait for a client, as with the default `client-output-buffer-limit` of Redis."""
+
+
+class _NodePause(NamedTuple):
+    """Pause before the next link to a node whose last link has failed."""
+
+    ends_at: float
+    length_s: float
+
+
+_NO_PAUSE: Final = _NodePause(0.0, 0.0)
+
+
+class SubscriptionLinks:
+    """All subscription links of one client. Implements `SubscriptionLinkOwner`."""
+
+    def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
+        self._socket = socket
+        self._state = state
+        self._proxy = socket.proxy
+        self._count_request = [b"IRONKV", b"FEED-COUNT", secrets.token_hex(12).encode()]
+        """Request that makes a node count a link's subscriptions, under one name for all links."""
+        self._merge = MessageMerge()
+        self.began_at = 0.0
+
+        # The links.
+        self._links: dict[str, SubscriptionLink] = {}
+        """Open links, by the id of their node."""
+        self._pauses: dict[str, _NodePause] = {}
+        self._timer: object = None
+        """Token of the next check. A timer cannot be cancelled, so one with another token does nothing."""
+        self._asked_at = self._proxy.now
+        """Time of the last routine request for the progress."""
+        self._log_index_then = 0
+        """Index of the log up to which the client had all messages at that time."""
+
+        # The change under way. There is at most one, because the client's next request waits for it.
+        self._confirmations: list[bytes] = []
+        """The leader's confirmations, which the client gets when the change is complete."""
+        self._changed_at = 0.0
+        self._subscribing: list[Name] = []
+        """Subscriptions in the first step of subscribing."""
+        self._unsubscribing: list[Name] = []
+        """Subscriptions in the first step of unsubscribing."""
+        self._held: list[LinkMessage] = []
+        """Messages that must follow the confirmations."""
+        self._held_bytes = 0
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether the client waits for confirmations."""
+        return bool(self._confirmations)
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the messages that wait here and in the links."""
+        return self._held_bytes + sum(link.memory for link in self._links.values())
+
+    def close(self) -> None:
+        """Close all links and forget all subscriptions. A later `change` begins anew."""
+        for link in self._links.values():
+            link.close()
+        self._links = {}
+        self._merge = MessageMerge()
+        self._timer = None
+        self._forget_change()
+
+    # -- changes of the subscriptions
+
+    def change(self, names: list[Name], confirmations: list[bytes], *, is_end: bool) -> None:
+        """Subscribe to `names`, or unsubscribe. The client gets `confirmations` once all links are done."""
+        active = self._merge.since
+        self._confirmations = confirmations
+        self._changed_at = self._proxy.now
+        if is_end:
+            self._unsubscribing = [name for name in names if name in active]
+        else:
+            self._subscribing = [name for name in names if name not in active]
+            if not active:
+                self.began_at = self._proxy.network.now()
+                self._pauses.clear()  # an old pause could outlast the deadline of this subscription
+        if self._subscribing:
+            self._change_all(one_by_one(b"subscribe", self._subscribing))
+        elif self._unsubscribing:
+            self._change_all([])  # its answer follows all messages that the node already has
+        self._check()
+
+    def _change_all(self, requests: list[Args]) -> None:
+        for link in self._links.values():
+            link.change(requests)
+
+    def _continue_change(self) -> None:
+        """Take the next step of the change under way, if all links have completed the previous one."""
+        links = self._links.values()
+        if any(link.is_changing for link in links):
+            return
+        if self._subscribing:
+            if links:  # otherwise wait until a node accepts a link
+                self._merge.begin(self._subscribing, [link.progress for link in links])
+                self._subscribing = []
+                self._change_all([self._count_request])
+        elif self._unsubscribing:
+            if all(link.is_trusted for link in links):  # otherwise some messages still wait in a link
+                names = self._unsubscribing
+                self._unsubscribing = []
+                self._merge.end(names)
+                self._change_all(one_by_one(b"unsubscribe", names))
+        else:
+            self._complete_change()
+
+    def _complete_change(self) -> None:
+        """Send the client its confirmations and the messages behind them, and let it continue."""
+        for wire in self._confirmations:
+            self._socket.push(wire)
+        held = self._held
+        self._forget_change()
+        for message in held:
+            self._pass_on(message)
+        self._socket.flush()
+        self._proxy.network.call_later(0, self._socket.owner.advance)
+
+    def _forget_change(self) -> None:
+        self._subscribing = []
+        self._unsubscribing = []
+        self._confirmations = []
+        self._held = []
+        self._held_bytes = 0
+
+    # -- `SubscriptionLinkOwner`
+
+    def on_message(self, link: SubscriptionLink, message: LinkMessage) -> None:
+        if link.is_trusted:
+            self._pass_on(message)
+        else:
+            link.hold(message)
+
+    def _pass_on(self, message: LinkMessage) -> None:
+        """Send a message of a trusted link to the client, unless the client has it already.
+
+        A client must not get a message before the confirmation of its subscription. So messages wait during a
+        change, except in the first step of unsubscribing, whose purpose is to deliver them.
+        """
+        if self._confirmations and not self._unsubscribing:
+            self._held.append(message)
+            self._held_bytes += len(message.items)
+        elif self._merge.admit(message):
+            self._socket.push(message.wire(self._state.proto))
+
+    def on_progress(self, link: SubscriptionLink) -> None:
+        if link.is_trusted:
+            self._merge.cover(link.progress)
+        elif not link.is_changing:
+            self._ask_trusted()  # whether they have reached the start of this link
+        self._trust_covered()
+        if self._confirmations:
+            self._continue_change()
+
+    def on_chunk_end(self, size: int) -> None:
+        socket = self._socket
+        socket.flush()
+        # Unlike replies, messages cannot be slowed down by back-pressure: the publishers do not wait.
+        if (socket.is_slow or socket.partial) and socket.owner.memory > UNSENT_MAX:
+            socket.give_up("it does not read its messages")
+        self._proxy.grew(size)
+
+    def on_failed(self, link: SubscriptionLink, reason: str) -> None:
+        self._drop(link, reason)
+        self._check()
+
+    # -- trust
+
+    def _trusted(self) -> list[SubscriptionLink]:
+        return [link for link in self._links.values() if link.is_trusted]
+
+    def _ask_trusted(self) -> None:
+        for link in self._trusted():
+            link.ask_progress()
+
+    def _trust_covered(self) -> None:
+        """Trust each link before whose start the client lacks no message, and pass on what it has held."""
+        for link in self._links.values():
+            if not link.is_trusted and self._leaves_no_gap(link):
+                for message in link.trust():
+                    self._pass_on(message)
+                self._merge.cover(link.progress)
+            if link.is_trusted and not link.is_changing:
+                self._pauses.pop(link.node, None)  # the node works again
+
+    def _leaves_no_gap(self, link: SubscriptionLink) -> bool:
+        if not self._merge.since:  # no subscription is in effect, so there is nothing to miss
+            return True
+        if not link.start:
+            return False
+        return self._merge.covers(link.start)
+
+    # -- replacing links
+
+    def _check(self) -> None:
+        """Drop bad links, open missing ones, and schedule the next check."""
+        now = self._proxy.now
+        is_subscribed = bool(self._merge.since or self._subscribing)
+        self._drop_unresponsive()
+        self._drop_surplus()
+        if self._socket.closing:
+            return
+        if is_subscribed:
+            self._open_missing()
+        self._trust_covered()
+        if self._confirmations:
+            self._continue_change()
+        if now - self._asked_at >= ASK_EVERY_S:
+            # Links without subscriptions stay until now, because many clients soon subscribe again.
+            if not (is_subscribed or self._confirmations):
+                self.close()
+                return
+            self._drop_lagging()
+            self._ask_trusted()
+        if self._timer is None:
+            timer = object()
+            self._timer = timer
+            self._proxy.network.call_later(CHECK_S, lambda: self._on_timer(timer))
+
+    def _on_timer(self, timer: object) -> None:
+        if timer is not self._timer:
+            return
+        self._timer = None
+        if any(link.start and not link.is_trusted for link in self._links.values()):
+            self._ask_trusted()
+        self._check()
+        self._socket.flush()
+
+    def _drop(self, link: SubscriptionLink, reason: str) -> None:
+        """Close a link. Close the client, too, if the remaining links may lack some of its messages."""
+        if self._links.pop(link.node, None) is None:
+            return
+        link.close()
+        self._lengthen_pause(link)
+        if not self._merge.since:
+            return
+        remaining = self._trusted()
+        if not remaining:
+            self._socket.give_up(f"it may miss messages without node {link.node} ({reason})")
+            return
+        had_only_events = (
+            link.is_trusted and link.has_events and not any(each.has_events for each in remaining)
+        )
+        if had_only_events and self._wants_events():
+            self._socket.give_up(f"only node {link.node} has notify-keyspace-events set ({reason})")
+
+    def _wants_events(self) -> bool:
+        """Return whether the client has received keyspace notifications, or has evidently asked for them."""
+        merge = self._merge
+        return merge.has_seen(EVENTS) or any(name.startswith(b"__key") for _, name in merge.since)
+
+    def _lengthen_pause(self, failed: SubscriptionLink) -> None:
+        length_s = RETRY_FIRST_S
+        if failed.node in self._pauses:
+            length_s = 2 * self._pauses[failed.node].length_s
+        length_s = min(length_s, RETRY_REFUSED_MAX_S if failed.is_refused else RETRY_MAX_S)
+        self._pauses[failed.node] = _NodePause(self._proxy.now + length_s, length_s)
+
+    def _drop_unresponsive(self) -> None:
+        """Drop the links to nodes that are silent or removed, and close a client that has waited too long.
+
+        A silent node may only be slow, and may still deliver everything. So a trusted link is dropped early
+        only if another trusted link is well. Otherwise it gets the whole failover timeout, because dropping
+        it would close the client.
+        """
+        now = self._proxy.now
+        tracker = self._proxy.shard.tracker
+        timeout_s = self._proxy.options.failover_timeout_s
+        if self._subscribing and not self._links and now - self._changed_at > timeout_s:
+            self._socket.give_up("no node accepts its subscriptions")
+        reachable = tracker.nodes()
+        links = [*self._links.values()]
+        silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
+        can_spare = not self._merge.since or any(link not in silent for link in self._trusted())
+        for link in links:
+            if tracker.is_removed(link.node):
+                self._drop(link, "it was removed")
+            elif link in silent:
+                if can_spare or not link.is_trusted or link.silent_s > timeout_s:
+                    self._drop(link, "no answer")
+            elif not link.is_trusted and now - link.opened_at > timeout_s:
+                self._socket.give_up(f"it has missed messages that node {link.node} has delivered")
+
+    def _drop_surplus(self) -> None:
+        """Go back to two links after a third was opened at a new leader. Drop the less useful follower."""
+        trusted = self._trusted()
+        leader = self._proxy.shard.tracker.leader
+        if len(trusted) <= 2 or leader is None:
+            return
+        followers = [link for link in trusted if link.node != leader.id]
+        least_useful = min(followers, key=lambda link: (link.has_events, link.progress.get(LOG, 0)))
+        self._drop(least_useful, "not needed")
+
+    def _drop_lagging(self) -> None:
+        """Drop the links whose nodes have still not reached what another node had `ASK_EVERY_S` ago.
+
+        A node that is cut off from the leader answers the proxy promptly, but gets no logged messages. Its
+        link would look healthy while the client in fact depended on a single node.
+        """
+        trusted = self._trusted()
+        lagging = [link for link in trusted if link.progress.get(LOG, 0) < self._log_index_then]
+        if len(lagging) < len(trusted):
+            for link in lagging:
+                self._drop(link, "it lags")
+        self._asked_at = self._proxy.now
+        self._log_index_then = self._merge.covered.get(LOG, 0)
+
+    def _open_missing(self) -> None:
+        """Open links until there are two, and one is at the leader, which delivers logged messages first."""
+        tracker = self._proxy.shard.tracker
+        addresses = tracker.nodes()
+        leader = "" if tracker.leader is None else tracker.leader.id
+        due_at = {
+            node: self._pauses.get(node, _NO_PAUSE).ends_at for node in addresses if node not in self._links
+        }
+        for node in sorted(due_at, key=lambda node: (node != leader, due_at[node], node)):
+            if tracker.level < SUBSCRIBER_COUNTS:
+                # The messages of older nodes have no positions, so a second link would double each of them.
+                is_wanted = not self._links
+            else:
+                is_wanted = len(self._links) < 2 or node == leader
+            if is_wanted and due_at[node] <= self._proxy.now:
+                self._links[node] = SubscriptionLink(
+                    self._proxy, node, addresses[node], self, self._state, self._requests_for_new_link()
+                )
+
+    def _requests_for_new_link(self) -> list[Args]:
+        """Return the requests that bring a new link level with the others, also amid a change."""
+        return [
+            *one_by_one(b"subscribe", self._merge.since),
+            self._count_request,
+            *one_by_one(b"subscribe", self._subscribing),  # these are counted only in the second step
+        ]
+
+
+def one_by_one(word: bytes, names: Collection[Name]) -> list[Args]:
+    """Return one request for each subscription. `word` is `subscribe` or `unsubscribe`.
+
+    A single request for all of them could exceed a limit of the node. It could also be forbidden: if the
+    client has subscribed as several users in turn, none of these may have the right to all channels.
+    """
+    return [[prefix + word, name] for prefix, name in names]
