@@ -450,6 +450,7 @@ class ProxyClient:
     def _answer(self, wire: bytes) -> None:
         """Give the first request its reply, whether that is new, kept, or made by the proxy."""
         args = self._requests[0]
+        must_close = False
         if self.state.transaction is not None or not (args[0] in READS or args[0] in WRITES):
             command = command_of(args)
             if command is not None and command.shows_role:
@@ -457,9 +458,24 @@ class ProxyClient:
             self._observe(command, args, wire)
             if command is not None and command.name == "WATCH" and wire[0] != ERROR:
                 wire = OK  # the leader has added its position in the log, which only the proxy needs
+            must_close = wire[0] == ERROR and self._is_fatal_refusal(command, wire)
         self._remove(1)
         if self.state.wants_reply():
             self.socket.write(wire)
+        if must_close:
+            self.close()
+
+    def _is_fatal_refusal(self, command: Command | None, error: bytes) -> bool:
+        """Return whether a node has refused MULTI for a reason that Redis does not have.
+
+        The node then closes the link, because the commands behind the MULTI would run one by one
+        (`features.transactions`). The proxy must close the client without waiting for that. If the leader
+        changed at this moment, the end of the link would look like any other failover, and the proxy would
+        send those commands to the next leader, outside any transaction.
+        """
+        if command is None or command.name != "MULTI" or self.state.transaction is not None:
+            return False
+        return self._takes_any_command() and not error.startswith((b"-NOPERM", b"-NOAUTH"))
 
     def _observe(self, command: Command | None, args: Args, wire: bytes) -> None:
         """Update the connection state, and all that depends on it, from a request and its reply."""

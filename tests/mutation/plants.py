@@ -897,6 +897,13 @@ PLANTS: Final = (
         ("tests/proxy/test_failover.py", WHOLE),
     ),
     Plant(
+        "the proxy sends the commands behind a failed MULTI to the next leader",
+        "proxy/client.py",
+        "if must_close:",
+        "if False:",
+        ("tests/proxy/test_failover.py",),
+    ),
+    Plant(
         "U3: a rate limit refuses MULTI",
         "state/commands/local.py",
         '"+restores_connection +always_admitted"',

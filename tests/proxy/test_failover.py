@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.proxy import link
+from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -257,3 +258,31 @@ def test_queued_commands_do_not_run_if_the_next_leader_refuses_multi(
     app.send("DISCARD")
     cluster.advance(500)
     assert cluster.leader().client().ask("GET n") == [None]
+
+
+@pytest.mark.parametrize("failing", ["step", "handler"])
+def test_commands_behind_a_failed_multi_do_not_run_at_the_next_leader(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    """The leader dies right after its error, so the end of the link does not look intended."""
+
+    def fail(*args: object) -> bool:
+        raise PlantedMemoryError
+
+    assert app.ask("INCR n") == [1]
+    with monkeypatch.context() as patch:
+        if failing == "step":
+            patch.setitem(cluster.leader().server.loop.steps, "MULTI", fail)
+        else:
+            patch.setattr("ironkv.features.transactions.transactions.TransactionQueue.__init__", fail)
+        app.send("MULTI", "INCR n", "DISCARD")
+    proxy.fail_over()
+    assert cluster.leader().client().ask("GET n") == [b"1"]
+    assert [reply[:4] for reply in app.take()] == ["-OOM"]
+    assert app.is_closed
+
+
+def test_a_forbidden_multi_keeps_the_connection_as_in_redis(app: Application) -> None:
+    app.ask("ACL SETUSER ann on >secret ~* +incr", "AUTH ann secret")
+    refusal, value = app.ask("MULTI", "INCR n")
+    assert (refusal[:7], value, app.is_closed) == ("-NOPERM", 1, False)

@@ -77,7 +77,12 @@ class Transactions(Feature):
     def multi(self, client: Client, args: Args) -> Reply:
         if client.state(TransactionQueue) is not None:
             raise CommandError("ERR MULTI calls can not be nested")
-        client.enter(TransactionQueue(self._enqueue, client.state(Guard)))
+        try:
+            client.enter(TransactionQueue(self._enqueue, client.state(Guard)))
+        except Exception:
+            # An error of a handler is a reply and no refusal, so `_on_refusal` does not see it.
+            client.close_after_replies()
+            raise
         return OK
 
     @serves("DISCARD")
