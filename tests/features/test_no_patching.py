@@ -24,11 +24,6 @@ BUILDERS = {
 }
 """Classes whose constructors build the parts."""
 PARTS_OF_A_FEATURE = {"self.server", "self.group", "self.keyspace", "self.settings"}
-OF_THE_KEYSPACE = {
-    "on_users", "on_message", "on_sharding", "make_accesses",
-    "expired", "expired_fields", "evicted", "swept", "hits", "misses",
-}  # fmt: skip
-"""Hooks and counters of `Keyspace` that features still assign. Nothing may be added here."""
 
 
 def part_classes() -> set[str]:
@@ -85,7 +80,6 @@ def test_no_feature_assigns_an_attribute_of_a_part() -> None:
         f"{path.relative_to(PACKAGE)}:{patch}"
         for path in sorted((PACKAGE / "features").rglob("*.py"))
         for patch in patches_in(path.read_text(), classes)
-        if patch.rpartition("keyspace.")[2] not in OF_THE_KEYSPACE
     ]
     assert not found, "\n".join(found)
 

@@ -1184,6 +1184,20 @@ PLANTS: Final = (
         ("tests/replication/test_membership.py",),
     ),
     Plant(
+        "observers miss the keys of slots that move",
+        "state/keyspace/keyspace.py",
+        "            if moved:\n",
+        "            if False:\n",
+        ("tests/state/keyspace/test_observers.py",),
+    ),
+    Plant(
+        "a draft changes the tables of its keyspace",
+        "state/tables/registry.py",
+        "= table.copy(contents)",
+        "= contents",
+        ("tests/state/tables/test_tables.py",),
+    ),
+    Plant(
         "random choices differ between replicas",
         "state/keyspace/keyspace.py",
         "random.Random(self.applied_index)",

@@ -251,7 +251,7 @@ class Database:
         keyspace = self.keyspace
         if deadline <= keyspace.stamp_ms:
             return True
-        # During a migration only the source expires keys, so the read would wait in vain.
+        # During a migration only the source expires keys, so the read would wait for good.
         if deadline <= keyspace.now_ms and keyspace.migration is None:
             raise ExpiryNotLogged
         return False

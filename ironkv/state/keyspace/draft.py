@@ -1,14 +1,19 @@
-"""Draft: a private view of the keyspace that a script may change.
+"""Draft: a private view of the keyspace, which a script may change.
 
-The leader runs a script on a draft, and logs the commands that changed something there. Every node applies
-these effects to the keyspace itself once they are committed. So no reply, snapshot or digest can show an
-effect that is not committed. Losing the leadership needs no undo.
+A script cannot simply be logged and run on each replica: it may take too long, or make random choices. So the
+leader runs it once, on a draft, and logs the commands that changed something there. Every node, the leader
+included, applies these *effects* to the keyspace itself once they are committed. The draft is thrown away. So
+no reply, snapshot or digest can show a change that is not committed, and a leader that loses its role has
+nothing to undo.
+
+A draft copies nothing at first. It reads from the keyspace *below* it, and copies a slot, a structure or a
+table only when a write is about to change it.
 
 Invariants
-    D1  the keyspace below is never changed through a draft: a slot's dicts are copied before their first
-        change, and a structure is forked before a write can access it
-    D2  the keyspace below does not change while a draft of it is in use; only the forms of its values may
-        (P1), and a structure that is packed meanwhile stays as it is for its forks
+    D1  The keyspace below is never changed through a draft. A slot's dicts are copied before their first
+        change, and a structure is forked before a write can reach it.
+    D2  The keyspace below does not change while a draft of it is in use. Only the forms of its values may
+        (P1), and a structure that is packed meanwhile stays as it is for its forks.
 
 A thread may therefore run a script on a draft while the event loop reads the keyspace.
 """
@@ -31,7 +36,10 @@ from ironkv.state.types.values import Value
 
 
 class _Slots(dict[int, Any]):
-    """A list with one item per slot: replaced items and those that were read, on top of the list below."""
+    """Stand-in for a list with one item per slot, which takes each item from the list below when it is read.
+
+    Copying the 16,384 items of the real list would cost more than most scripts.
+    """
 
     __slots__ = ("_below",)
 
@@ -78,7 +86,7 @@ class _FieldDeadlinesBelow(Deadlines):
 
 
 class DraftDatabase(Database):
-    """One database of a draft."""
+    """One database of a draft. Here, `write_seen` tells which slots the draft has copied."""
 
     __slots__ = ("_below", "_owned", "_shares_slots")
 
@@ -99,7 +107,10 @@ class DraftDatabase(Database):
         self.field_deadlines = _FieldDeadlinesBelow(below.field_deadlines)
         self.accesses = below.accesses
         self._shares_slots = below.accesses is None and not below.field_deadlines.by_name
-        """Whether unchanged slots are those below, and have neither records of uses nor field deadlines."""
+        """Whether `find` may look up the keys of uncopied slots directly in the database below.
+
+        It may not if uses must be recorded or fields may expire, nor after a flush or a swap on the draft.
+        """
 
     def find(self, key: bytes, as_stored: bool = False) -> Value | None:
         """Return the live value of `key`, or None. Scripts use few keys many times, so forks are cached.
@@ -147,14 +158,19 @@ class DraftDatabase(Database):
         if not self.write_seen[slot]:
             self.touch(slot)
         stored = value.stored if type(value) is LiveFields else value
-        if id(stored) not in forked:
-            value = super().own(slot, key, value) if type(value) is PackedValue else value.fork()
-            stored = value.stored if type(value) is LiveFields else value
-            forked[id(stored)] = stored
-            values = self.values[slot]
-            values[key] = stored
-            if type(stored) is not ExpiringHash and self.accesses is None:
-                self._owned[key] = values, stored
+        if id(stored) in forked:  # a new view of a hash that the draft has forked already
+            return value
+        if type(value) is PackedValue:
+            value = super().own(slot, key, value)  # unpacking makes a copy
+        else:
+            value = value.fork()
+        stored = value.stored if type(value) is LiveFields else value
+        forked[id(stored)] = stored
+        values = self.values[slot]
+        values[key] = stored
+        # The cache of `find` would skip the view that hides expired fields, and the record of each use.
+        if type(stored) is not ExpiringHash and self.accesses is None:
+            self._owned[key] = values, stored
         return value
 
     def pack(self, key: bytes) -> None:
@@ -171,6 +187,7 @@ class DraftDatabase(Database):
         self.keyspace.logged_form = command
 
     def _is_dead(self, deadline: int) -> bool:
+        """Return whether a deadline has passed. The draft's own entry will log that, so this never raises."""
         draft = self.keyspace
         if deadline > draft.stamp_ms:
             return False

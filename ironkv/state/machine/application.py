@@ -1,15 +1,18 @@
-"""Application: the one set of rules by which the items of an entry change a keyspace.
+"""Application: the one function by which the items of an entry change a keyspace.
 
 The leader, the followers, the replay after a restart and the offline tools use it through `StateMachine`. The
-leader also uses it on a draft, for the writes in front of a script call (`replication.preparation`).
+leader also uses it on a draft, for the writes in front of a script (`replication.preparation`). With a second
+implementation for any of them, replicas could differ without an error.
 
-A result depends only on the keyspace and on the entry, never on the settings of a node.
+A result depends only on the keyspace and on the entry, never on the settings of a node. That also decides
+what an exception means. If every replica gets it, such as a WRONGTYPE, it is the command's reply. If other
+replicas may have succeeded, as after a MemoryError, this node must stop.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import repeat
 from typing import Any, Final, cast
 
@@ -36,10 +39,13 @@ class Application:
 
     def __init__(self, keyspace: Keyspace, handlers: Mapping[bytes, Handler], stamp_ms: int) -> None:
         self._keyspace = keyspace
-        self._follows = follows = keyspace.migration is not None
-        """Whether clients' writes are refused. The state in front of the entry decides for all of it."""
-        self._find_handler = read_only(handlers) if follows else handlers.get
-        self._now_ms = stamp_ms if follows else keyspace.stamp_ms
+        self._follows = keyspace.migration is not None
+        """Whether a migration refuses the writes of clients. The state before the entry decides for all."""
+        self._find_handler: Callable[[bytes], Handler | None] = handlers.get
+        self._now_ms = keyspace.stamp_ms
+        if self._follows:
+            self._find_handler = read_only(handlers)
+            self._now_ms = stamp_ms  # the time of the state stands still, so that no key expires
         self.replies: list[Reply] = []
         """Replies so far, one for each item that is not the index of a database."""
         self.failures = 0
@@ -50,7 +56,9 @@ class Application:
     def apply(self, items: Sequence[object]) -> None:
         """Apply the items of a batch or of a decoded entry in order, beginning in database 0. Raises Fault.
 
-        The leader applies the same write for an `Item` that its followers find in the entry.
+        A decoded entry has only lists, which are writes, and integers, which select a database. The leader's
+        batch also has `Item` objects. For each of these, the leader applies the same write that its followers
+        find in the entry, and then lets the item compute its reply.
         """
         keyspace = self._keyspace
         find_handler = self._find_handler
@@ -58,18 +66,19 @@ class Application:
         database = keyspace.database(0)
         append = self.replies.append
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
-        is_checked = self._follows
+        # A bulk handler cannot refuse single writes, so there are no bulks if any write may be refused.
+        may_refuse = self._follows
         if keyspace.sharding is not None and not slot_fence.serves_all(keyspace.sharding, _writes(untyped)):
             find_handler = slot_fence.fenced(find_handler)
-            is_checked = True
+            may_refuse = True
         keyspace.applying = True
         encoding_limits.active = keyspace.tables.encoding_limits
         try:
             for calls, together in split_into_bulks(untyped) if len(items) >= BULK_MIN else [(untyped, None)]:
-                if together is not None and not is_checked and self._apply_bulk(together, database, calls):
+                if together is not None and not may_refuse and self._apply_bulk(together, database, calls):
                     continue
                 for item in calls:
-                    write = item
+                    write = item  # what `_failed` blames for an exception
                     try:
                         if type(item) is list:
                             append((find_handler(item[0]) or logged_handler(item))(database, item, now_ms))
@@ -83,7 +92,7 @@ class Application:
                             args: Any = write
                             handler = find_handler(args[0]) or logged_handler(args)
                             result = handler(database, write, now_ms)
-                            write = None
+                            write = None  # the write has succeeded, so no exception may become its reply
                             append(item.reply(result))
                     except Exception as error:
                         append(self._failed(write, error))

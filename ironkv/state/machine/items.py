@@ -1,14 +1,19 @@
 """Items: what a batch consists of.
 
+The leader collects requests in a *batch*, and each batch becomes one entry of the log. An item knows more
+than the entry will: how to compute its reply, and what to send to the next leader if this one fails.
+
     Args          a write, as the bare list of its arguments. Most items are one, and cost no further object.
     int           the index of the database for the following items
     Transaction   writes that are applied together, with reads between them
     Effects       changes that this node has decided on, such as an eviction
-    Deferred      a reply that is computed at its position in the batch. It is not logged.
-    NeedsState    a request that must run on a draft of the state first. `Prepared` replaces it.
+    Deferred      a reply that is computed at its position in the batch, such as that of a GET behind a SET
+                  of the same client. It is not logged.
+    NeedsState    a request whose writes are not known yet, such as a script. It first runs on a draft of the
+                  state, and a `Prepared` with its effects then takes its place.
 
-Each item except the index of a database gets one reply. Each has a size, and joins a batch only together with
-its cost (`replication.proposals`).
+Each item except the index of a database gets exactly one reply, which is how replies find their clients. An
+item joins a batch only together with its estimated cost (`replication.proposals`).
 """
 
 from __future__ import annotations
@@ -49,42 +54,42 @@ class Item:
     @property
     @abstractmethod
     def request(self) -> Args:
-        """Request that the logs of slow commands and large replies show for it."""
+        """The request that SLOWLOG and the log of large replies show for this item."""
 
     @property
     @abstractmethod
     def size(self) -> int:
-        """Approximate bytes that it holds in its batch."""
+        """Approximate bytes that this item adds to its batch."""
 
     @property
     def write(self) -> Write | None:
-        """What is applied for it, exactly as on a follower; None if it changes nothing."""
+        """The write that the leader applies, exactly as a follower does; None if nothing changes."""
         return None
 
     def logged(self) -> Write | entry_codec.Encoded | None:
-        """Return what the log entry holds for it, or None."""
+        """Return what the log entry holds for this item, or None. Unlike `write`, that has no reads."""
         return self.write
 
     @property
     def is_logged(self) -> bool:
-        """Whether the log entry holds anything for it."""
+        """Whether the log entry holds anything for this item."""
         return self.write is not None
 
     def known_reply(self) -> tuple[Reply] | None:
-        """Return (its reply,) if that is certain before the entry is applied, else None."""
+        """Return (reply,) if the reply is known before apply, else None. A reply may itself be None."""
         return None
 
     @property
     def source(self) -> Args | Transaction | None:
-        """What must be sent to the next leader if its batch is refused; None if this node can answer it."""
+        """The request for the next leader if the batch is refused; None if this node can answer it."""
         return None
 
     def commands(self) -> Sequence[Args | int]:
-        """Return the commands in it that may change keys, with the indexes of databases between them."""
+        """Return the commands that may change keys, with the indexes of databases between them."""
         return ()
 
     def reply(self, result: Reply) -> Reply:
-        """Return its reply. All earlier items are applied, and `result` is that of its own `write`."""
+        """Return the reply. All earlier items are applied, and `result` is what `write` has returned."""
         return result
 
 
@@ -100,9 +105,9 @@ class Transaction(Item):
     def __init__(self, parts: list[Part], queued: list[tuple[Command, Args]] | None = None) -> None:
         self.parts = parts
         self.queued = queued
-        """Its requests; None if it has watched keys, because no other leader can run it then."""
+        """The queued requests, for the next leader; None after WATCH, which no other leader knows of."""
         self.expires_at_ms = 0
-        """Earliest deadline of the watched keys, 0 if there is none. From then on, it does nothing."""
+        """Earliest deadline of a watched key in ms, or 0. In an entry from then on, EXEC is aborted."""
 
     @property
     def request(self) -> Args:
@@ -164,7 +169,7 @@ class Deferred(Item):
         self._request = request
         self._answer = answer
         self.database = database
-        """Index of the database of its `source`. The one that its batch has selected does not concern it."""
+        """Index of the database of the request. The batch may have selected another one."""
         self.reads = reads
         """Whether `answer` reads the state. If so, it is not called when the batch fails."""
 
@@ -279,19 +284,19 @@ class NeedsState(Item):
 
     @abstractmethod
     def may_run(self) -> bool:
-        """Return whether it may run now. If not, `Group.wake` must be called once it may."""
+        """Return whether the request may run now. If not, `Group.wake` must be called once it may."""
 
     @abstractmethod
     def prepare(self, draft: Draft, database: int) -> Outcome:
-        """Run it on the event loop."""
+        """Run the request on the draft, on the event loop. `database` is the selected index."""
 
     @abstractmethod
     def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
-        """Run it in a thread, under `Group.hold_state`. Then call `done` on the event loop."""
+        """Run the request in a thread, under `Group.hold_state`. Then call `done` on the event loop."""
 
 
 class DraftRead(NeedsState):
-    """Read whose reply a receipt must hold (`state.machine.receipts`), so that it cannot be deferred."""
+    """Read whose reply must be in a receipt (`receipts`), and so be known before the entry is logged."""
 
     __slots__ = ("_answer",)
 

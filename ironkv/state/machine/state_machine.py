@@ -1,6 +1,10 @@
-"""State machine: applies committed entries and returns the replies.
+"""State machine: applies committed entries in order, and returns their replies.
 
-Its input is the log alone, without a clock. So its state is the same on every replica.
+Its only input is the log. It reads no clock: the time is the timestamp that the leader gave each entry. So
+the state after an entry is the same on every replica, and again after a restart.
+
+An entry is applied in three steps. First the time advances, and some expired keys are purged. Then the items
+run (`application`). Last, the entry's receipts store replies for sessions (`receipts`).
 """
 
 from __future__ import annotations
@@ -92,11 +96,16 @@ class StateMachine:
     ) -> list[Reply]:
         """Apply the items of entry `index` and return their replies in order (see `Application.apply`)."""
         keyspace = self.keyspace
-        every = self.check_every_ms
-        is_requested = bool(items) and (items[0].write if type(items[0]) is Effects else items[0]) == CHECK
-        is_due = every and keyspace.migration is None and stamp_ms // every > keyspace.stamp_ms // every
-        if (is_requested or is_due) and self.on_check is not None:
-            self.on_check(is_requested)
+        if self.on_check is not None:
+            # Replicas compare their states as they were before this entry: if the leader has asked for that
+            # with the first item, or if the entry is the first of a new interval.
+            first = items[0] if items else None
+            is_requested = (first.write if type(first) is Effects else first) == CHECK
+            every_ms = self.check_every_ms
+            is_due = every_ms > 0 and stamp_ms // every_ms > keyspace.stamp_ms // every_ms
+            # During a migration the time of the state stands still, so every entry would be due.
+            if is_requested or (is_due and keyspace.migration is None):
+                self.on_check(is_requested)
         self.skip(index)
         keyspace.advance(stamp_ms)
         keyspace.applied_index = index

@@ -1,5 +1,9 @@
 """Feature level: a number that says which commands and results all cluster members can apply.
 
+During a rolling upgrade, old and new nodes apply the same log. If the leader logged something new at once,
+the old nodes would stop, or compute another state. So each such change has a level, and is used only once the
+cluster has reached that level.
+
 A version supports every level up to `LEVEL`. The level in use is state (`Keyspace.feature_level`). The leader
 raises it by a log entry, once all members support a higher one (`replication.feature_level`).
 """

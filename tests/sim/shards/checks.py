@@ -17,6 +17,7 @@ from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.packing import PackedValue
 from tests.sim.checks import must
+from tests.sim.mirror import SCOPES, Mirror
 from tests.sim.shards.clients import SLOTS_IN_USE
 from tests.sim.shards.machine import Machine, Process, Task
 
@@ -73,11 +74,13 @@ class Checks:
         run = process.state_machine.run
         keyspace = process.keyspace
         machine = process.machine
+        mirror = Mirror(keyspace, self._cluster.knobs.chance("mirror").choice(SCOPES))
 
         def watched(index: int, stamp_ms: int, items: Sequence[object], receipts: Any = ()) -> list[Any]:
             before = keyspace.sharding
             evicted = keyspace.counters.evicted
             replies = run(index, stamp_ms, items, receipts)
+            mirror.check(f"{machine.name} at entry {index}")
             must(
                 not process.state_machine.failed_effects,
                 f"an effect of entry {index} fails on {machine.name}",

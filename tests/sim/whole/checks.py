@@ -24,6 +24,7 @@ from ironkv.storage import codec
 from tests import versions
 from tests.sim.checks import must
 from tests.sim.describe import members as shown
+from tests.sim.mirror import SCOPES, Mirror
 from tests.sim.whole import membership
 from tests.sim.whole.history import History
 from tests.sim.whole.intruder import INTRUDER
@@ -87,10 +88,12 @@ class Checks:
         run = process.state_machine.run
         apply = process.proposals.in_flight.apply
         finish = process.persistence.snapshots.finish
+        mirror = Mirror(process.group.keyspace, self.cluster.knobs.chance("mirror").choice(SCOPES))
 
         def watched_run(index: int, stamp_ms: int, items: Iterable[Any], receipts: Any = ()) -> list[Any]:
             program = list(items)
             replies = run(index, stamp_ms, program, receipts)
+            mirror.check(f"{computer.name} at entry {index}")
             self._keeps_bounds(process, receipts)
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")

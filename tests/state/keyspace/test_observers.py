@@ -1,0 +1,48 @@
+"""Observers hear of every change. Both simulations check the same under faults (`tests.sim.mirror`)."""
+
+from __future__ import annotations
+
+from inspect import isdatadescriptor
+
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.shard_map import Shard, ShardMap
+from ironkv.state.tables.sharding import Sharding
+from tests.node.conftest import make_cluster  # noqa: F401
+from tests.node.virtual import Maker
+from tests.sim.mirror import Mirror
+from tests.state.commands.local import Local
+from tests.state.keyspace.observing import observe
+
+
+def test_the_keyspace_has_few_attributes() -> None:
+    """New state belongs in a table, and what a node derives from the state in an observer."""
+    assert len([each for each in vars(Keyspace).values() if isdatadescriptor(each)]) <= 25
+
+
+def test_changes_without_a_notification_in_redis_are_reported() -> None:
+    local = Local(now_ms=1_000)
+    mirror = Mirror(local.keyspace)
+    for line in (
+        "SET a 1", "BITFIELD a OVERFLOW FAIL INCRBY u2 100 9", "SWAPDB 0 1", "SET b 2", "FLUSHDB", "FLUSHALL",
+    ):  # fmt: skip
+        local.do(line)
+        mirror.check(line)
+
+
+def test_slots_that_leave_and_arrive_are_reported() -> None:
+    keyspace = Keyspace()
+    keyspace.database(0).set(b"a", b"1")  # slot 15495
+    mirror = Mirror(keyspace)
+    observer = observe(keyspace, lambda database, event, key: None)
+    keyspace.sharding = Sharding("one", b"1", ShardMap(b"1", (Shard("one", b"1", ((0, 99),)),)))
+    mirror.check("after the slot has left")
+    keyspace.sharding = None
+    mirror.check("after the slot has arrived")
+    assert [each.slots for each in observer.replacements] == [((100, 16_383),)] * 2
+
+
+def test_debug_reload_is_reported(make_cluster: Maker) -> None:  # noqa: F811
+    node = make_cluster(1).boot().elect()
+    observer = observe(node.keyspace, lambda database, event, key: None)
+    node.group.persistence.reload()
+    assert [each.cause.name for each in observer.replacements] == ["RELOAD"]
