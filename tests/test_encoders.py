@@ -13,10 +13,10 @@ from pathlib import Path
 
 from ironkv import message_pack
 from ironkv.node.http.json_api import json_response
-from ironkv.state.types.values import unshared
 from ironkv.replication.peers import wire
-from ironkv.replication import entry_codec
 from ironkv.resp.doubles import format_floats
+from ironkv.state.machine import entry_codec
+from ironkv.state.types.values import unshared
 
 large = [bytes(32 << 20)]
 packed = message_pack.pack(large)

@@ -345,8 +345,9 @@ class ConnectionState:
         if command is None:
             return error
         if transaction is None:
-            if command.name in ("MULTI", "WATCH", "UNWATCH"):
-                return OK
+            match command.name:
+                case "MULTI" | "WATCH" | "UNWATCH":
+                    return OK
         elif command.name == "DISCARD":
             return OK
         elif command.name == "EXEC":

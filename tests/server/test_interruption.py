@@ -235,10 +235,10 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
 ) -> None:
     # The smaller values are packed at once. The larger ones have blocks, and indexes that a read builds.
     for name, value in {
-        "keyspace.UNPACKED_MAX": 0, "packing.ELEMENTS_MAX": 10, "packing.SCORED_MAX": 10, "lists.BLOCK": 4,
-        "zsets.BLOCK": 4, "stream_blocks.FRESH_PART": 1,
+        "keyspace.keyspace.UNPACKED_MAX": 0, "types.packing.ELEMENTS_MAX": 10, "types.packing.SCORED_MAX": 10,
+        "types.lists.BLOCK": 4, "types.zsets.BLOCK": 4, "types.stream_blocks.FRESH_PART": 1,
     }.items():  # fmt: skip
-        monkeypatch.setattr(f"ironkv.state.keyspace.{name}", value)
+        monkeypatch.setattr(f"ironkv.state.{name}", value)
     follower = cluster.followers()[0]
     writer = leader.client()
     client = leader.client()

@@ -8,7 +8,7 @@ import pytest
 
 from tests.state.commands.local import Local
 
-OWNERS = ("*/keyspace/stream*", "*/commands/streams/*", "*/sortedcontainers/*", "*/ironkv/message_pack.py")
+OWNERS = ("*/types/stream*", "*/commands/streams/*", "*/sortedcontainers/*", "*/ironkv/message_pack.py")
 """Files that allocate the parts of a stream. Threads of other tests may allocate elsewhere."""
 
 
