@@ -455,7 +455,7 @@ def many_connections(on: Subject) -> str:
 def leader_killed(on: Subject) -> str:
     """the leader is killed under load: service continues, no data is lost"""
     leader = on.leader()
-    with WriteLoad(on.cluster.nodes, prefix=on.key("failover:")) as load:
+    with WriteLoad.on(on.cluster.nodes, prefix=on.key("failover:")) as load:
         load.wait_acknowledged(300)
         leader.kill()
         began = time.monotonic()
@@ -473,7 +473,7 @@ def follower_killed(on: Subject) -> None:
     """a follower is killed under load, and catches up"""
     leader = on.leader()
     follower = on.cluster.followers(leader)[0]
-    with WriteLoad(on.cluster.nodes, prefix=on.key("lagging:")) as load:
+    with WriteLoad.on(on.cluster.nodes, prefix=on.key("lagging:")) as load:
         load.wait_acknowledged(100)
         follower.kill()
         load.wait_acknowledged(500)
@@ -486,7 +486,7 @@ def follower_killed(on: Subject) -> None:
 def leader_asked_to_go(on: Subject) -> None:
     """the leader is stopped (SIGTERM) and transfers leadership"""
     leader = on.leader()
-    with WriteLoad(on.cluster.nodes, prefix=on.key("handover:")) as load:
+    with WriteLoad.on(on.cluster.nodes, prefix=on.key("handover:")) as load:
         load.wait_acknowledged(200)
         leader.stop(signal.SIGTERM)
         load.wait_acknowledged(200)
@@ -512,7 +512,7 @@ def all_killed(on: Subject) -> str:
     """all nodes are killed (SIGKILL) during writes, three times"""
     loads = []
     for crash in range(3):
-        with WriteLoad(on.cluster.nodes, writers=16, prefix=on.key(f"crash{crash}:")) as load:
+        with WriteLoad.on(on.cluster.nodes, writers=16, prefix=on.key(f"crash{crash}:")) as load:
             load.wait_acknowledged(500)
             on.cluster.kill_all()
         loads.append(load)

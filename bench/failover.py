@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import threading
 import time
@@ -12,18 +11,17 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from ironkv.admin.client.connection import Client, ErrorReply
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, NodeSet, wait_for
-
-_HINT = re.compile(r" at \S+:(\d+)(?: |$)")
 
 
 class Acknowledged(NamedTuple):
-    """Acknowledged write: times in seconds, and the id of the node."""
+    """Acknowledged write: times in seconds, and the client port of the node."""
 
     sent: float
     at: float
-    by: str
+    by: int
 
 
 @dataclass(slots=True)
@@ -44,41 +42,25 @@ class Probe(threading.Thread):
     def __init__(self, nodes: list[Node]) -> None:
         super().__init__(name="failover probe", daemon=True)
         self.acknowledged: list[Acknowledged] = []
-        self._nodes = nodes
-        self._at = 0
-        self._client: Client | None = None
+        members = [node.access for node in nodes]
+        # Without patience the client never pauses by itself, which would count as a pause of the cluster.
+        self._client = ClusterClient(members[0], members, patience_s=0, answer_s=5, any_node=True)
         self._over = threading.Event()
 
     def run(self) -> None:
-        while not self._over.is_set():
-            sent = time.monotonic()
-            try:
-                if self._client is None:
-                    self._client = self._nodes[self._at].connect(timeout=5)
-                self._client.call("SET", "failover:probe", f"{sent}")
-            except ErrorReply as error:
-                self._move_on(str(error))
-            except OSError:
-                self._move_on("")
-            else:
-                self.acknowledged.append(Acknowledged(sent, time.monotonic(), self._nodes[self._at].id))
-        if self._client is not None:
-            self._client.close()
+        with self._client as client:
+            while not self._over.is_set():
+                sent = time.monotonic()
+                try:
+                    client.call("SET", "failover:probe", sent, repeatable=False)
+                except (OSError, ErrorReply):
+                    self._over.wait(0.001)
+                else:
+                    self.acknowledged.append(Acknowledged(sent, time.monotonic(), client.access.port))
 
     def finish(self) -> None:
         self._over.set()
         self.join(30)
-
-    def _move_on(self, error: str) -> None:
-        if self._client is not None:
-            self._client.close()
-            self._client = None
-        hint = _HINT.search(error)
-        known = [
-            i for i, node in enumerate(self._nodes) if hint and node.port == int(hint[1]) and i != self._at
-        ]
-        self._at = known[0] if known else (self._at + 1) % len(self._nodes)
-        self._over.wait(0.001)
 
 
 class Tries(NamedTuple):
@@ -125,13 +107,13 @@ def _pause(cluster: NodeSet, end: Callable[[Node], None]) -> float:
     probe.start()
     try:
         wait_for(
-            lambda: len(probe.acknowledged) >= 50 and probe.acknowledged[-1].by == leader.id, "writes flow"
+            lambda: len(probe.acknowledged) >= 50 and probe.acknowledged[-1].by == leader.port, "writes flow"
         )
         began = time.monotonic()
         end(leader)
         after = wait_for(
             lambda: next(
-                (a for a in probe.acknowledged[::-1] if a.sent >= began and a.by != leader.id), None
+                (a for a in probe.acknowledged[::-1] if a.sent >= began and a.by != leader.port), None
             ),
             f"a write acknowledged by a node other than {leader.id}",
             pause=0.05,

@@ -7,15 +7,14 @@ leaves some capacity free.
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
-from bench.loads import fill, key, load, rate
-from ironkv.admin.client.connection import Client, maps
+from bench.loads import SteadyLoad, fill, key, load, rate
+from ironkv.admin.client.connection import maps
 from ironkv.testing import Cluster, Node, Sections
 
 SETTINGS: Sections = {"snapshot": {"trailing_log_entries": 1_000, "trailing_log_bytes": "1mb"}}
@@ -40,37 +39,6 @@ class Growth(NamedTuple):
         return max(0.0, 1 - self.during / self.before)
 
 
-class Steady(threading.Thread):
-    """Load of SETs at a steady rate, which leaves processor time free. Late requests are not made up for."""
-
-    EVERY_S = 0.01
-
-    def __init__(self, port: int, per_second: float, keys: int) -> None:
-        super().__init__(daemon=True)
-        self._port = port
-        self._keys = keys
-        self._number = max(1, round(per_second * self.EVERY_S))
-        self._over = threading.Event()
-
-    def run(self) -> None:
-        sent = 0
-        due = time.monotonic()
-        with Client("127.0.0.1", self._port, timeout=60) as client:
-            while not self._over.wait(max(0.0, due - time.monotonic())):
-                due = max(due, time.monotonic()) + self.EVERY_S
-                names = (key(n % self._keys) for n in range(sent, sent + self._number))
-                client.pipeline([("SET", name, bytes(64)) for name in names])
-                sent += self._number
-
-    def __enter__(self) -> Self:
-        self.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._over.set()
-        self.join()
-
-
 def measure(parent: Path, keys: int, tries: int, beside_s: float, log: Callable[[str], None]) -> list[Growth]:
     """Let a fourth node join, and remove it again, `tries` times under each load.
 
@@ -84,9 +52,10 @@ def measure(parent: Path, keys: int, tries: int, beside_s: float, log: Callable[
         for number in range(2 * tries):
             newcomer = cluster.newcomer(f"node{4 + number}", leader)
             steady = number % 2 == 1
-            beside: AbstractContextManager[object] = (
-                Steady(leader.port, found[-1].before / 2, keys) if steady else load(leader.port, keys)
-            )
+            beside: AbstractContextManager[object] = load(leader.port, keys)
+            if steady:
+                half = found[-1].before / 2
+                beside = SteadyLoad(cluster, half, lambda n: (key(n % keys), bytes(64)), catches_up=False)
             found.append(_join(leader, newcomer, beside, steady, beside_s))
             log(
                 f"[{number + 1:2}/{2 * tries}] {newcomer.id} joins in {found[-1].took:.1f} s: "

@@ -58,7 +58,7 @@ def test_backup_under_load_is_restored_into_a_new_cluster(tmp_path: Path) -> Non
         with old.connect_to_leader() as client:
             fill(client)
         old.wait_until_level()
-        with WriteLoad([old.wait_for_leader()], writers=4) as load:
+        with WriteLoad.on([old.wait_for_leader()], writers=4) as load:
             load.wait_acknowledged(200)
             for node in old.nodes:
                 back_up(node, file)

@@ -25,7 +25,7 @@ def test_a_running_cluster_gets_a_secret(tmp_path: Path) -> None:
     secret = "the first secret of all"
     open_to_all = {**CALM, **REJECTING, "cluster": {"allow_insecure": True}}
     with Cluster(parent=tmp_path, settings=open_to_all) as cluster:
-        with WriteLoad(cluster.nodes) as load:
+        with WriteLoad.on(cluster.nodes) as load:
             load.wait_acknowledged(50)
             restart_with(cluster, load, secret=secret)
             restart_with(cluster, load, secret=secret, allow_insecure="false")

@@ -13,7 +13,7 @@ from tests.write_load import WriteLoad
 def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: Cluster) -> None:
     loads = []
     for crash in range(3):
-        with WriteLoad(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
+        with WriteLoad.on(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
             load.wait_acknowledged(500)
             cluster.kill_all()
         loads.append(load)
@@ -60,7 +60,7 @@ def test_keys_that_expire_while_all_nodes_are_down_are_deleted(cluster: Cluster)
 
 def test_single_node_keeps_acknowledged_writes_after_sigkill(tmp_path: Path) -> None:
     with Server(parent=tmp_path) as node:
-        with WriteLoad([node], writers=16) as load:
+        with WriteLoad.on([node], writers=16) as load:
             load.wait_acknowledged(500)
             node.kill()
         node.start()

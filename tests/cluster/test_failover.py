@@ -15,7 +15,7 @@ from tests.write_load import WriteLoad
 
 def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
-    with WriteLoad(cluster.nodes) as load:
+    with WriteLoad.on(cluster.nodes) as load:
         load.wait_acknowledged(300)
         leader.kill()
         load.wait_acknowledged(300)
@@ -30,7 +30,7 @@ def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
 def test_writes_continue_while_a_follower_is_down(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     follower = cluster.followers(leader)[0]
-    with WriteLoad(cluster.nodes) as load:
+    with WriteLoad.on(cluster.nodes) as load:
         load.wait_acknowledged(100)
         follower.kill()
         load.wait_acknowledged(300)
@@ -75,7 +75,7 @@ def test_sigterm_hands_leadership_over(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     facts = leader.facts()
     assert facts is not None
-    with WriteLoad(cluster.nodes) as load:
+    with WriteLoad.on(cluster.nodes) as load:
         load.wait_acknowledged(200)
         leader.terminate()
         successor = cluster.wait_for_leader(other_than=leader)
@@ -113,7 +113,7 @@ def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: Cluste
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=lambda s: s.name)
 def test_no_write_is_lost_when_nodes_restart_in_turn(cluster: Cluster, how: signal.Signals) -> None:
-    with WriteLoad(cluster.nodes) as load:
+    with WriteLoad.on(cluster.nodes) as load:
         for node in cluster.nodes:
             load.wait_acknowledged(100)
             node.stop(how)

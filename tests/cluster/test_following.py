@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.client.connection import Client
 from ironkv.admin.local.nodes import FOLLOWER, LEADER
-from ironkv.testing import Cluster, wait_for
+from ironkv.testing import Cluster, NodeSet
 from tests.cluster.conftest import CALM, REJECTING, VERY_CALM
 
 
@@ -123,7 +122,9 @@ def _oversleep(cluster: Cluster) -> None:
         try:
             # The paused node finds this request in its socket before any message of the new leader.
             asleep.send(("GET", "colour"))
-            _write_on_another(cluster, sleeper.id, "SET", "colour", "blue")
+            awake = NodeSet(cluster.followers(sleeper))
+            awake.wait_for_leader()  # until then they name the paused node, which would delay the client
+            assert awake.write("SET", "colour", "blue") == "OK"
         finally:
             sleeper.resume()
         answer = asleep.read()
@@ -132,21 +133,3 @@ def _oversleep(cluster: Cluster) -> None:
     for node in cluster.nodes:
         with node.connect() as client:
             assert client.call("GET", "colour") == b"blue"
-
-
-def _write_on_another(cluster: Cluster, not_on: str, *command: str) -> None:
-    awake = [node for node in cluster.nodes if node.id != not_on]
-
-    def done() -> bool:
-        for node in awake:
-            facts = node.facts()
-            if facts and facts.role == LEADER:
-                with node.connect() as client:
-                    return _is_ok(client, *command)
-        return False
-
-    wait_for(done, "a new leader takes a write")
-
-
-def _is_ok(client: Client, *command: str) -> bool:
-    return client.pipeline([command]) == ["OK"]

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import threading
-from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +16,7 @@ from ironkv.state.slots import slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
 from tests.admin.archive.helpers import Ran, at_owner, ironkv
 from tests.features.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.write_load import Following, Pattern, WriteLoad
 
 KEYS = 2_000
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
@@ -56,27 +55,6 @@ def source(tmp_path: Path) -> Iterator[list[SourceServer]]:
                 lambda at=server: info(call(at, "CLUSTER", "INFO"))["cluster_state"] == "ok", "it serves"
             )  # type: ignore[misc]
         yield servers
-
-
-@contextmanager
-def writing(server: SourceServer) -> Iterator[Counter[str]]:
-    """Increment counters until the source refuses that, and provide their acknowledged values."""
-    counts: Counter[str] = Counter()
-    stopping = threading.Event()
-
-    def work() -> None:
-        with suppress(ErrorReply):
-            while not stopping.wait(0.001):
-                key = f"counter:{counts.total() % 50}"
-                counts[key] = at_owner(Access(port=server.port, password=PASSWORD), "INCR", key)
-
-    thread = threading.Thread(target=work)
-    thread.start()
-    try:
-        yield counts
-    finally:
-        stopping.set()
-        thread.join()
 
 
 def open_move(source: SourceServer, target: SourceServer) -> None:
@@ -135,9 +113,10 @@ def test_each_primary_gets_a_shard(
         call(replica, "CLUSTER", "FAILOVER")
         wait_for(lambda: call(two, "ROLE")[0] == b"slave", "the source has failed over")
         wait_for(lambda: "has failed over" in migrate("--finish").err, "all primaries know it")
-        with writing(one) as counts:
+        writer = Following([Access(port=one.port, password=PASSWORD)])
+        with WriteLoad([writer.connect], pattern=Pattern(counters=50, sets=0, rest_s=0.002)) as load:
             assert migrate(address).status == 0
-            wait_for(lambda: counts.total() > 200, "clients write")
+            wait_for(lambda: load.acknowledged > 200, "clients write")
             with monkeypatch.context() as patch:
                 patch.setattr(ClusterClient, "call", unable_to_end_at_the_second_shard)
                 assert "Some shards may accept writes already" in migrate("--finish").err
@@ -145,6 +124,7 @@ def test_each_primary_gets_a_shard(
             finished = migrate("--finish")
             assert "all 2 shards accept writes" in finished.out, finished.err
         first = cluster.nodes[0].access
+        counts = load.counter_values()
         assert {key: int(at_owner(first, "GET", key)) for key in counts} == counts
         assert sum(at_owner(node.access, "DBSIZE") for node in cluster.nodes) == KEYS + 1 + len(counts)
         assert [at_owner(first, *each.split()) for each in ("INCR a", "INCR b", "FCALL one 1 a")] == [1, 2, 1]

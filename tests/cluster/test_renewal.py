@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import json
+import math
 import ssl
-import threading
+import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trustme
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, Node, Server, free_ports, surroundings, wait_for
 from tests.cluster.conftest import CALM
 from tests.features.migration.source_server import PASSWORD, running_source
 from tests.system.test_certificates import MountedSecret
+from tests.write_load import Pattern, WriteLoad
 
 OLD = {
     "CLUSTER_SECRET": "the old secret of the nodes", "SERVER_REQUIREPASS": "old password",
@@ -76,7 +79,7 @@ def get(node: Node, path: str, token: str, context: ssl.SSLContext | None) -> st
 
 
 class Users:
-    """Clients of all nodes. Each opens a new connection for every 20 writes, and reads the metrics then."""
+    """Clients of all nodes. Each opens a new connection for every 20 writes, and reads the metrics first."""
 
     def __init__(self, cluster: Cluster, ports: dict[str, int], *trusted: trustme.CA) -> None:
         self.context = ssl.create_default_context()
@@ -84,49 +87,47 @@ class Users:
             each.configure_trust(self.context)
         self.values = OLD
         self._ports = ports
-        self.restarts = dict.fromkeys(ports, 0)
-        """Counter by node, which is odd while the node restarts."""
-        self.written: list[str] = []
-        self.errors: list[str] = []
+        self._nodes = list(cluster.nodes)
+        self._restarts: dict[Node, list[tuple[float, float]]] = {node: [] for node in cluster.nodes}
+        """Monotonic times at which each restart has begun and ended."""
         self.logins = 0
-        self._stop = threading.Event()
-        self._threads = [threading.Thread(target=self._run, args=(node,)) for node in cluster.nodes]
+        connects = [partial(self._connect, node) for node in cluster.nodes]
+        self.load = WriteLoad(connects, pattern=Pattern(rest_s=0.002, writes_per_connection=20))
 
     @contextmanager
-    def running(self) -> Iterator[None]:
-        for thread in self._threads:
-            thread.start()
-        try:
-            yield
-        finally:
-            self._stop.set()
-            for thread in self._threads:
-                thread.join()
+    def restarting(self, node: Node) -> Iterator[None]:
+        began = time.monotonic()
+        self._restarts[node].append((began, math.inf))
+        yield
+        self._restarts[node][-1] = (began, time.monotonic())
 
     def go_on(self) -> None:
         goal = self.logins + 12
-        wait_for(lambda: self.logins >= goal or self.errors, "more logins")
-        assert not self.errors
+        wait_for(lambda: self.logins >= goal or self.errors(), "more logins")
+        assert self.errors() == []
 
-    def _run(self, node: Node) -> None:
-        number = 0
-        while not self._stop.wait(0.05):
-            restarts = self.restarts[node.id]
-            if restarts % 2:  # as a load balancer does, while a node is not ready
-                continue
-            try:
-                with Client("127.0.0.1", self._ports[node.id], 20, self.context) as client:
-                    client.authenticate(self.values["SERVER_REQUIREPASS"])
-                    for _ in range(20):
-                        number += 1
-                        client.call("SET", f"{node.id}:{number}", 1)
-                        self.written.append(f"{node.id}:{number}")
-                get(node, "/metrics", self.values["HTTP_TOKEN"], self.context)
-                self.logins += 1
-            except Exception as error:
-                is_closed = isinstance(error, OSError | ProtocolFault) and self.restarts[node.id] != restarts
-                if not is_closed:  # only a stopping node may close its connections
-                    self.errors.append(f"{node.id}: {error!r}")
+    def errors(self) -> list[str]:
+        """Return all errors, except that a stopping node may close its connections."""
+        return [
+            f"{node.id}: {error!r}"
+            for node, writer in zip(self._nodes, self.load.writers, strict=True)
+            for at_s, error in writer.ledger.failures
+            if isinstance(error, ErrorReply) or not self._is_restarting(node, at_s)
+        ]
+
+    def _is_restarting(self, node: Node, at_s: float) -> bool:
+        return any(began <= at_s <= ended for began, ended in self._restarts[node])
+
+    def _connect(self, node: Node) -> Client:
+        # As a load balancer does, which sends no clients to a node that is not ready.
+        wait_for(lambda: not self._is_restarting(node, time.monotonic()), f"{node.id} is ready")
+        get(node, "/metrics", self.values["HTTP_TOKEN"], self.context)
+        with ExitStack() as on_error:
+            client = on_error.enter_context(Client("127.0.0.1", self._ports[node.id], 20, self.context))
+            client.authenticate(self.values["SERVER_REQUIREPASS"])
+            on_error.pop_all()
+        self.logins += 1
+        return client
 
 
 @pytest.mark.nightly
@@ -153,13 +154,12 @@ def test_renewal_and_rotation_under_load_cause_no_errors(tmp_path: Path) -> None
             assert "certificate verify failed" not in str(seen)
 
     def restart(node: Node, values: dict[str, str]) -> None:
-        users.restarts[node.id] += 1
-        node.stop()
-        configure(node, values)
-        node.start()
-        wait_for(lambda: (facts := node.facts()) and facts.role in ("follower", "leader"), "it serves")
-        cluster.wait_for_leader()
-        users.restarts[node.id] += 1
+        with users.restarting(node):
+            node.stop()
+            configure(node, values)
+            node.start()
+            wait_for(lambda: (facts := node.facts()) and facts.role in ("follower", "leader"), "it serves")
+            cluster.wait_for_leader()
         users.go_on()
         check_console()
 
@@ -167,7 +167,7 @@ def test_renewal_and_rotation_under_load_cause_no_errors(tmp_path: Path) -> None
         secrets[node.id].renew(first)
         configure(node, OLD)
     with cluster:
-        with users.running():
+        with users.load:
             users.go_on()
             for step in ([first], [first, first, second], [second, first, second], [second]):
                 for node in cluster.nodes:
@@ -181,12 +181,12 @@ def test_renewal_and_rotation_under_load_cause_no_errors(tmp_path: Path) -> None
                     restart(node, values)
                 users.values = NEW
                 users.go_on()
-        assert users.errors == []
+        assert users.errors() == []
         with cluster.connect_to_leader() as client:
-            assert client.call("EXISTS", *users.written) == len(users.written)
+            assert users.load.check(client) == []
             with pytest.raises(ErrorReply, match="WRONGPASS"):
                 client.authenticate(OLD["SERVER_REQUIREPASS"])
-    print(f"{len(users.written):,} writes and {users.logins:,} logins, 0 errors")
+    print(f"{users.load.acknowledged:,} writes and {users.logins:,} logins, 0 errors")
 
 
 @pytest.mark.nightly

@@ -7,19 +7,15 @@ import re
 import shlex
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import redis
-from redis.backoff import ConstantBackoff
-from redis.retry import Retry
 
-from ironkv.testing import Cluster, Node, wait_for
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM, REJECTING
-from tests.write_load import REST_S, WriteLoad
+from tests.write_load import WriteLoad
 
 ROOT = Path(__file__).resolve().parents[2]
 SSH = """\
@@ -76,7 +72,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def test_rolling_restart_loses_no_writes(cluster: Cluster, tmp_path: Path) -> None:
-    with WriteLoad(cluster.nodes) as load:
+    with WriteLoad.on(cluster.nodes) as load:
         load.wait_acknowledged(200)
         restart_all(cluster, tmp_path / "programs")
         load.wait_acknowledged(200)
@@ -87,59 +83,20 @@ def test_rolling_restart_loses_no_writes(cluster: Cluster, tmp_path: Path) -> No
             assert load.check(client) == []
 
 
-class Stayer(threading.Thread):
-    """A client that increments a counter on one node. It reconnects only after that node was down."""
-
-    def __init__(self, node: Node, stop: threading.Event) -> None:
-        super().__init__(daemon=True)
-        self.name = f"count at {node.id}"
-        self.done = 0
-        self.errors: list[str] = []
-        self._node = node
-        self._stop_asked = stop
-
-    def run(self) -> None:
-        client = redis.Redis(port=self._node.port, retry=Retry(ConstantBackoff(0.02), 0))
-        while not self._stop_asked.is_set():
-            try:
-                client.incr(self.name)
-                self.done += 1
-                time.sleep(REST_S)
-            except redis.BusyLoadingError:
-                continue
-            except redis.ConnectionError:
-                time.sleep(0.02)
-            except redis.RedisError as error:
-                self.errors.append(f"{error!r} {error}")
-        client.close()
-
-
 def test_clients_bound_to_one_node_see_no_errors(tmp_path: Path) -> None:
     """The node forwards writes while leaders change, and is itself restarted."""
     settings = {**CALM, "server": {"on_follower_write": "forward"}}
-    over = threading.Event()
     with Cluster(parent=tmp_path, settings=settings) as cluster:
-        cluster.wait_for_leader()
-        stayers = [Stayer(node, over) for node in cluster.nodes]
-        for each in stayers:
-            each.start()
-        try:
-            for again in (False, True):
-                before = [each.done for each in stayers]
-                wait_for(
-                    lambda before=before: all(
-                        each.done > was + 50 for each, was in zip(stayers, before, strict=True)
-                    ),
-                    "all count",
-                )
-                if not again:
-                    restart_all(cluster, tmp_path / "programs")
-        finally:
-            over.set()
-            for each in stayers:
-                each.join()
+        with WriteLoad([node.connect for node in cluster.nodes]) as load:
+            wait_for_each_writer(load)
+            restart_all(cluster, tmp_path / "programs")
+            wait_for_each_writer(load)
+        replies = [error for error in load.errors if isinstance(error, ErrorReply)]
+        assert [error for error in replies if error.code != "LOADING"] == []
         with cluster.connect_to_leader() as client:
-            for each in stayers:
-                assert each.errors == [], each.name
-                value = client.call("GET", each.name)
-                assert value == b"%d" % each.done, "each was done once, and its reply came"
+            assert load.check(client, exact=True) == [], "a node answers what it has read before it stops"
+
+
+def wait_for_each_writer(load: WriteLoad) -> None:
+    goals = [(writer.ledger, len(writer.ledger.acknowledged) + 20) for writer in load.writers]
+    wait_for(lambda: all(len(ledger.acknowledged) >= goal for ledger, goal in goals), "all clients write")

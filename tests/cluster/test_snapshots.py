@@ -100,7 +100,7 @@ def holds_all(node: Node, load: WriteLoad) -> bool:
 def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Cluster) -> None:
     loads = []
     for crash in range(scaled(3, in_ci=2)):
-        with WriteLoad(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
+        with WriteLoad.on(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
             for _ in range(3):
                 load.wait_acknowledged(700)
                 for node in cluster.nodes:
@@ -140,7 +140,7 @@ def test_follower_behind_the_trimmed_log_receives_a_snapshot(cluster: Cluster, w
     follower.kill()
     if wiped:
         shutil.rmtree(follower.data_dir)
-    with WriteLoad([leader], writers=16) as load:
+    with WriteLoad.on([leader], writers=16) as load:
         before = fact(leader, "ironkv_journal_first_index")
         wait_for(lambda: fact(leader, "ironkv_journal_first_index") > before + 500, "the leader has trimmed")
         follower.start()

@@ -3,58 +3,50 @@
 from __future__ import annotations
 
 import json
-import secrets
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import closing
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info
+from ironkv.admin.client.connection import Argument, ErrorReply, Reply, info
 from tests.admin.archive.s3 import S3Server
 from tests.kubernetes.api import ADDRESS, run
-from tests.kubernetes.steps import Operator, Release, Writer, until
+from tests.kubernetes.steps import WRITES, Operator, Release, until
+from tests.write_load import WriteLoad
 
 SUFFIXES: Final = ("", "-shard2", "-shard3")
 REDIRECT: Final = {"onFollowerWrite": "redirect"}
 
 
-def call_all(release: Release, commands: Iterable[tuple[str, ...]]) -> Iterator[Any]:
-    """Send each command to the service, follow MOVED, and yield its reply."""
-    with ExitStack() as stack:
-        clients: dict[str, Client] = {"": stack.enter_context(release.connect())}
-        for command in commands:
-            pod = ""
-            for _ in range(100):
-                try:
-                    yield clients[pod].call(*command)
-                    break
-                except ErrorReply as error:
-                    if error.code != "MOVED":
-                        raise
-                    time.sleep(0.05 if pod else 0)  # the shards disagree for a moment after a move
-                    pod = str(error).split()[2].partition(".")[0]
-                if pod not in clients:
-                    clients[pod] = stack.enter_context(release.connect(release.get("pods", pod)))
-            else:
-                raise ErrorReply(f"MOVED without an end: {command}")
+class PodConnections:
+    """Connections to the service, and to each pod that MOVED names. Those names resolve only within pods."""
 
+    def __init__(self, release: Release) -> None:
+        self._release = release
+        self._clients = {"": release.connect()}
 
-class ClusterWriter(Writer):
-    """Writer that follows MOVED."""
-
-    def run(self) -> None:
-        while not self.stop.wait(0.5):
-            keys = [secrets.token_hex(8) for _ in range(10)]
-            replies = call_all(self._release, (("SET", key, "1") for key in keys))
+    def call(self, *command: Argument) -> Reply:
+        """Send a command to the service, and follow MOVED."""
+        pod = ""
+        for _ in range(100):
             try:
-                for _, key in zip(replies, keys, strict=True):
-                    self.keys.append(key)
-            except (OSError, ErrorReply, ProtocolFault) as error:
-                self.errors.append(f"{time.strftime('%X')} {error!r}")
+                return self._clients[pod].call(*command)
+            except ErrorReply as error:
+                if error.code != "MOVED":
+                    raise
+                time.sleep(0.05 if pod else 0)  # the shards disagree for a moment after a move
+                pod = str(error).split()[2].partition(".")[0]
+            if pod not in self._clients:
+                self._clients[pod] = self._release.connect(self._release.get("pods", pod))
+        raise ErrorReply(f"MOVED without an end: {command}")
+
+    def close(self) -> None:
+        for client in self._clients.values():
+            client.close()
 
 
 class ShardOperator(Operator):
@@ -75,12 +67,13 @@ class ShardOperator(Operator):
         release.kubectl("wait", "--for=condition=Complete", "--timeout=400s", "job", selector)
 
     def _check_keys(self, release: Release, keys: list[str]) -> None:
-        assert [*call_all(release, (("EXISTS", key) for key in keys))] == [1] * len(keys), "writes are lost"
+        with closing(PodConnections(release)) as pods:
+            assert [key for key in keys if not pods.call("EXISTS", key)] == [], "writes are lost"
 
     def install(self, **more: str) -> None:
-        self.writer = ClusterWriter(self.shop)
+        self.load = WriteLoad([partial(PodConnections, self.shop)], pattern=WRITES)
         super().install(**REDIRECT, **more)
-        until(lambda: len(self.writer.keys) >= 100, "some writes")
+        until(lambda: self.load.acknowledged >= 100, "some writes")
 
     def grow_to_three_shards(self) -> None:
         before = [pod["metadata"]["uid"] for pod in self.shop.pods()]
@@ -109,11 +102,10 @@ class ShardOperator(Operator):
         assert self._slots(self.shop) == [8192, 8192]
 
     def back_up_and_restore(self) -> None:
-        keys = [*self.writer.keys]
+        keys = self.load.written_keys()
         folder = self._back_up("last")
-        self.writer.stop.set()
-        self.writer.join()
-        self._check_keys(self.shop, self.writer.keys)
+        self.load.stop()
+        self._check_keys(self.shop, self.load.written_keys())
         run("helm", "uninstall", "shop", "-n", self.namespace)
         source = {"restore.from": folder, "restore.claim": "shop-backup"}
         self.copy.install({**REDIRECT, **source, "shards": 2, "founders": 1})
@@ -134,7 +126,7 @@ def main() -> None:
         ):  # fmt: skip
             step()
             operator.report(step.__name__, began)
-        assert not operator.writer.errors, "\n".join(operator.writer.errors)
+        assert not operator.load.errors, operator.load.errors
 
 
 if __name__ == "__main__":

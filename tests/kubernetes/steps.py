@@ -8,7 +8,6 @@ import re
 import secrets
 import ssl
 import tempfile
-import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -18,13 +17,14 @@ import pyrage
 import pytest
 import trustme
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, maps
+from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.admin.diagnosis.node_status import fields
 from ironkv.testing import wait_for
 from tests.admin.archive.s3 import S3Server
 from tests.deploy.chart import CHART
 from tests.kubernetes.api import ADDRESS, apply, get, run
 from tests.kubernetes.image import REPOSITORY
+from tests.write_load import Pattern, WriteLoad
 
 WAIT_S: Final = 400
 VALUES: Final = {
@@ -34,6 +34,7 @@ VALUES: Final = {
     "settings.raft.election_timeout_ms": 2000, "settings.raft.heartbeat_ms": 200,
 }  # fmt: skip
 RELEASES: Final = ("shop", "copy", "heir")
+WRITES: Final = Pattern(rest_s=0.05, writes_per_connection=5)
 
 
 def until(reached: Callable[[], object], what: str) -> None:
@@ -112,27 +113,6 @@ class Release:
         assert mark()["last_gap_time"] == "0"
 
 
-class Writer(threading.Thread):
-    """Client that opens a new connection for every five writes, and repeats nothing."""
-
-    def __init__(self, release: Release) -> None:
-        super().__init__(daemon=True)
-        self._release = release
-        self.stop = threading.Event()
-        self.keys: list[str] = []
-        self.errors: list[str] = []
-
-    def run(self) -> None:
-        while not self.stop.wait(0.25):
-            try:
-                with self._release.connect() as client:
-                    for key in (secrets.token_hex(8) for _ in range(5)):
-                        client.call("SET", key, 1)
-                        self.keys.append(key)
-            except (OSError, ErrorReply, ProtocolFault) as error:
-                self.errors.append(f"{time.strftime('%X')} {error!r}")
-
-
 class Operator:
     """The steps. Each run has a namespace of its own, so that it can be repeated after `--keep`."""
 
@@ -149,7 +129,7 @@ class Operator:
         for authority in (self.first, self.second):
             authority.configure_trust(context)
         self.shop, self.copy, self.heir = (Release(name, self.namespace, context) for name in RELEASES)
-        self.writer = Writer(self.shop)
+        self.load = WriteLoad([self.shop.connect], pattern=WRITES)
 
     def _object(self, kind: str, name: str, **more: object) -> dict[str, Any]:
         metadata = {"name": name, "namespace": self.namespace}
@@ -206,7 +186,7 @@ class Operator:
         }  # fmt: skip
 
     def report(self, step: str, began: float) -> None:
-        done = f"{len(self.writer.keys):,} writes, {len(self.writer.errors)} errors"
+        done = f"{self.load.acknowledged:,} writes, {len(self.load.errors)} errors"
         print(f"{time.monotonic() - began:4.0f} s  {step.replace('_', ' ')}: {done}", flush=True)
 
     def install(self, **more: str) -> None:
@@ -223,7 +203,7 @@ class Operator:
         self._issue(self.first)
         backup = {"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"}
         self.shop.install(backup | self._archive("shop") | more)
-        self.writer.start()
+        self.load.start()
 
     def rolling_upgrade(self) -> None:
         self.shop.upgrade({"settings.limits.maxclients": 500})
@@ -308,11 +288,11 @@ class Operator:
         assert re.search("gave the cluster's digest: [1-9]", said), said
 
     def back_up_and_restore(self) -> None:
-        keys = [*self.writer.keys]
+        keys = self.load.written_keys()
         file = self._back_up("last")
-        self.writer.stop.set()
-        self.writer.join()
-        assert self.shop.call("EXISTS", *self.writer.keys) == len(self.writer.keys), "writes are lost"
+        self.load.stop()
+        with self.shop.connect() as client:
+            assert self.load.check(client) == []
         self.shop.wait_for_archive()
         run("helm", "uninstall", "shop", "-n", self.namespace)
         source = {"restore.from": file, "restore.claim": "shop-backup"}
@@ -325,7 +305,7 @@ class Operator:
 
     def restore_archive(self) -> None:
         heir = self.heir
-        keys = self.writer.keys
+        keys = self.load.written_keys()
         values = {
             "restore.from": "s3://backups/shop", "restore.identitySecret": "age", "clusterName": "heir",
             "founders": 1, "replicas": 1,
@@ -341,7 +321,6 @@ class Operator:
 
 
 def run_steps(operator: Operator) -> None:
-    writer = operator.writer
     began = time.monotonic()
     for step in (
         operator.install, operator.rolling_upgrade, operator.renew_certificate_and_authority,
@@ -349,10 +328,10 @@ def run_steps(operator: Operator) -> None:
         operator.back_up_and_restore, operator.restore_archive,
     ):  # fmt: skip
         step()
-        if writer.is_alive():
+        if operator.load.is_running:
             operator.shop.wait_for_archive()
         operator.report(step.__name__, began)
-    assert not writer.errors, "\n".join(writer.errors)
+    assert not operator.load.errors, operator.load.errors
 
 
 def main() -> None:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import shutil
-import threading
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from ironkv.admin.client.connection import Client, ErrorReply
-from ironkv.testing import Cluster, Node, NodeSet, wait_for
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.outcomes import Outcome, outcome_of
+from ironkv.testing import Cluster, Node, wait_for
+from tests.write_load import WriteLoad
 
 NO_MEMBER = "CLUSTERDOWN this node is not a member of the cluster"
 
@@ -20,43 +21,6 @@ NO_MEMBER = "CLUSTERDOWN this node is not a member of the cluster"
 def cluster() -> Iterator[Cluster]:
     with Cluster(3) as cluster:
         yield cluster
-
-
-class Writer(threading.Thread):
-    """A client that increments a number on the current leader, and records unexpected errors."""
-
-    def __init__(self, cluster: NodeSet) -> None:
-        super().__init__(daemon=True)
-        self._cluster = cluster
-        self._over = threading.Event()
-        self.done = 0
-        self.unknown = 0
-        self.errors: list[str] = []
-
-    def run(self) -> None:
-        client: Client | None = None
-        while not self._over.is_set():
-            try:
-                if client is None:
-                    client = self._cluster.connect_to_leader()
-                client.call("INCR", "count")
-                self.done += 1
-            except (ErrorReply, OSError) as error:
-                if isinstance(error, OSError) or error.code == "UNKNOWN":
-                    self.unknown += 1
-                elif error.code not in ("NOTLEADER", "CLUSTERDOWN"):
-                    self.errors.append(str(error))
-                if client is not None:
-                    client.close()
-                client = None
-        if client is not None:
-            client.close()
-
-    def stop(self) -> None:
-        self._over.set()
-        self.join(60)
-        assert not self.is_alive()
-        assert self.done
 
 
 def members(node: Node) -> dict[str, dict[str, Any]]:
@@ -87,9 +51,9 @@ def order(node: Node, *words: str | int) -> None:
         except ErrorReply as error:
             if again and ("is not a member" in str(error) or "is no member" in str(error)):
                 return True
-            if error.code not in ("NOTLEADER", "CLUSTERDOWN", "UNKNOWN"):
+            if outcome_of(error) is Outcome.FINAL:
                 raise
-            again |= error.code == "UNKNOWN"
+            again |= outcome_of(error) is Outcome.UNKNOWN
             return False
 
     wait_for(done, f"RAFT {' '.join(map(str, words))} on {node.id}")
@@ -102,21 +66,21 @@ def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluste
     """
     first = cluster.wait_for_leader()
     follower = cluster.followers(first)[0]
-    writer = Writer(cluster)
-    writer.start()
-    for name in ("node4", "node5"):
-        newcomer = cluster.newcomer(name, follower)
-        newcomer.start()
-        cluster.nodes.append(newcomer)
-    everybody = {node.id for node in cluster.nodes}
-    for node in cluster.nodes:
-        wait_for(lambda node=node: voters(node) == everybody, f"five voters on {node.id}")
-    order(follower, "REMOVE", first.id)  # this removes the leader, through another node
-    second = cluster.wait_for_leader(other_than=first)
-    leaves = next(node for node in cluster.nodes if node not in (first, second, cluster["node5"]))
-    order(second, "REMOVE", leaves.id)
-    writer.stop()
-    assert not writer.errors
+    with WriteLoad.on(cluster.nodes, writers=2) as load:
+        load.wait_acknowledged(20)
+        for name in ("node4", "node5"):
+            newcomer = cluster.newcomer(name, follower)
+            newcomer.start()
+            cluster.nodes.append(newcomer)
+        everybody = {node.id for node in cluster.nodes}
+        for node in cluster.nodes:
+            wait_for(lambda node=node: voters(node) == everybody, f"five voters on {node.id}")
+        order(follower, "REMOVE", first.id)  # this removes the leader, through another node
+        second = cluster.wait_for_leader(other_than=first)
+        leaves = next(node for node in cluster.nodes if node not in (first, second, cluster["node5"]))
+        order(second, "REMOVE", leaves.id)
+        load.wait_acknowledged(20)
+    assert [error for error in load.errors if outcome_of(error) is Outcome.FINAL] == []
     stay = [node for node in cluster.nodes if node not in (first, leaves)]
     for node in stay:
         wait_for(lambda node=node: voters(node) == {each.id for each in stay}, f"three voters on {node.id}")
@@ -127,11 +91,12 @@ def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluste
         )
         gone.stop()
     cluster.nodes = stay
-    assert writer.done <= int(cluster.write("GET", "count")) <= writer.done + writer.unknown  # type: ignore[arg-type]
     cluster.kill_all()
     cluster.start()
     assert voters(cluster.wait_for_leader()) == {each.id for each in stay}
-    assert int(cluster.write("INCR", "count")) > writer.done  # type: ignore[arg-type]
+    with cluster.connect_to_leader() as client:
+        assert load.check(client) == []
+        assert client.call("INCR", "count") == 1
 
 
 def says(node: Node) -> str:

@@ -1,4 +1,7 @@
-"""Router: a small client of Redis Cluster that never repeats a write of unknown outcome."""
+"""Router: a small client of Redis Cluster that never repeats a write of unknown outcome.
+
+Unlike `ClusterClient`, it keeps a connection to each shard, and divides a pipeline among them by slot.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,13 @@ from typing import Any, Final, Self
 
 import hiredis
 
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.__main__ import main
 from ironkv.state.slots import SLOTS, slot_of
 
 UNKNOWN: Final = object()
 """Reply of a command that may or may not have happened."""
-NOT_DONE: Final = ("CLUSTERDOWN", "TRYAGAIN", "LOADING", "NOTLEADER")
 PATIENCE_S: Final = 300.0
 _MORE: Final = object()
 
@@ -66,7 +70,8 @@ class Router:
                     if code == "UNKNOWN":
                         replies[position] = UNKNOWN
                         continue
-                    assert code in ("MOVED", *NOT_DONE), (commands[position], reply)
+                    outcome = outcome_of(ErrorReply(str(reply)))
+                    assert outcome is Outcome.NOTHING_DONE, (commands[position], reply)
                     self._ports[slots[position]] = int(rest.rpartition(":")[2]) if code == "MOVED" else other
                     waiting.append(position)
                     must_rest |= code != "MOVED"

@@ -18,11 +18,12 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info
+from bench.loads import SteadyLoad
+from ironkv.admin.client.connection import info
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.testing import Cluster, Server, wait_for
 from tests.admin.archive.helpers import ironkv, mark_of, restore, start_uploader, state_of
@@ -30,52 +31,6 @@ from tests.admin.archive.s3 import S3Server
 
 CALM: dict[str, dict[str, Any]] = {"raft": {"election_timeout_ms": 1000}}
 Result = tuple[bool, str]
-
-
-class Load(threading.Thread):
-    """Writes at a fixed rate, in a pipeline every 10 ms, through whichever node leads."""
-
-    def __init__(self, cluster: Cluster, rate: float, pair: Callable[[int], tuple[str, bytes]]) -> None:
-        super().__init__(daemon=True)
-        self._cluster = cluster
-        self._rate = rate
-        self._pair = pair
-        self._stopping = threading.Event()
-        self.acknowledged: list[tuple[float, range]] = []
-        """Time of each acknowledged pipeline, and the numbers of its writes."""
-        self.count = 0
-
-    def __enter__(self) -> Self:
-        self.start()
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self._stopping.set()
-        self.join()
-
-    def run(self) -> None:
-        client: Client | None = None
-        began = time.monotonic()
-        sent = 0
-        while not self._stopping.wait(0.01):
-            due = min(int((time.monotonic() - began) * self._rate) - self.count, 1000)
-            numbers = range(sent, sent + due)
-            sent = sent + due
-            try:
-                if client is None and (leader := self._cluster.leader()) is not None:
-                    client = leader.connect(timeout=10)
-                if client is None or not due:
-                    continue
-                if client.pipeline([("SET", *self._pair(number)) for number in numbers]) != ["OK"] * due:
-                    raise ConnectionError
-                self.acknowledged.append((time.monotonic(), numbers))
-                self.count += due
-            except (OSError, ErrorReply, ProtocolFault):
-                if client is not None:
-                    client.close()
-                client = None
-        if client is not None:
-            client.close()
 
 
 class Supervised(threading.Thread):
@@ -133,7 +88,7 @@ def destroyed(path: Path, s3: S3Server, scale: float) -> Result:
         with (
             Cluster(parent=path, settings=CALM) as cluster,
             archived(cluster, url, path) as uploader,
-            Load(cluster, 5000, small) as load,
+            SteadyLoad(cluster, 5000, small) as load,
         ):
             time.sleep(seconds := max(30 * scale, 4) + random.random())
             uploader.close()
@@ -186,7 +141,7 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
         events = [(random.uniform(0, seconds), each) for each in (*troubles, *[note_state] * 20)]
         outage = threading.Timer(away_s, s3.start)
         events += [(seconds / 2, s3.stop), (seconds / 2, outage.start), (seconds, outage.join)]
-        with Load(
+        with SteadyLoad(
             cluster, 2e9 / 1800 / 1000, lambda number: (f"key:{number % keys}", os.urandom(1000))
         ) as load:
             began = time.monotonic()
@@ -286,7 +241,7 @@ def cost(path: Path, s3: S3Server, scale: float) -> Result:
                     pid: processor_time_s(pid) for pid in (*pids[one], *pids[other], uploader.process.pid)
                 }
                 pair = lambda number: small(number % 100_000)  # noqa: E731
-                with Load(one, 5000, pair) as first, Load(other, 5000, pair) as second:
+                with SteadyLoad(one, 5000, pair) as first, SteadyLoad(other, 5000, pair) as second:
                     time.sleep(seconds)
                 for cluster, load in ((one, first), (other, second)):
                     used[cluster is chosen][0] += sum(

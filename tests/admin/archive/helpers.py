@@ -8,7 +8,6 @@ import json
 import subprocess
 import sys
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,6 +17,7 @@ from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.source import Source
 from ironkv.admin.archive.uploader import Uploader
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.diagnosis.node_status import fields
 from ironkv.cli.__main__ import main
@@ -47,15 +47,8 @@ def ironkv(*words: object) -> Ran:
 
 def at_owner(node: Access, *words: Any) -> Any:
     """Run a command, and follow MOVED. redis-py leaves sockets to the garbage collector after a redirect."""
-    while True:
-        try:
-            with node.connect() as client:
-                return client.call(*words)
-        except ErrorReply as error:
-            if error.code == "MOVED":
-                node = replace(node, port=int(str(error).rpartition(":")[2]))
-            elif error.code not in ("TRYAGAIN", "CLUSTERDOWN"):
-                raise
+    with ClusterClient(node, any_node=True) as client:
+        return client.call(*words, repeatable=False)
 
 
 def restore(url: str, into: Path, *words: object) -> Ran:

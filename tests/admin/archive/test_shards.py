@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import shutil
-import threading
 import time
-from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
@@ -18,29 +15,11 @@ from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for
 from tests.admin.archive.helpers import Ran, at_owner, ironkv, start_uploader
 from tests.cli.test_shard_directories import state_of
+from tests.write_load import Pattern, WriteLoad
 
 KEYS = 1_000
-COUNTERS = [b"counter:%d" % number for number in range(40)]
-
-
-@contextmanager
-def counting(node: Node) -> Iterator[Counter[bytes]]:
-    """Increment the counters during the block, and provide their acknowledged values."""
-    counts: Counter[bytes] = Counter(dict.fromkeys(COUNTERS, 0))
-    stopping = threading.Event()
-
-    def work() -> None:
-        while not stopping.wait(0.005):
-            key = COUNTERS[counts.total() % len(COUNTERS)]
-            counts[key] = at_owner(node.access, "INCR", key)
-
-    thread = threading.Thread(target=work)
-    thread.start()
-    try:
-        yield counts
-    finally:
-        stopping.set()
-        thread.join()
+COUNTERS = 40
+COUNTING = Pattern(counters=COUNTERS, sets=0, rest_s=0.005)
 
 
 def restore(source: object, nodes: Mapping[str, Node], into: Mapping[str, Path], *more: object) -> Ran:
@@ -49,15 +28,15 @@ def restore(source: object, nodes: Mapping[str, Node], into: Mapping[str, Path],
     return ironkv("restore", source, "--cluster=new", *words, first, "--json", "-q", *more)
 
 
-def assert_whole(into: Mapping[str, Path], before: Mapping[bytes, int], after: Mapping[bytes, int]) -> None:
+def assert_whole(into: Mapping[str, Path], before: Mapping[str, int], after: Mapping[str, int]) -> None:
     """Check that each key is once in the shard that serves it, and each counter within these limits."""
     found: dict[bytes, object] = {}
     for db in (state_of(path).database(0) for path in into.values()):
         assert len(db) == db.key_count()
         assert not found.keys() & {*db.keys()}
         found |= {key: db.find(key) for key in db.keys()}  # noqa: SIM118
-    for key in COUNTERS:
-        value = found.pop(key, b"0")
+    for key in before:
+        value = found.pop(key.encode(), b"0")
         assert isinstance(value, bytes)
         assert before[key] <= int(value) <= after[key] + 1
     assert found.keys() == {b"large", *(b"key:%d" % number for number in range(KEYS))}
@@ -90,17 +69,17 @@ def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytes
             cluster.add_shard()
             nodes = {name: each.nodes[0] for name, each in cluster.shards.items()}
             wait_for(lambda: archived() == ["shard2", "shard3"], "all shards are archived", pause=0.2)
-            with counting(second) as counts:
-                wait_for(lambda: counts.total() > len(COUNTERS), "the counters exist")
+            with WriteLoad.on([second], writers=1, pattern=COUNTING) as load:
+                wait_for(lambda: all(load.counter_values().values()), "the counters exist")
                 cluster.move("4096-12287", "shard3", wait=False)
                 wait_for(lambda: cluster.status().shards[2].slots, "a move has ended", pause=0.0)
-                before = dict(counts)
+                before = load.counter_values()
                 time.sleep(0.002)
                 at_ms = time.time_ns() // 1_000_000
                 time.sleep(0.002)
-                at_most = dict(counts)
+                at_most = load.counter_values()
                 assert len(ironkv("backup", tmp_path / "b", "-p", second.port, "--json").json["shards"]) == 3
-                after = dict(counts)
+                after = load.counter_values()
                 cluster.wait_until_settled()
             recover_second_shard(cluster, tmp_path)
             wait_for(
@@ -128,9 +107,10 @@ def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytes
             config = nodes[each["old_name"]].settings.config
             config.write_text(config.read_text().replace(f'"{each["old_name"]}"', f'"{each["name"]}"'))
             nodes[each["old_name"]].start()
-        cluster.move(f"{slot_of(COUNTERS[0])},16000", "new-3")
-        assert {key: int(at_owner(second.access, "GET", key)) for key in COUNTERS} == counts
-        assert sum(at_owner(node.access, "DBSIZE") for node in nodes.values()) == KEYS + 1 + len(COUNTERS)
+        counts = load.counter_values()
+        cluster.move(f"{slot_of(min(counts).encode())},16000", "new-3")
+        assert {key: int(at_owner(second.access, "GET", key)) for key in counts} == counts
+        assert sum(at_owner(node.access, "DBSIZE") for node in nodes.values()) == KEYS + 1 + COUNTERS
 
 
 def recover_second_shard(cluster: ShardedCluster, tmp_path: Path) -> None:

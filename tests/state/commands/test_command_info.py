@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import io
 import re
 from collections.abc import Iterator
-from typing import IO, Any
+from typing import Any
 
 import pytest
 
@@ -14,7 +13,7 @@ from ironkv.state.commands.table import Command, commands
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.rows import check_each, rows
-from tests.state.commands.wire import meaning
+from tests.state.commands.wire import items_of, meaning
 
 FLAGS_OTHERWISE = dict.fromkeys(
     ("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"), "without `denyoom`: a subscription is not part of the data"
@@ -32,18 +31,10 @@ ARGUMENTS_OTHERWISE = {
 
 def typed(raw: bytes) -> Any:
     """Return a reply with its types. Sets are sorted, because their order means nothing."""
-    return _typed(io.BytesIO(raw))
-
-
-def _typed(stream: IO[bytes]) -> Any:
-    line = stream.readline()
-    kind = line[:1].decode()
-    rest = line[1:-2]
-    if kind == "$":
-        return kind, stream.read(int(rest) + 2)[:-2] if rest != b"-1" else None
+    kind = raw[:1].decode()
     if kind not in "*~%":
-        return kind, rest
-    items = [_typed(stream) for _ in range(int(rest) * (2 if kind == "%" else 1))]
+        return kind, meaning(raw) if kind == "$" else raw[1:-2]
+    items = [typed(item) for item in items_of(raw)]
     if kind == "%":
         return kind, dict(zip(items[::2], items[1::2], strict=True))
     return kind, sorted(items, key=repr) if kind == "~" else items

@@ -8,7 +8,6 @@ deadlines, idle times and automatic ids are compared exactly. So are the events 
 
 from __future__ import annotations
 
-import io
 import os
 from collections.abc import Iterator
 from itertools import chain
@@ -26,7 +25,7 @@ from tests.state.commands import syntax
 from tests.state.commands.compare import NOT_IN_REDIS, agree, is_refused_before_the_log
 from tests.state.commands.oracle import Listener, Oracle, running_oracle
 from tests.state.commands.test_events import Recorder
-from tests.state.commands.wire import ErrorReply, meaning, read_reply
+from tests.state.commands.wire import ErrorReply, items_of, meaning
 
 SEQUENCES = scaled(int(os.environ.get("IRONKV_EXAMPLES", "100")), in_ci=20)
 """Sequences for each group of commands."""
@@ -131,9 +130,7 @@ def in_one_moment(oracle: Oracle, sequence: list[Args], proto: int) -> tuple[int
     oracle.ask([b"FLUSHALL"])
     *queued, result = oracle.ask_all([[b"MULTI"], *clock, *sequence, [b"EXEC"]], proto)
     assert result.startswith(b"*"), [each for each in queued if each.startswith(b"-")]
-    stream = io.BytesIO(result)
-    stream.readline()
-    now, _, *replies = (read_reply(stream)[0] for _ in range(len(clock) + len(sequence)))
+    now, _, *replies = items_of(result)
     return int(meaning(now).partition(b"-")[0]), replies
 
 

@@ -1,4 +1,8 @@
-"""Parser for replies in RESP2 and RESP3, which returns both their bytes and their values."""
+"""Parser for replies in RESP2 and RESP3, which returns both their bytes and their values.
+
+Comparisons with Redis need what hiredis and `admin.client.connection` discard: the bytes of each reply and of
+each of its items, and the digits of a double. All other tests use one of those two readers.
+"""
 
 from __future__ import annotations
 
@@ -49,3 +53,13 @@ def _hashable(value: Any) -> Any:
 def meaning(raw: bytes) -> Any:
     """Return the value of one reply."""
     return read_reply(io.BytesIO(raw))[1]
+
+
+def items_of(raw: bytes) -> list[bytes]:
+    """Return the bytes of each item of an array, a set or a map."""
+    stream = io.BytesIO(raw)
+    stream.readline()
+    items = []
+    while stream.tell() < len(raw):
+        items.append(read_reply(stream)[0])
+    return items
