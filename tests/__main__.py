@@ -29,6 +29,7 @@ GRACE_S = 15
 PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations=5", "--durations-min=5")
 WORKERS = 5 * (os.cpu_count() or 1) // 2
 """More workers than cores, because most tests wait for timers, disks and elections."""
+WHOLE_SUITE = ("-n", str(WORKERS), "-m", "not nightly")
 QUICK = (
     "tests/state/commands", "tests/state/keyspace", "tests/state/types", "tests/raft", "tests/resp",
     "tests/state/lua",
@@ -55,7 +56,7 @@ NIGHT = {
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.admin.archive"),
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
-    "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),
+    "long tests, benchmarks, upgrades and time limits": ("tools/test", "-m", "nightly"),
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),
     "the whole suite with more and fresh examples": ("tools/test",),
@@ -136,20 +137,6 @@ def kill_all() -> None:
         time.sleep(0.01)
 
 
-def alone() -> list[str]:
-    """Return the files with tests that must run without others beside them."""
-    files = sorted((ROOT / "tests").rglob("test_*.py"))
-    return [str(path.relative_to(ROOT)) for path in files if "mark.alone" in path.read_text()]
-
-
-def whole_suite(pytest: Sequence[str]) -> list[list[str]]:
-    """Return the commands that run all tests but the nightly ones."""
-    return [
-        [*pytest, "-n", str(WORKERS), "-m", "not alone and not nightly"],
-        [*pytest, "-m", "alone and not nightly", *alone()],
-    ]
-
-
 def measure_coverage(runner: Runner, words: list[str]) -> int:
     """Run all tests, or pytest with `words`, and report the branches that all their processes have taken.
 
@@ -158,8 +145,7 @@ def measure_coverage(runner: Runner, words: list[str]) -> int:
     coverage = (sys.executable, "-m", "coverage")
     pytest = (*coverage, "run", *PYTEST[1:])
     shutil.rmtree(COVERAGE, ignore_errors=True)
-    for command in [[*pytest, *words]] if words else whole_suite(pytest):
-        runner.run(command)
+    runner.run([*pytest, *(words or WHOLE_SUITE)])
     for step in (["combine"], ["json", "-o", f"{COVERAGE}/all.json"], ["html", "-d", f"{COVERAGE}/html"]):
         if status := runner.run([*coverage, *step, "--quiet"]):
             return status
@@ -178,16 +164,17 @@ def main(words: list[str]) -> int:
     began = time.monotonic()
     match words:
         case []:
-            statuses = [runner.run(command) for command in whole_suite(PYTEST)]
+            statuses = [runner.run([*PYTEST, *WHOLE_SUITE])]
         case ["--coverage", *rest]:
             statuses = [measure_coverage(runner, rest)]
         case ["--campaigns"]:
             print(json.dumps([*NIGHT]))
             return 0
         case ["--quick", *rest]:
+            short_tests = ["-m", "not nightly", "-k", f"not ({' or '.join(LONG)})"]
             statuses = [
                 runner.run(
-                    [*PYTEST, "-n", str(os.cpu_count()), "-k", f"not ({' or '.join(LONG)})", *QUICK, *rest],
+                    [*PYTEST, "-n", str(os.cpu_count()), *short_tests, *QUICK, *rest],
                     {"IRONKV_EXAMPLES": "10", "HYPOTHESIS_PROFILE": "quick"},
                 )
             ]

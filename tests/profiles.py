@@ -7,6 +7,10 @@ them, so that each change gets its answer within 15 minutes. `quick` has the few
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
+from typing import TypeVar
+
+T = TypeVar("T")
 
 PROFILE = os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "local")
 
@@ -14,3 +18,17 @@ PROFILE = os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") 
 def scaled(usual: int, *, in_ci: int) -> int:
     """Return a number of repetitions, or a size, for this profile."""
     return usual if PROFILE == "local" else min(usual, in_ci)
+
+
+def chosen(usual: Sequence[T], *, in_ci: Sequence[T]) -> Sequence[T]:
+    """Return the cases for this profile: all of them, or a few that stand for the others."""
+    assert all(case in usual for case in in_ci)
+    return usual if PROFILE == "local" else in_ci
+
+
+def in_turn(usual: Sequence[T], turn: int, *, parts_in_ci: int) -> Sequence[T]:
+    """Return all cases, or in CI a part that changes with `turn`.
+
+    This thins out a grid. If each row of the grid has its own `turn`, every row and every case still runs.
+    """
+    return usual if PROFILE == "local" else usual[turn % parts_in_ci :: parts_in_ci]

@@ -18,7 +18,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from xml.etree import ElementTree
 
-from tests.__main__ import PYTEST, WORKERS
+from tests.__main__ import PYTEST, WHOLE_SUITE
 from tests.programs import ALL, HIDDEN, ROOT
 
 
@@ -34,8 +34,6 @@ def link_programs(directory: Path, hidden: Collection[str]) -> None:
 def run_without(hidden: Collection[str], files: Sequence[str]) -> tuple[bool, set[str]]:
     """Run these test files, or all. Return whether they pass, and the files in which tests were skipped."""
     print(f"\n== without {', '.join(sorted(hidden))}", flush=True)
-    passes = True
-    skipping: set[str] = set()
     with tempfile.TemporaryDirectory(prefix="ironkv-without-") as place:
         programs = Path(place, "bin")
         programs.mkdir()
@@ -43,15 +41,10 @@ def run_without(hidden: Collection[str], files: Sequence[str]) -> tuple[bool, se
         report = Path(place, "report.xml")
         environment = {**os.environ, "PATH": str(programs), HIDDEN: " ".join(hidden)}
         pytest = [*PYTEST, f"--junitxml={report}", "-o", "junit_family=legacy", *files]
-        for part in (
-            ["-n", str(WORKERS), "-m", "not alone and not nightly"],
-            ["-m", "alone and not nightly"],
-        ):
-            status = subprocess.run([*pytest, *part], cwd=ROOT, env=environment, check=False).returncode
-            passes &= status in (0, 5)  # 5: these files have no such test
-            cases = ElementTree.parse(report).iterfind(".//testcase[skipped]")
-            skipping |= {case.attrib["file"] for case in cases}
-    return passes, skipping
+        status = subprocess.run([*pytest, *WHOLE_SUITE], cwd=ROOT, env=environment, check=False).returncode
+        cases = ElementTree.parse(report).iterfind(".//testcase[skipped]")
+        skipping = {case.attrib["file"] for case in cases}
+    return status in (0, 5), skipping  # 5: these files have no such test
 
 
 def main() -> int:

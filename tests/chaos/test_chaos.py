@@ -18,6 +18,7 @@ from tests.sim.whole.history import UNKNOWN, History, Op
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.nightly
 def test_short_run_finds_no_violation() -> None:
     for program in (COMPILER, IP, IPTABLES):
         program.require()

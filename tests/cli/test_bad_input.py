@@ -26,6 +26,7 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.parser import build_parser, subparsers
 from ironkv.state.rdb import file
 from tests.cli.conftest import Builder
+from tests.profiles import in_turn
 
 Run = Callable[..., tuple[int, str]]
 
@@ -120,10 +121,11 @@ def test_odd_values_of_every_argument(name: str, run: Run, port: int) -> None:
     positional = [
         action for action in actions if not action.option_strings and action.nargs != argparse.PARSER
     ]
-    for value in VALUES:
+    flags = [action.option_strings[-1] for action in actions if action.option_strings]
+    for turn, value in enumerate(VALUES):
         for at in range(len(name.split()), len(name.split()) + len(positional)):
             run(*words[:at], value, *words[at + 1 :])
-        for flag in (action.option_strings[-1] for action in actions if action.option_strings):
+        for flag in in_turn(flags, turn, parts_in_ci=6):
             tls = ["--tls"] if flag in ("--cacert", "--cert") else []
             run(*words, f"{flag}={value}", *tls)
 

@@ -16,6 +16,7 @@ from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace import slot_codec
 from tests.cli.conftest import Builder, fill
+from tests.profiles import chosen
 from tests.small_disk import small_disk
 
 
@@ -89,7 +90,7 @@ def test_full_disk_leaves_the_directory_unchanged(builder: Builder, tmp_path: Pa
     path = builder.stop()
     size_kb = sum(file.stat().st_size for file in path.rglob("*")) >> 10
     ended = []
-    for spare_kb in (24, 64, 120, 300, 700, 900, 1_100, 8_000):
+    for spare_kb in chosen((24, 64, 120, 300, 700, 900, 1_100, 8_000), in_ci=(24, 700, 8_000)):
         with small_disk(tmp_path / f"disk{spare_kb}", size_kb + spare_kb) as disk:
             node = shutil.copytree(path, disk / "node", ignore=shutil.ignore_patterns("lock.mdb"))
             done = subprocess.run(

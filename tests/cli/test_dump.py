@@ -141,7 +141,8 @@ def test_markup_in_names_and_infinite_scores_are_escaped(
 
 
 def test_closed_pipe_and_invalid_directories_are_handled(builder: Builder, tmp_path: Path) -> None:
-    fill(builder, 2_000)
+    fill(builder)
+    builder.write(*(f"SET key{number} value{number}" for number in range(2_000)))
     assert main(["dump", str(builder.path)]) == 69, "in use"
     path = builder.stop()
     shell = f"{sys.executable} -m ironkv.cli dump {path} -q --keys '*' | head -1"

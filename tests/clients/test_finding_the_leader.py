@@ -17,6 +17,7 @@ from redis.sentinel import Sentinel
 from ironkv.testing import Cluster, wait_for
 from tests.clients.crew import run
 from tests.clients.failover import LIBRARIES, NodeWriter, PythonWriter
+from tests.profiles import in_turn
 from tests.programs import ANY_REDIS, NODE
 
 CALM = {"raft": {"election_timeout_ms": 1_000}}
@@ -119,7 +120,10 @@ def test_clients_of_redis_cluster_follow_a_failover(redirecting: Cluster, tmp_pa
         nodes = [ClusterNode("127.0.0.1", port) for port in ports]
         writers: list[Any] = [PythonWriter("redis-py cluster", RedisCluster(startup_nodes=nodes))]
         if NODE.find():
-            writers += (NodeWriter(library, "cluster", ports, tmp_path) for library in LIBRARIES)
+            writers += (
+                NodeWriter(library, "cluster", ports, tmp_path)
+                for library in in_turn(LIBRARIES, 0, parts_in_ci=2)
+            )
         return writers
 
     _kill_the_leader(redirecting, start)
@@ -137,7 +141,10 @@ def test_clients_of_sentinel_follow_a_failover(watched: Cluster, tmp_path: Path)
         assert len(sentinel.discover_slaves("mymaster")) == 2
         writers: list[Any] = [PythonWriter("redis-py sentinel", sentinel.master_for("mymaster"))]
         if NODE.find():
-            writers += (NodeWriter(library, "sentinel", ports, tmp_path) for library in LIBRARIES)
+            writers += (
+                NodeWriter(library, "sentinel", ports, tmp_path)
+                for library in in_turn(LIBRARIES, 1, parts_in_ci=2)
+            )
         return writers
 
     _kill_the_leader(watched, start)

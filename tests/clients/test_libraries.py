@@ -14,6 +14,7 @@ from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster, wait_for
 from tests.clients.conftest import programs
 from tests.clients.crew import Crew
+from tests.profiles import chosen, scaled
 from tests.programs import NODE
 
 # The slowest programs start first, and the others run beside them.
@@ -24,7 +25,7 @@ PYTHON = (
 NODE_PROGRAMS = ("bullmq", "rate_limiter", "ioredis", "node_redis", "connect_redis", "glide")
 CACHE = 15
 """Database from which keys are evicted while the programs run."""
-CACHE_BYTES = 64 << 20
+CACHE_BYTES = scaled(64, in_ci=32) << 20
 DATABASES = {name: i for i, name in enumerate((*PYTHON, *NODE_PROGRAMS))} | {"page_cache": CACHE}
 POLICIES = f"{CACHE} allkeys-lru {DATABASES['connect_redis']} allkeys-lru"
 """Eviction policies: a cache and a store of sessions lose their oldest keys, other databases none."""
@@ -83,12 +84,13 @@ def crew(
     crew.close()
 
 
-@pytest.mark.parametrize("name", PYTHON)
+# tests/applications runs Celery, RQ and BullMQ with each change.
+@pytest.mark.parametrize("name", chosen(PYTHON, in_ci=["redis_py", "django_cache", "page_cache"]))
 def test_python_program_succeeds(name: str, crew: Crew) -> None:
     crew.outcome(name)
 
 
-@pytest.mark.parametrize("name", NODE_PROGRAMS)
+@pytest.mark.parametrize("name", chosen(NODE_PROGRAMS, in_ci=["ioredis", "node_redis"]))
 def test_node_program_succeeds(name: str, crew: Crew) -> None:
     NODE.require()
     crew.outcome(name)

@@ -87,6 +87,7 @@ def check(counted: Counted, library: str) -> None:
     assert counted.pause_s < PAUSE_MAX_S
 
 
+@pytest.mark.nightly  # tests/cluster/test_rolling_restart.py does the same with our own client
 def test_redis_py_sees_no_error(cluster: NodeSet) -> None:
     counted = Counted()
     over = threading.Event()

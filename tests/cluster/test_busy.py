@@ -11,7 +11,7 @@ import pytest
 
 from bench import busy
 from ironkv.admin.client.connection import Client
-from ironkv.testing import Cluster, Node, NodeSet
+from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet
 from tests.proxy_process import running_proxy
 from tests.server.long_reads import is_ended
 
@@ -73,13 +73,16 @@ def test_long_read_ends_with_an_error_and_causes_no_election(
         assert term_of(leader) == term
 
 
-@pytest.mark.alone
 @pytest.mark.parametrize(
-    "stopped",
-    # Behind a read it takes up to 3.7 s, so one split vote exceeds the limit.
-    [pytest.param(False, id="DEBUG SLEEP", marks=pytest.mark.nightly), pytest.param(True, id="SIGSTOP")],
+    ("stopped", "limit_s"),
+    [
+        pytest.param(True, TIMEOUT, id="SIGSTOP"),
+        # The promised time holds only while no other test runs. Behind a read it takes up to 3.7 s.
+        pytest.param(True, 4.0, id="SIGSTOP, in time", marks=pytest.mark.nightly),
+        pytest.param(False, 4.0, id="DEBUG SLEEP, in time", marks=pytest.mark.nightly),
+    ],
 )
-def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path, stopped: bool) -> None:
+def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path, stopped: bool, limit_s: float) -> None:
     with Cluster(parent=tmp_path, settings=busy.SETTINGS) as cluster:
         leader = cluster.wait_for_leader()
         others = NodeSet(cluster.followers(leader))  # a query of the leader would wait for its timeout
@@ -90,4 +93,4 @@ def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path, stopped: b
                 client.send(("DEBUG", "SLEEP", 30))
             began = time.monotonic()
             others.wait_for_leader()
-            assert 2.0 < time.monotonic() - began < 4.0
+            assert 2.0 < time.monotonic() - began < limit_s

@@ -16,12 +16,14 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, Sections, wait_for
 from tests.cluster.conftest import CALM
+from tests.profiles import scaled
 from tests.server.test_tls import Authority
+from tests.write_load import REST_S
 
 COMMAND = (sys.executable, "-m", "tests.cluster.crashing_node")
 CRASH = "return 'crash'"
 HANG = "return 'hang'"
-KILLS = int(os.environ.get("IRONKV_KILLS", "4"))
+KILLS = scaled(int(os.environ.get("IRONKV_KILLS", "4")), in_ci=2)
 
 
 def sha(script: str) -> str:
@@ -76,6 +78,7 @@ def test_a_script_that_crashes_a_leader_is_refused_by_the_others(cluster: Cluste
             assert ask(node, CRASH).startswith(
                 ("REFUSED this script ended a node: Segmentation fault", "CLUSTERDOWN")
             )
+        time.sleep(REST_S)
     assert leader.exit_status() == -11
     assert all(node.process() for node in others)
     cluster.start()

@@ -7,12 +7,13 @@ import time
 from pathlib import Path
 
 from ironkv.testing import Cluster, Server, wait_for
+from tests.profiles import scaled
 from tests.write_load import WriteLoad
 
 
 def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: Cluster) -> None:
     loads = []
-    for crash in range(3):
+    for crash in range(scaled(3, in_ci=2)):
         with WriteLoad.on(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
             load.wait_acknowledged(500)
             cluster.kill_all()

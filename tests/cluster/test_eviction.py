@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import TIMEOUT, Cluster, wait_for
 
@@ -35,6 +37,7 @@ def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
         assert 70 <= int(client.call("DBSIZE")) <= 110  # type: ignore[call-overload]
 
 
+@pytest.mark.nightly  # tests/features/memory/test_eviction.py has the same in virtual time
 def test_cache_stays_within_its_memory_also_under_the_next_leader() -> None:
     with Cluster(3) as cluster:
         for node in cluster.nodes:

@@ -10,6 +10,7 @@ import pytest
 
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM
+from tests.profiles import chosen
 from tests.write_load import WriteLoad
 
 
@@ -111,7 +112,9 @@ def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: Cluste
     cluster.wait_for_leader(other_than=leader)
 
 
-@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=lambda s: s.name)
+@pytest.mark.parametrize(  # test_rolling_restart.py has SIGTERM, too
+    "how", chosen([signal.SIGTERM, signal.SIGKILL], in_ci=[signal.SIGKILL]), ids=lambda s: s.name
+)
 def test_no_write_is_lost_when_nodes_restart_in_turn(cluster: Cluster, how: signal.Signals) -> None:
     with WriteLoad.on(cluster.nodes) as load:
         for node in cluster.nodes:

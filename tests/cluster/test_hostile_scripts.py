@@ -10,7 +10,7 @@ import time
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node
-from tests.profiles import PROFILE
+from tests.profiles import chosen
 
 TIMEOUT_S = 10.0
 ROUNDS = int(os.environ.get("IRONKV_HOSTILE_SCRIPTS", "12"))
@@ -64,7 +64,7 @@ def ask_all(cluster: Cluster, *words: str) -> None:
 
 def test_writes_resume_after_any_hostile_script(cluster: Cluster) -> None:
     chance = random.Random(int(os.environ.get("IRONKV_SEED", "1")))
-    for number in range(0, ROUNDS, 1 if PROFILE == "local" else 2):  # neighbours in WORK are alike
+    for number in chosen(range(ROUNDS), in_ci=[0, 2]):
         script = chance.choice(BEFORE) + (WORK[number] if number < len(WORK) else chance.choice(WORK))
         leader = cluster.wait_for_leader()
         sender = threading.Thread(target=send, args=(leader, script), daemon=True)

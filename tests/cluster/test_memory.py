@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server, wait_for
-from tests.profiles import scaled
+from tests.profiles import chosen, scaled
 
 MB = 1 << 20
 COUNT = 24_000
@@ -51,6 +51,7 @@ def load(client: Client, kind: str) -> None:
         client.pipeline([LOADS[kind](n) for n in range(low, low + 1_000)])
 
 
+@pytest.mark.nightly
 def test_used_memory_grows_with_the_process(alone: Node) -> None:
     """For one kind of data, `used_memory` may differ from the resident memory by a quarter and 4 MB.
 
@@ -92,7 +93,8 @@ def test_pages_are_returned_after_large_deletes() -> None:
         before = resident(alone)
         kept = 40 * MB
         keys = [f"key:{n}" for n in range(COUNT)]
-        for ending in (["DEL", *keys], ["FLUSHALL"]):
+        endings = [["DEL", *keys], ["FLUSHALL"]]
+        for ending in chosen(endings, in_ci=endings[:1]):
             for low in range(0, COUNT, 1_000):
                 client.pipeline([["SET", key, TEXT * 20] for key in keys[low : low + 1_000]])
             assert resident(alone) > before + 180 * MB

@@ -21,6 +21,7 @@ from ironkv.state.commands.admin import process_memory
 from ironkv.system import process_info
 from ironkv.testing import Cluster
 from tests.cluster.limited_node import FULL_FLUSHES
+from tests.profiles import chosen
 
 CONDA_FORGE = "os.RWF_DSYNC,os.pidfd_open,signal.pidfd_send_signal"
 MACOS = (
@@ -37,7 +38,7 @@ LACKING = {
 }
 
 
-@pytest.mark.parametrize("name", LACKING)
+@pytest.mark.parametrize("name", chosen([*LACKING], in_ci=["conda-forge", "asynchronous I/O", "macOS"]))
 def test_node_writes_restarts_and_reads_back(tmp_path: Path, name: str) -> None:
     # The variable keeps the fork server out, which has imported IronKV with all features.
     cluster = Cluster(1, parent=tmp_path, environment={"PYTHONUTF8": "1"})

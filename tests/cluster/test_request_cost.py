@@ -11,7 +11,6 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 
 
-@pytest.mark.alone
 @pytest.mark.nightly
 def test_no_request_has_become_more_expensive() -> None:
     # This runs in a process of its own: the nodes of a test check themselves, which costs time, too.

@@ -71,6 +71,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
+@pytest.mark.nightly  # the next test runs the same procedure in the default mode
 def test_rolling_restart_loses_no_writes(cluster: Cluster, tmp_path: Path) -> None:
     with WriteLoad.on(cluster.nodes) as load:
         load.wait_acknowledged(200)

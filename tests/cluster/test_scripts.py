@@ -170,6 +170,7 @@ def test_missing_network_is_reported(checkout: Checkout) -> None:
     assert checkout.venv().returncode == 0, "the next run starts over"
 
 
+@pytest.mark.nightly  # test_start_cluster.py runs the checks that kill no node
 def test_the_comprehensive_check_passes() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, "test_ironkv_cluster", "--own", "--patient"],

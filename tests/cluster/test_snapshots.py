@@ -102,7 +102,7 @@ def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Cl
     for crash in range(scaled(3, in_ci=2)):
         with WriteLoad.on(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
             for _ in range(3):
-                load.wait_acknowledged(700)
+                load.wait_acknowledged(scaled(700, in_ci=300))
                 for node in cluster.nodes:
                     with node.connect() as client, contextlib.suppress(ErrorReply):
                         client.call("BGSAVE")  # refused while an automatic snapshot is running

@@ -25,7 +25,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.storage import integrity_check
 from ironkv.storage.wal_format import PAGE
 from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.profiles import scaled
+from tests.profiles import chosen, scaled
 from tests.replication.test_recovery import TAIL
 
 FLIPS = scaled(int(os.environ.get("IRONKV_EXAMPLES", "40")) // 10, in_ci=1)
@@ -225,7 +225,10 @@ def check_each_content_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogC
 
 @pytest.mark.parametrize(
     ("size", "ending"),
-    [(3, "killed"), (3, "after a large write"), (3, "stopped"), (3, "young"), (1, "young")],
+    chosen(
+        [(3, "killed"), (3, "after a large write"), (3, "stopped"), (3, "young"), (1, "young")],
+        in_ci=[(3, "killed"), (1, "young")],
+    ),
 )
 def test_no_damaged_file_passes_for_complete(
     make_cluster: Maker, tmp_path: Path, size: int, ending: str

@@ -312,15 +312,25 @@ def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gaug
 # -- short requests with a large result, and long lists of arguments
 
 
-@pytest.mark.parametrize("write", ["INCRBYFLOAT {} 1e4900", "INCREX {} BYFLOAT 0x1p16000"])
+LONG_NUMBERS = ["INCRBYFLOAT {} 1e4900", "INCREX {} BYFLOAT 0x1p16000"]
+
+
+@pytest.mark.parametrize("write", LONG_NUMBERS)
 def test_numbers_with_thousands_of_digits_count_as_memory(
     leader: VirtualNode, gauge: Gauge, write: str
 ) -> None:
-    client = leader.client()
     writes = [write.format(number) for number in range(2_900)]
-    assert "OOM" in str(ask(client, "MULTI", *writes, "EXEC")[-1])
+    assert "OOM" in str(ask(leader.client(), "MULTI", *writes, "EXEC")[-1])
     assert gauge.bytes() == 0
-    assert str(ask(client, *writes)[-1]).startswith("-OOM")
+
+
+@pytest.mark.nightly  # each node computes thousands of such numbers
+@pytest.mark.parametrize("write", LONG_NUMBERS)
+def test_pipeline_of_numbers_with_thousands_of_digits_stays_within_the_margin(
+    leader: VirtualNode, gauge: Gauge, write: str
+) -> None:
+    writes = [write.format(number) for number in range(2_900)]
+    assert str(ask(leader.client(), *writes)[-1]).startswith("-OOM")
     assert gauge.bytes() <= LIMIT + MARGIN
 
 

@@ -27,6 +27,7 @@ from tests.node.exceptions import (
     raising_in_marked_requests,
 )
 from tests.node.virtual import Client, Cluster, Maker
+from tests.profiles import chosen
 
 INTERNAL = "-ERR internal error, see the node's log"
 NO_MEMORY = "-OOM the node has too little free memory for this request"
@@ -75,13 +76,23 @@ def ask(client: Client, *requests: str) -> list[Any]:
     return client.take()
 
 
+WAITING = "EVAL return(1) 0; EVAL_RO return(1) 0"
+WAYS = {
+    "leader": ("node1", "PING"),
+    "leader, waiting": ("node1", WAITING),
+    "follower": ("node2", "PING"),
+    "follower, waiting": ("node2", WAITING),
+}
+"""The node that gets a request, and the requests in front of it."""
+
+
 @pytest.mark.parametrize("requests", REQUESTS)
-@pytest.mark.parametrize("node", ["node1", "node2"], ids=["leader", "follower"])
-@pytest.mark.parametrize("before", ["PING", "EVAL return(1) 0; EVAL_RO return(1) 0"], ids=["now", "waiting"])
+@pytest.mark.parametrize("way", chosen([*WAYS], in_ci=["leader, waiting", "follower"]))
 def test_exception_at_any_call_is_the_reply_to_that_request(
-    cluster: Cluster, requests: str, node: str, before: str
+    cluster: Cluster, requests: str, way: str
 ) -> None:
     """A request that has waited runs from the driver, whose guard once ended the process."""
+    node, before = WAYS[way]
     *leading, last = f"{before}; {requests}".split("; ")
     name, _, rest = last.partition(" ")
     sent = [*leading, f"{marked(name.encode()).decode()} {rest}", "ECHO behind"]

@@ -14,6 +14,7 @@ from ironkv.features.limits.timeouts import close_idle
 from ironkv.server.client import OUT_SLICE, PENDING_MAX, QUEUE_BYTES
 from ironkv.server.connection import Connection
 from tests.node.virtual import Client, Cluster, Maker
+from tests.profiles import scaled
 
 
 @pytest.fixture
@@ -47,7 +48,8 @@ def test_unread_large_replies_pause_reading_from_the_client(client: Client, comm
     """A few kilobytes of requests may ask for gigabytes. The node copies only what the socket takes."""
     value = set_big(client)
     client.transport.stuck = True
-    client.send(*[command] * 60)
+    count = scaled(60, in_ci=20)
+    client.send(*[command] * count)
     assert client.transport.reading_paused
     assert client.transport.buffered <= OUT_SLICE + 8 * len(value)
     while client.transport.buffered:
@@ -55,7 +57,7 @@ def test_unread_large_replies_pause_reading_from_the_client(client: Client, comm
         drain(client)
     replies = client.take()
     wanted = [value] * (len(command.split()) - 1)
-    assert replies == [wanted if command.startswith("MGET") else value] * 60
+    assert replies == [wanted if command.startswith("MGET") else value] * count
     assert not client.transport.reading_paused
     assert client.ask("PING") == [b"PONG"]
 

@@ -12,6 +12,7 @@ from tests.shards.libraries import check_with_redis_cli, working
 from tests.shards.router import ironkv
 
 
+@pytest.mark.nightly
 @pytest.mark.filterwarnings("ignore:unclosed <socket")  # redis-py drops connections when it renews its map
 def test_cluster_clients_get_no_error_during_a_rebalance() -> None:
     NODE.require()

@@ -6,6 +6,9 @@ import os
 import subprocess
 import sys
 
+import pytest
+
+from tests.profiles import scaled
 from tests.sim.shards import cluster, scale
 from tests.sim.whole import knobs
 
@@ -27,16 +30,19 @@ def test_each_drawn_constant_exists() -> None:
         assert knobs.holders(path)
 
 
+@pytest.mark.nightly  # each fault has a test of its own in tests/features/shards
 def test_seeds_that_failed_before() -> None:
     simulate("--failed")
 
 
 def test_a_seed_gives_the_same_run_in_a_campaign_and_alone() -> None:
-    mark = simulate("--replay", "12", hash_seed="1").split()[-1]
-    assert simulate("--first", "1", "--seeds", "12", hash_seed="2").split()[-1] == mark
+    last = str(scaled(12, in_ci=4))
+    mark = simulate("--replay", last, hash_seed="1").split()[-1]
+    assert simulate("--first", "1", "--seeds", last, hash_seed="2").split()[-1] == mark
 
 
 def test_idle_leader_sends_a_bounded_number_of_messages() -> None:
-    found = scale.measure(shards=20, nodes=1, idle_s=2, moves=1)
-    assert 10 * 20 < found.messages_a_second <= 16 * 20
+    shards = scaled(20, in_ci=8)
+    found = scale.measure(shards=shards, nodes=1, idle_s=2, moves=1)
+    assert 10 * shards < found.messages_a_second <= 16 * shards
     assert max(found.learned_by_all_ms) < 200

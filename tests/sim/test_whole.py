@@ -11,7 +11,6 @@ from collections.abc import Iterator
 import pytest
 
 from ironkv.features.tracking.tracked_client import TrackedClient
-from tests.profiles import scaled
 from tests.programs import REDIS
 from tests.sim.checks import Violation
 from tests.sim.whole import knobs, scenes, seeds, troubles
@@ -21,8 +20,8 @@ from tests.sim.whole.clients import Client
 from tests.sim.whole.cluster import Cluster, place
 from tests.sim.whole.history import Op
 
-NEWEST = scaled(3, in_ci=1)
-"""Number of the seeds that have failed which run with each change."""
+NEWEST = 3
+"""Number of the seeds that have failed which pytest runs. `tools/sim --failed` runs all of them."""
 
 
 def simulate(*words: str, hash_seed: str = "0") -> str:
@@ -45,6 +44,7 @@ def test_each_drawn_constant_exists() -> None:
         assert knobs.holders(path)
 
 
+@pytest.mark.nightly
 def test_seeds_that_failed_before() -> None:
     simulate("--failed", "--seeds", str(NEWEST))
 

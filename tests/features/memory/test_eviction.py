@@ -17,6 +17,7 @@ from ironkv.state.commands.bulk import split_into_bulks
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.tables.migration import Migration
 from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.profiles import chosen
 from tests.state.commands.compare import meaning
 from tests.state.commands.oracle import Oracle, running_oracle
 
@@ -131,7 +132,12 @@ def test_leader_makes_room_and_all_replicas_stay_equal(
     assert leader.driver.core.last_index <= before + 2, "an idle leader evicts nothing more"
 
 
-@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru", "volatile-lru", "volatile-ttl"])
+@pytest.mark.parametrize(
+    "policy",
+    chosen(
+        ["noeviction", "allkeys-lru", "volatile-lru", "volatile-ttl"], in_ci=["noeviction", "allkeys-lru"]
+    ),
+)
 def test_limit_close_to_the_memory_in_use(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, policy: str
 ) -> None:

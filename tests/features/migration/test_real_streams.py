@@ -26,9 +26,10 @@ from ironkv.testing import Cluster, wait_for
 from tests.features.migration.random_writes import KINDS, writes
 from tests.features.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.features.migration.states import differences
+from tests.profiles import scaled
 from tests.programs import REDIS, Release
 
-EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "150")) // 5
+EXAMPLES = scaled(int(os.environ.get("IRONKV_EXAMPLES", "150")) // 5, in_ci=5)
 WORKING = (0, 1, 15)
 """Databases that the random commands mostly use. The others keep the results of earlier sequences."""
 LIBRARY = "\"#!lua name=lib\nredis.register_function('f', function() return 1 end)\""

@@ -12,6 +12,7 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.shards import parts
 from ironkv.state.slots import slot_of
 from tests.features.shards.virtual import Shard, Shards
+from tests.profiles import scaled
 
 A = slot_of(b"a")
 """Slot of all keys with the hash tag {a}."""
@@ -137,7 +138,7 @@ def test_no_timeout_thaws_a_slot_without_the_first_shard(shards: Shards, first: 
     waiting = [second.client().send("GET a"), third.client().send("SET a 2")]
     shards.advance(gate.HOLD_MS + 100)
     assert [client.take() for client in waiting] == [[MOVING], [MOVING]]
-    shards.advance(60_000)
+    shards.advance(scaled(60_000, in_ci=12_000))
     assert second.ask("GET a") == third.ask("GET a") == [MOVING]
     resume(shards)
     assert third.ask("GET a") == [b"1"]

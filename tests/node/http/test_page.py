@@ -95,6 +95,7 @@ def test_page_says_that_http_token_is_not_set(page: Page, guarded: Node) -> None
     assert page.texts("#verdict") == ["No access"]
 
 
+@pytest.mark.nightly
 def test_phone_scrolls_only_within_tables(page: Page, watched: Cluster) -> None:
     settled(watched).write("HSET", "k" * 300, "f" * 300, "v" * 300)
     page.emulate(390, 760, phone=True, dark=True)
@@ -277,6 +278,7 @@ def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -
     assert samples(follower)[leader.id][: len(before)] == before
 
 
+@pytest.mark.nightly
 def test_overview_shows_a_migration(page: Page, tmp_path: Path) -> None:
     http = {"http": {"enabled": True, "token": TOKEN}}
     with (
@@ -296,6 +298,7 @@ def test_overview_shows_a_migration(page: Page, tmp_path: Path) -> None:
         page.wait("document.getElementById('migration').hidden")
 
 
+@pytest.mark.nightly
 def test_overview_shows_an_archive(page: Page, cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     page.log_in(url(leader), TOKEN)

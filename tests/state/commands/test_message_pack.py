@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgpack import ExtType, packb
 
+from tests.profiles import in_turn
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 
@@ -71,8 +72,8 @@ def test_texts_that_end_early_fail_as_in_redis(oracle: Oracle, value: object, le
 
 def test_every_sign_decodes_as_in_redis(oracle: Oracle) -> None:
     for sign in range(256):
-        for body in (b"\0", b"\x01", b"\x7f", b"\x80\0", b"\xff", b"\x7f\xf0\0\0\0\0\0\0"):
-            for length in (0, 1, 2, 3, 4, 7, 8):
+        for turn, body in enumerate((b"\0", b"\x01", b"\x7f", b"\x80\0", b"\xff", b"\x7f\xf0\0\0\0\0\0\0")):
+            for length in in_turn((0, 1, 2, 3, 4, 7, 8), turn, parts_in_ci=3):
                 compare(oracle, bytes([sign]) + (8 * body)[:length])
 
 

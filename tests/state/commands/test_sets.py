@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ironkv.state.types.sets import Set
+from tests.profiles import chosen
 from tests.state.commands.differential import answers_agree
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
@@ -174,7 +175,7 @@ for entry in range(1, 600):
 
 def test_replicas_with_other_hash_seeds_are_equal() -> None:
     digests = set()
-    for seed in ("0", "1", "4711"):
+    for seed in chosen(("0", "1", "4711"), in_ci=("0", "1")):
         ran = subprocess.run(
             [sys.executable, "-c", PROGRAM],
             env={**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)},

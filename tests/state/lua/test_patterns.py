@@ -7,6 +7,7 @@ import random
 from lupa import lua51
 
 from ironkv.state.lua.interpreter import Interpreter
+from tests.profiles import scaled
 from tests.state.lua.callers import Echo
 
 ITEMS = [
@@ -46,7 +47,7 @@ def test_patterns_match_as_in_c() -> None:
     by_c = lua.eval(b"function(ARGV) " + SCRIPT.encode() + b" end")
     ours = Interpreter("7.2.4")
     chance = random.Random(7)
-    for _ in range(1_500):
+    for _ in range(scaled(1_500, in_ci=400)):
         repeats = [chance.choice("*+-?") for _ in range(chance.randint(1, REPEATS_MAX))]
         words = [chance.choice(ITEMS) + sign for sign in repeats]
         words += [chance.choice(ITEMS) for _ in range(chance.randint(0, 3))]

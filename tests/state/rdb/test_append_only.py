@@ -18,6 +18,7 @@ from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
 from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource
+from tests.profiles import scaled
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
@@ -43,7 +44,7 @@ def directory(oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> tuple
     chance = Random(11)
     oracle.ask([b"FLUSHALL"])
     oracle.ask([b"FUNCTION", b"FLUSH"])
-    for number in range(60):
+    for number in range(scaled(60, in_ci=20)):
         for command in making(b"base:%d" % number, chance):
             oracle.ask(command)
     assert oracle.ask([b"CONFIG", b"SET", b"appendonly", b"yes"]) == b"+OK\r\n"
@@ -56,7 +57,7 @@ def directory(oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> tuple
     oracle.ask([b"FUNCTION", b"LOAD", LIBRARY])
     for db in (0, 3):
         oracle.ask([b"SELECT", b"%d" % db])
-        for number in range(60):
+        for number in range(scaled(60, in_ci=20)):
             key = b"later:%d" % number
             for command in making(key, chance):
                 oracle.ask(command)

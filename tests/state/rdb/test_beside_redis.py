@@ -15,13 +15,14 @@ from ironkv.state.rdb.formats.numbers import VERSION, VERSION_MAX
 from ironkv.state.rdb.values import encode
 from ironkv.state.types.sets import Set
 from ironkv.state.types.values import Value
+from tests.profiles import scaled
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle, running_oracle
 from tests.state.commands.wire import meaning
 from tests.state.rdb.keys import MAKERS, SIZES, making, seen
 
 SEEDS = range(int(os.environ.get("IRONKV_EXAMPLES", "60")))
-KEYS = 200
+KEYS = scaled(200, in_ci=40)
 
 
 def _made_alike(oracle: Oracle, local: Local, commands: list[list[bytes]]) -> None:
@@ -34,7 +35,7 @@ def _made_alike(oracle: Oracle, local: Local, commands: list[list[bytes]]) -> No
 @pytest.mark.parametrize("maker", MAKERS)
 @pytest.mark.parametrize("size", SIZES)
 def test_payloads_are_exchanged_with_redis(oracle: Oracle, maker: Any, size: int) -> None:
-    for seed in range(4):
+    for seed in range(scaled(4, in_ci=2)):
         local = Local()
         _made_alike(oracle, local, maker(b"k", Random(seed), size))
         if not meaning(oracle.ask([b"EXISTS", b"k"])):

@@ -20,6 +20,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.types.values import Value
 from ironkv.testing import Cluster, Server, wait_for
+from tests.profiles import scaled
 from tests.programs import ANY_REDIS
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import running_oracle
@@ -34,7 +35,7 @@ LATER_MS = 4_102_444_800_000
 def _many_keys() -> Local:
     local = Local(now_ms=1_700_000_000_000)
     chance = Random(3)
-    for number in range(120):
+    for number in range(scaled(120, in_ci=40)):
         local.index = number % 2 * 3
         key = b"key:%d" % number
         for command in making(key, chance):
@@ -109,7 +110,7 @@ def test_file_is_imported_into_a_node_and_exported_again(
 
 
 def test_import_outlives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
-    keys = 40_000
+    keys = scaled(40_000, in_ci=15_000)
     path = tmp_path / "in.rdb"
     with path.open("wb") as stream:
         file.write(stream, ((0, b"key:%d" % n, b"%d" % n * 20, LATER_MS + n) for n in range(keys)))
