@@ -1,7 +1,7 @@
 """The write load of tests with real nodes: writers that record the outcome of each write, and a check.
 
-Each writer sends SETs of new keys, and every fourth time an INCR of its own counter. No write is sent
-twice. Afterwards:
+Each writer sends SETs of new keys, and every fourth time an INCR of its own counter. A write of unknown
+outcome is never sent again. Afterwards:
 
     L1  every acknowledged SET is present with its value
     L2  a key whose SET was refused is absent
@@ -37,6 +37,8 @@ RUSH_S = 0.3
 """Seconds of full speed after `wait_acknowledged`, so that the fault which follows meets writes in flight."""
 PAUSE_AFTER_ERROR_S = 0.02
 """At 5 ms, eight writers without a leader use 0.4 of a core."""
+SEARCH_S = 0.2
+"""Seconds for which one write follows redirects. Then it counts as refused, and the next write begins."""
 _ERRORS = (OSError, ErrorReply, ProtocolFault)
 _CHUNK = 500
 
@@ -57,7 +59,7 @@ class Following:
     """Connection that follows the leader and MOVED. After an error, it continues at the next node."""
 
     def __init__(self, members: Sequence[Access]) -> None:
-        self._client = ClusterClient(members[0], members, patience_s=0, any_node=True)
+        self._client = ClusterClient(members[0], members, patience_s=SEARCH_S, any_node=True)
 
     def connect(self) -> Self:
         return self

@@ -70,11 +70,11 @@ def end_move(source: SourceServer, target: SourceServer) -> None:
 
 
 def unable_to_end_at_the_second_shard(
-    leader: ClusterClient, *words: Any, real: Any = ClusterClient.call
+    leader: ClusterClient, *words: Any, real: Any = ClusterClient.call, **options: Any
 ) -> Any:
     if leader.name == "shard2" and words[2:] == ("NO", "ONE"):
         raise OSError("it is down")
-    return real(leader, *words)
+    return real(leader, *words, **options)
 
 
 def test_each_primary_gets_a_shard(

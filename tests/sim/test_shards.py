@@ -42,7 +42,6 @@ def test_a_seed_gives_the_same_run_in_a_campaign_and_alone() -> None:
 
 
 def test_idle_leader_sends_a_bounded_number_of_messages() -> None:
-    shards = scaled(20, in_ci=8)
-    found = scale.measure(shards=shards, nodes=1, idle_s=2, moves=1)
-    assert 10 * shards < found.messages_a_second <= 16 * shards
+    found = scale.measure(shards=20, nodes=1, idle_s=2, moves=1)
+    assert 10 * 20 < found.messages_a_second <= 16 * 20
     assert max(found.learned_by_all_ms) < 200
