@@ -112,7 +112,7 @@ PURE = (
     "state.rdb",
     "storage.snapshots.capture",
 )
-PURE_THIRD_PARTY = {"anycrc", "hiredis", "msgpack", "msgspec", "sortedcontainers"}
+PURE_THIRD_PARTY = {"anycrc", "hiredis", "msgpack", "msgspec", "re2", "sortedcontainers"}
 WORLD = {
     "asyncio",
     "concurrent",

@@ -19,6 +19,7 @@
     BigNumber        bulk string            big number `(`
     Push             array                  push `>`
     Attributed       the value              attributes `|`, then the value
+    ByProtocol       its first value        its second value
     PreEncoded       the value
 
 Specification: https://redis.io/docs/latest/develop/reference/protocol-spec/
@@ -113,6 +114,22 @@ class Attributed:
     def __init__(self, value: Reply, attributes: dict[Reply, Reply]) -> None:
         self.value = value
         self.attributes = attributes
+
+
+class ByProtocol:
+    """A reply whose contents differ between the protocols, as some replies of Redis's modules do.
+
+    Handlers do not know the protocol of their client. Either value may be an error.
+    """
+
+    __slots__ = ("resp2", "resp3")
+
+    def __init__(self, resp2: Reply, resp3: Reply) -> None:
+        self.resp2 = resp2
+        self.resp3 = resp3
+
+    def value_for(self, proto: int) -> Reply:
+        return self.resp2 if proto == 2 else self.resp3
 
 
 class PreEncoded:
@@ -354,6 +371,10 @@ def _attributed(out: list[bytes], value: Attributed, proto: int) -> None:
     append(out, value.value, proto)
 
 
+def _by_protocol(out: list[bytes], reply: ByProtocol, proto: int) -> None:
+    append(out, reply.value_for(proto), proto)
+
+
 def _pre_encoded(out: list[bytes], reply: PreEncoded, proto: int) -> None:
     if proto == reply.proto:
         out += reply.pieces
@@ -380,6 +401,7 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
     Verbatim: _verbatim,
     BigNumber: _big_number,
     Attributed: _attributed,
+    ByProtocol: _by_protocol,
     PreEncoded: _pre_encoded,
     _NullArray: _null_array,
 }
@@ -419,6 +441,8 @@ def size_of(reply: Reply) -> int:
             left += [*each], [*each.values()]
         elif isinstance(each, (Status, Verbatim, BigNumber)):
             size += len(each.text)
+        elif isinstance(each, ByProtocol):
+            size += max(size_of(each.resp2), size_of(each.resp3))
         elif isinstance(each, PreEncoded):
             size += each.size
         elif isinstance(each, ReplyError):

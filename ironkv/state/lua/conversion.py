@@ -16,6 +16,7 @@ from ironkv.message_pack import unpack
 from ironkv.resp.doubles import format_float
 from ironkv.resp.replies import (
     BigNumber,
+    ByProtocol,
     Digits,
     Keyed,
     Members,
@@ -58,6 +59,8 @@ class ToLua:
             return self._array(reply, proto)
         if kind is Status:
             return self._table({b"ok": reply.text})
+        if kind is ByProtocol:
+            return self.value(reply.value_for(proto), proto)
         if isinstance(reply, ReplyError):
             return self._table({b"err": str(reply).encode("utf-8", "surrogateescape")})
         return self._as_resp2(reply) if proto == 2 else self._as_resp3(reply)
@@ -127,6 +130,8 @@ def room_for(reply: Reply) -> int:
     """Estimate how many bytes of Lua's memory a reply will take. The estimate is rather too high."""
     if type(reply) is bytes:
         return VALUE_BYTES + len(reply)
+    if type(reply) is ByProtocol:
+        return max(room_for(reply.resp2), room_for(reply.resp3))
     if isinstance(reply, dict):
         reply = [*reply, *reply.values()]
     if isinstance(reply, list | tuple):

@@ -26,7 +26,7 @@ from lupa import lua51
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.resp.doubles import format_float
-from ironkv.resp.replies import OK, Reply
+from ironkv.resp.replies import OK, ByProtocol, Reply
 from ironkv.state.lua.conversion import ToLua, error_of, read_written, room_for, short_array
 
 log = logging.getLogger(__name__)
@@ -367,6 +367,8 @@ class Interpreter:
                 return False if self._proto == 2 else None
             if reply is OK:
                 return _OK
+            if kind is ByProtocol:  # it may be an error, which redis.call must raise
+                reply = reply.value_for(self._proto)
             if self._proto == 2 and (row := short_array(reply)) is not None:
                 return _ARRAY, *row
             if not self._has_room(room_for(reply)):

@@ -1,0 +1,67 @@
+"""Effort: counts the work and the memory of a path, and ends one that needs too much.
+
+The length of a path says little about its cost. `$..*..*..*` selects each value of a deep document thousands
+of times, and each further `[0,0]` doubles the matches. Only running the path shows what it needs.
+
+A read runs its path with a limit. The leader estimates a write by running its path in the same way, before
+the write is logged. Applying a write has no limit, so the numbers here are no part of the replicated rules,
+and they may depend on the form that a document has on this node.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.errors import CommandError
+
+NO_LIMIT: Final = 1 << 62
+WORK_FLOOR_NS: Final = 500_000_000
+WORK_PER_BYTE_NS: Final = 2_000
+"""Work that paths may always take, and what each byte of their documents adds to that."""
+HELD_FLOOR: Final = 32 << 20
+HELD_PER_BYTE: Final = 4
+"""Bytes that the matches and the reply may always take, and what each byte of the documents adds to that."""
+
+
+class TooMuchEffort(CommandError):
+    """A path was ended before it had found all its matches."""
+
+    def __init__(self, resource: str) -> None:
+        super().__init__(f"ERR this JSON request needs too much {resource}: use a narrower path")
+
+
+class Effort:
+    """What the paths of one request have needed so far. Without arguments, there is no limit."""
+
+    __slots__ = ("held_bytes", "held_max", "splitting_bytes", "work_max_ns", "work_ns")
+
+    def __init__(self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT) -> None:
+        self.work_max_ns = work_max_ns
+        self.held_max = held_max
+        self.work_ns = 0
+        self.held_bytes = 0
+        """Memory of the matches and of the reply, which stays in use until the request ends."""
+        self.splitting_bytes = 0
+        """Memory that splitting the largest container on the way takes for a moment.
+
+        This includes containers that are already split here, because another replica may have them as text.
+        """
+
+    @classmethod
+    def limited(cls, document_bytes: int) -> Effort:
+        """Return the meter for a request that reads documents with so many bytes."""
+        return cls(
+            WORK_FLOOR_NS + WORK_PER_BYTE_NS * document_bytes, HELD_FLOOR + HELD_PER_BYTE * document_bytes
+        )
+
+    def spend(self, work_ns: int) -> None:
+        """Count work before it is done. Raises TooMuchEffort."""
+        self.work_ns += work_ns
+        if self.work_ns > self.work_max_ns:
+            raise TooMuchEffort("work")
+
+    def hold(self, size: int) -> None:
+        """Count bytes that stay in use. Raises TooMuchEffort."""
+        self.held_bytes += size
+        if self.held_bytes > self.held_max:
+            raise TooMuchEffort("memory")

@@ -1,0 +1,419 @@
+"""Nodes: the values within a document, and the operations on the members of arrays and objects.
+
+A node is canonical text. Decoding and encoding 5 MB of it for each small change would take a tenth of a
+second. So a large *container*, which is an array or an object, is *split* when a path passes through it. Its
+members are then kept in *blocks*, each of which is a small container of the same kind:
+
+    text     [1,2,3,{"a":…5 MB…},4,5]
+    split    [1,2,3]   [{"a":…5 MB…}]   [4,5]
+
+A change rewrites one block and copies the list of blocks. A large member has a block of its own, where it can
+be split in turn. An object for each member would be simpler, but would make `[1,1,1,…]` fifty times as large,
+and copying their list would take longer than the change itself.
+
+Nodes never change. Whether a node is split, and where its blocks end, is not part of the state: no result of
+a function here depends on it, except for the `Effort`.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_right
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import accumulate, islice
+from operator import add, attrgetter
+from typing import Any, Final, TypeAlias
+
+import msgspec
+from msgspec import Raw, Struct
+
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.text import encode
+
+SPLIT_BYTES: Final = 16 << 10
+"""Bytes above which a container is split. A new block has up to a quarter of that, and may grow to half."""
+FEW_NAMES: Final = 8
+"""Number of names up to which a change searches for their blocks, instead of opening all blocks."""
+
+ARRAY: Final = ord("[")
+OBJECT: Final = ord("{")
+STRING: Final = ord('"')
+CONTAINERS: Final = b"[{"
+BOOLEANS: Final = b"tf"
+NUMBERS: Final = b"-0123456789"
+"""Results of `kind_of`."""
+
+SCAN_BYTE_NS: Final = 4
+MEMBER_NS: Final = 150
+"""Work to split a container: for each byte, and for each member."""
+MEMBER_BYTES: Final = 80
+"""Memory for each member while a container is being split."""
+BLOCK_NS: Final = 200
+"""Work for each block of a container, to find a member or to copy the list of blocks."""
+BLOCK_BYTES: Final = 200
+"""Memory of a block beside its text."""
+
+Member: TypeAlias = str | int
+"""The name of an object's member, or the index of an array's element."""
+_Opened: TypeAlias = Any
+"""Members of a container or a block: a list, or a dict by name. Each is a `Raw` or a `SplitContainer`."""
+
+_OPENERS: Final[dict[int, Callable[[bytes], _Opened]]] = {
+    ARRAY: msgspec.json.Decoder(list[Raw]).decode,
+    OBJECT: msgspec.json.Decoder(dict[str, Raw]).decode,
+}
+
+
+class Block(Struct, frozen=True, gc=False):
+    """Consecutive members of a split container, at least one."""
+
+    contents: bytes | _Opened
+    """Text of a container with these members, or the opened form of one with a single large member."""
+    count: int
+    size: int
+    """Bytes of the members in the text of the whole container, with the commas between them."""
+    names: str
+    """For an object: the names between line breaks, so that a search need not open every block."""
+
+
+class SplitContainer:
+    """A large array or object as a list of blocks. Its `len` is that of its text, as for any node."""
+
+    __slots__ = ("blocks", "kind", "size", "starts")
+
+    def __init__(self, kind: int, blocks: list[Block]) -> None:
+        self.kind = kind
+        self.blocks = blocks
+        self.size = 1 + len(blocks) + sum(map(attrgetter("size"), blocks))
+        self.starts = array("q", accumulate(map(attrgetter("count"), blocks), initial=0))
+        """Position of each block's first member, and then the number of all members."""
+
+    def __len__(self) -> int:
+        return self.size
+
+
+Node: TypeAlias = bytes | SplitContainer
+
+# -- any node
+
+
+def kind_of(node: Node) -> int:
+    """Return the first byte of a node's text, which tells its type."""
+    return node[0] if isinstance(node, bytes) else node.kind
+
+
+def text_of(node: Node) -> bytes:
+    """Return the canonical text of a node."""
+    return node if isinstance(node, bytes) else b"".join(text_parts(node))
+
+
+def text_parts(node: Node) -> Iterator[bytes | memoryview]:
+    """Yield consecutive parts of a node's text, without copying them."""
+    if isinstance(node, bytes):
+        yield node
+        return
+    separator = b"[" if node.kind == ARRAY else b"{"
+    for block in node.blocks:
+        yield separator
+        separator = b","
+        if type(block.contents) is bytes:
+            yield memoryview(block.contents)[1:-1]
+            continue
+        if node.kind == OBJECT:
+            yield encode(next(iter(block.contents))) + b":"
+        (member,) = _values(block.contents)
+        if type(member) is Raw:
+            yield memoryview(member)
+        else:
+            yield from text_parts(member)
+    yield b"]" if node.kind == ARRAY else b"}"
+
+
+def footprint_of(node: Node) -> int:
+    """Estimate the bytes of memory that a node takes, in constant time."""
+    if isinstance(node, bytes):
+        return len(node)
+    return node.size + BLOCK_BYTES * max(len(node.blocks), 4 * node.size // SPLIT_BYTES)
+
+
+def split_if_large(node: Node, effort: Effort) -> Node:
+    """Return a large container in its split form, and any other node as it is. Raises TooMuchEffort."""
+    if isinstance(node, bytes):
+        if len(node) <= SPLIT_BYTES or node[0] not in CONTAINERS:
+            return node
+        effort.spend(SCAN_BYTE_NS * len(node))
+        node = _split(node)
+        effort.spend(MEMBER_NS * count_members(node))
+    if isinstance(node, SplitContainer):
+        needed = MEMBER_BYTES * node.starts[-1] + 2 * node.size
+        effort.splitting_bytes = max(effort.splitting_bytes, needed)
+    return node
+
+
+def _split(text: bytes) -> Node:
+    """Return the split form of a container, or its text if it is small."""
+    if len(text) <= SPLIT_BYTES:
+        return text
+    return _joined(text[0], _blocks_of(_OPENERS[text[0]](text)))
+
+
+def _joined(kind: int, blocks: list[Block]) -> Node:
+    """Return the container that consists of these blocks. A small one becomes text again."""
+    if not blocks:
+        return b"[]" if kind == ARRAY else b"{}"
+    container = SplitContainer(kind, blocks)
+    return container if container.size > SPLIT_BYTES else text_of(container)
+
+
+# -- opening and closing blocks
+
+_encode_opened: Final = msgspec.json.Encoder(enc_hook=lambda container: Raw(text_of(container))).encode
+
+
+def _open(contents: bytes | _Opened) -> _Opened:
+    """Return the members in a container's text or in a block's contents. The caller may change the result."""
+    if type(contents) is bytes:
+        return _OPENERS[contents[0]](contents)
+    return contents.copy()
+
+
+def _values(opened: _Opened) -> Iterable[Any]:
+    values: Iterable[Any] = opened.values() if type(opened) is dict else opened
+    return values
+
+
+def _as_node(member: Raw | SplitContainer) -> Node:
+    return member if isinstance(member, SplitContainer) else bytes(member)
+
+
+def _as_member(node: Node) -> Raw | SplitContainer:
+    return node if isinstance(node, SplitContainer) else Raw(node)
+
+
+def _blocks_of(opened: _Opened) -> list[Block]:
+    """Return blocks that hold these members."""
+    if not opened:
+        return []
+    is_object = type(opened) is dict
+    sizes: Iterable[int] = map(len, _values(opened))
+    if is_object:
+        sizes = map(add, sizes, map(len, opened))
+    offsets = array("q", accumulate(sizes, initial=0))
+    # If a full block were cut as soon as it grows, each insertion into it would leave a tiny block behind.
+    maximum = SPLIT_BYTES // 2 if offsets[-1] <= SPLIT_BYTES // 2 else SPLIT_BYTES // 4
+    items = iter(opened.items()) if is_object else iter(())
+    blocks = []
+    start = 0
+    while start < len(opened):
+        fitting = bisect_right(offsets, offsets[start] + maximum, start) - 1 - start
+        count = max(fitting, 1)
+        members = dict(islice(items, count)) if is_object else opened[start : start + count]
+        blocks.append(_block_of_small(members) if fitting else _block_of_large(members))
+        start += count
+    return blocks
+
+
+def _block_of_small(members: _Opened) -> Block:
+    text = _encode_opened(members)
+    return Block(text, len(members), len(text) - 2, _listed_names(members) if type(members) is dict else "")
+
+
+def _block_of_large(members: _Opened) -> Block:
+    (member,) = _values(members)
+    if type(member) is Raw:
+        member = member.copy()  # a view would keep the text of the whole container alive
+    if type(members) is list:
+        return Block([member], 1, len(member), "")
+    (name,) = members
+    return Block({name: member}, 1, len(encode(name)) + 1 + len(member), _listed_names(members))
+
+
+def _listed_names(names: Iterable[str]) -> str:
+    return "\n" + "\n".join(names) + "\n"
+
+
+def _blocks_naming(container: SplitContainer, name: str) -> list[int]:
+    """Return the positions of the blocks that may have a member. Line breaks in names can add wrong ones."""
+    listed = _listed_names([name])
+    return [position for position, block in enumerate(container.blocks) if listed in block.names]
+
+
+# -- reading containers
+
+
+def count_members(container: Node) -> int:
+    """Return the number of elements of an array, or of members of an object."""
+    return len(_open(container)) if isinstance(container, bytes) else container.starts[-1]
+
+
+def members_of(container: Node) -> Iterator[tuple[Member, Node]]:
+    """Yield the members of an array or an object in their order."""
+    index = 0
+    for opened in opened_blocks(container):
+        if type(opened) is dict:
+            yield from zip(opened, map(_as_node, opened.values()), strict=True)
+        else:
+            yield from enumerate(map(_as_node, opened), index)
+            index += len(opened)
+
+
+def names_of(container: Node) -> list[str]:
+    """Return the names of an object's members in their order."""
+    return [name for opened in opened_blocks(container) for name in opened]
+
+
+def opened_blocks(container: Node) -> Iterator[_Opened]:
+    """Yield the members of each block. A container that is not split counts as one block."""
+    if isinstance(container, bytes):
+        yield _open(container)
+    else:
+        for block in container.blocks:
+            yield _open(block.contents)
+
+
+def absolute_index(index: int, count: int) -> int:
+    """Return the position that an index in a path means. As in Redis, one before the start means 0."""
+    return index if index >= 0 else max(0, count + index)
+
+
+def find_member(node: Node, member: Member, effort: Effort) -> tuple[Member, Node] | None:
+    """Return a member's name or absolute index with its value, or None if the node has no such member."""
+    if kind_of(node) != (OBJECT if isinstance(member, str) else ARRAY):
+        return None
+    first = 0
+    if isinstance(node, bytes):
+        candidates = [node]
+    elif isinstance(member, str):
+        effort.spend(BLOCK_NS * len(node.blocks) + len(member) + 4 * node.starts[-1])
+        candidates = [node.blocks[position].contents for position in _blocks_naming(node, member)]
+    else:
+        member = absolute_index(member, node.starts[-1])
+        position = bisect_right(node.starts, member) - 1
+        first = node.starts[position]
+        candidates = [block.contents for block in node.blocks[position : position + 1]]
+    for contents in candidates:
+        opened = _open(contents)
+        if isinstance(member, str):
+            found = opened.get(member)
+        else:
+            member = absolute_index(member, len(opened))
+            found = opened[member - first] if member - first < len(opened) else None
+        copied = len(found) if type(found) is Raw else 0
+        effort.spend(SCAN_BYTE_NS * len(contents) + MEMBER_NS * (4 + len(opened)) + copied)
+        if found is not None:
+            return member, _as_node(found)
+    return None
+
+
+# -- changing containers
+
+MemberChange: TypeAlias = Callable[[Any, Node | None], Node | None]
+"""(name or index, present value) -> new value. None stands for a member that is missing, or is removed."""
+
+
+def with_members(node: Node, members: Collection[Member], change: MemberChange) -> Node:
+    """Return a container in which `change` has replaced these members.
+
+    All indexes refer to the array as it was before. A missing member of an object is added at its end, if
+    `change` returns a value for it. Other members that the node cannot have are ignored.
+    """
+    kind = kind_of(node)
+    if kind not in CONTAINERS:
+        return node
+    if isinstance(node, bytes):
+        node = _split(node)
+    if kind == OBJECT:
+        return _with_names(node, dict.fromkeys(name for name in members if isinstance(name, str)), change)
+    indexes = sorted((index for index in members if isinstance(index, int)), reverse=True)
+    return _with_indexes(node, indexes, change)
+
+
+def _with_names(node: Node, pending: dict[str, None], change: MemberChange) -> Node:
+    """Change an object. The names are removed from `pending` as they are found."""
+    if isinstance(node, bytes):
+        opened = _open(node)
+        _change_names(opened, pending, change)
+        return _encode_opened(opened)
+    positions: Iterable[int] = range(len(node.blocks))
+    if len(pending) <= FEW_NAMES:
+        positions = sorted({position for name in pending for position in _blocks_naming(node, name)})
+    rewritten: dict[int, list[Block]] = {}
+    for position in positions:
+        opened = _open(node.blocks[position].contents)
+        if present := [name for name in opened if name in pending]:
+            _change_names(opened, present, change)
+            rewritten[position] = _blocks_of(opened)
+            for name in present:
+                del pending[name]
+    blocks = _with_blocks(node, rewritten)
+    if pending:
+        opened = _open(blocks.pop().contents) if blocks else {}
+        _change_names(opened, pending, change)
+        blocks += _blocks_of(opened)
+    return _joined(OBJECT, blocks)
+
+
+def _change_names(opened: _Opened, names: Iterable[str], change: MemberChange) -> None:
+    for name in names:
+        new = change(name, _as_node(opened[name]) if name in opened else None)
+        if new is None:
+            opened.pop(name, None)
+        else:
+            opened[name] = _as_member(new)
+
+
+def _with_indexes(node: Node, indexes: list[int], change: MemberChange) -> Node:
+    """Change an array. The indexes descend, so that a removal does not move the elements that follow."""
+    if isinstance(node, bytes):
+        opened = _open(node)
+        _change_indexes(opened, 0, indexes, change)
+        return _encode_opened(opened)
+    by_block: dict[int, list[int]] = {}
+    for index in indexes:
+        if index < node.starts[-1]:
+            by_block.setdefault(bisect_right(node.starts, index) - 1, []).append(index)
+    rewritten: dict[int, list[Block]] = {}
+    for position, in_block in by_block.items():
+        opened = _open(node.blocks[position].contents)
+        _change_indexes(opened, node.starts[position], in_block, change)
+        rewritten[position] = _blocks_of(opened)
+    return _joined(ARRAY, _with_blocks(node, rewritten))
+
+
+def _change_indexes(opened: _Opened, first: int, indexes: list[int], change: MemberChange) -> None:
+    for index in indexes:
+        if index - first >= len(opened):
+            continue
+        new = change(index, _as_node(opened[index - first]))
+        if new is None:
+            del opened[index - first]
+        else:
+            opened[index - first] = _as_member(new)
+
+
+def _with_blocks(container: SplitContainer, rewritten: dict[int, list[Block]]) -> list[Block]:
+    """Return the blocks of a container, with those at some positions replaced by any number of others."""
+    blocks: list[Block] = []
+    start = 0
+    for position in sorted(rewritten):
+        blocks += container.blocks[start:position]
+        blocks += rewritten[position]
+        start = position + 1
+    return blocks + container.blocks[start:]
+
+
+def spliced(node: Node, start: int, stop: int, inserted: Sequence[bytes] = ()) -> Node:
+    """Return an array with `inserted` in place of the existing elements from `start` up to `stop`."""
+    if isinstance(node, bytes):
+        node = _split(node)
+    if isinstance(node, bytes):
+        opened = _open(node)
+        opened[start:stop] = map(Raw, inserted)
+        return _encode_opened(opened)
+    count = len(node.blocks)
+    first = min(bisect_right(node.starts, start), count) - 1
+    last = min(bisect_right(node.starts, stop), count) - 1
+    before = _open(node.blocks[first].contents)[: start - node.starts[first]]
+    after = _open(node.blocks[last].contents)[stop - node.starts[last] :]
+    middle = _blocks_of([*before, *map(Raw, inserted), *after])
+    return _joined(ARRAY, node.blocks[:first] + middle + node.blocks[last + 1 :])

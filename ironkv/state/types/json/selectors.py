@@ -1,0 +1,415 @@
+"""Selectors: the parts of a path, such as `.name`, `[1:3]`, `..` and `[?(@.price < 5)]`.
+
+They work on decoded values, in which a `SplitContainer` may stand for a large array or object. Such a
+container is decoded one block at a time. So `..` on a large document needs little memory, and a leader can
+interrupt it between two blocks.
+
+The rules are those of RedisJSON 8.4, which differ from RFC 9535 in details: an index before the start of an
+array means its first element, and a comparison holds if it holds for any pair of the values on its two sides.
+"""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Any, Final, Protocol, TypeAlias
+
+from msgspec import Raw, Struct
+
+from ironkv.errors import CommandError
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.nodes import (
+    ARRAY,
+    OBJECT,
+    Member,
+    Node,
+    SplitContainer,
+    absolute_index,
+    count_members,
+    find_member,
+    split_if_large,
+)
+from ironkv.state.types.json.text import Decoded, decode
+
+STEP_NS: Final = 500
+"""Work to pass one value to a selector, or to compare two values."""
+DECODE_BYTE_NS: Final = 15
+OPERAND_BYTES: Final = 100
+"""Memory for each value of an operand that has many."""
+
+PATTERN_SIZE_MAX: Final = 2_000
+"""Maximum `_pattern_size` of a regular expression.
+
+RE2 has a limit of its own, in bytes of memory. That one may differ between versions and processors, and then
+a write would have different results on the replicas. This limit is far below it.
+"""
+UNICODE_CLASS_SIZE: Final = 40
+"""Factor for the size of an expression with a class such as `\\pL`, which compiles to a large program."""
+COMPILE_NS: Final = 10_000
+MATCH_BYTE_NS: Final = 5
+"""Work for each unit of an expression's size: to compile it, and for each byte that it searches."""
+
+Place: TypeAlias = tuple[Decoded, Any, Any]
+"""A value that a selector has found: (value, place of its container, its name or index there).
+
+The last two are None for the value at which the search began.
+"""
+
+_CONTAINER_TYPES: Final = (dict, list, SplitContainer)
+_NUMBER_TYPES: Final = (int, float)
+_MISSING: Final = object()
+_repetitions: Final = re.compile(r"(\)?)\{([0-9]{1,4}),?([0-9]{0,4})\}").findall
+
+
+class PathRun:
+    """One evaluation of a path on one document."""
+
+    __slots__ = ("_compiled", "_from_root", "_load_root", "effort")
+
+    def __init__(self, load_root: Callable[[], Decoded], effort: Effort) -> None:
+        self._load_root = load_root
+        self.effort = effort
+        self._from_root: dict[int, list[Decoded]] = {}
+        """Values of the operands that begin with `$`, by their identity. They are the same for each test."""
+        self._compiled: tuple[str, int, Any] | None = None
+        """The last regular expression: its text, its size, and its compiled form or None if it is invalid."""
+
+    def select(self, selectors: Sequence[Selector], start: Decoded) -> Iterator[Place]:
+        """Yield what these selectors find, one after the other, from a value. Raises CommandError."""
+        # An iterator for each selector takes the place of recursion, whose limit a long path would exceed.
+        pending: list[Iterator[Place]] = [iter([(start, None, None)])]
+        spend = self.effort.spend
+        while pending:
+            for place in pending[-1]:
+                spend(STEP_NS)
+                if len(pending) > len(selectors):
+                    yield place
+                elif type(place[0]) in _CONTAINER_TYPES:  # no selector finds anything in other values
+                    pending.append(selectors[len(pending) - 1].select(place, self))
+                    break
+            else:
+                pending.pop()
+
+    def values_from_root(self, selectors: Sequence[Selector]) -> list[Decoded]:
+        """Return the values of an operand that begins with `$`."""
+        if id(selectors) not in self._from_root:
+            values = []
+            for value, _, _ in self.select(selectors, self._load_root()):
+                self.effort.hold(OPERAND_BYTES)
+                values.append(value)
+            self._from_root[id(selectors)] = values
+        return self._from_root[id(selectors)]
+
+    # -- containers in both forms
+
+    def members(self, value: Decoded) -> Iterable[tuple[Member, Decoded]]:
+        """Return the members of an array or an object, and none for other values."""
+        kind = type(value)
+        if kind is dict:
+            items: Iterable[tuple[Member, Decoded]] = value.items()
+            return items
+        if kind is list:
+            return enumerate(value)
+        if kind is SplitContainer:
+            return chain.from_iterable(self._decoded_blocks(value, 0, value.starts[-1]))
+        return ()
+
+    def elements(self, array: Decoded, indexes: range) -> Iterator[tuple[Member, Decoded]]:
+        """Yield the elements of an array at these indexes, which must exist."""
+        if type(array) is list:
+            for index in indexes:
+                yield index, array[index]
+            return
+        for members in self._decoded_blocks(array, indexes.start, indexes.stop):
+            yield from [(index, element) for index, element in members if index in indexes]
+
+    def _decoded_blocks(
+        self, container: SplitContainer, start: int, stop: int
+    ) -> Iterator[Iterable[tuple[Member, Decoded]]]:
+        """Yield the members of each block that has some between these positions."""
+        for first, block in zip(container.starts, container.blocks, strict=False):
+            self.effort.spend(STEP_NS)
+            if first >= stop:
+                return
+            if first + block.count <= start:
+                continue
+            contents = block.contents
+            if type(contents) is bytes:
+                self.effort.spend(DECODE_BYTE_NS * len(contents))
+                members = decode(contents)
+            elif container.kind == ARRAY:
+                members = [self._load_member(member) for member in contents]
+            else:
+                members = {name: self._load_member(member) for name, member in contents.items()}
+            yield enumerate(members, first) if container.kind == ARRAY else members.items()
+
+    def _load_member(self, member: Raw | SplitContainer) -> Decoded:
+        return load(member if isinstance(member, SplitContainer) else bytes(member), self.effort)
+
+    def member(self, value: Decoded, member: Member) -> tuple[Member, Decoded] | None:
+        """Return a member's name or absolute index with its value, or None if there is no such member."""
+        kind = type(value)
+        if kind is dict:
+            return (member, value[member]) if member in value else None
+        if kind is list and isinstance(member, int):
+            index = absolute_index(member, len(value))
+            return (index, value[index]) if index < len(value) else None
+        if kind is SplitContainer and (found := find_member(value, member, self.effort)) is not None:
+            return found[0], load(found[1], self.effort)
+        return None
+
+    # -- comparisons
+
+    def are_equal(self, one: Decoded, other: Decoded) -> bool:
+        """Return whether two values are equal. 1 equals 1.0, but not `true`, and names have no order."""
+        self.effort.spend(STEP_NS)
+        if type(one) not in _CONTAINER_TYPES:
+            return self.are_comparable(one, other) and bool(one == other)
+        if _shape(one) != _shape(other):
+            return False
+        if _shape(one)[0] == ARRAY:
+            for (_, first), (_, second) in zip(self.members(one), self.members(other), strict=True):
+                if not self.are_equal(first, second):
+                    return False
+            return True
+        for name, first in self.members(one):
+            found = self.member(other, name)
+            if found is None or not self.are_equal(first, found[1]):
+                return False
+        return True
+
+    def are_comparable(self, one: Decoded, other: Decoded) -> bool:
+        """Return whether both values are numbers, or have the same type and are no containers."""
+        kind = type(one)
+        if kind in _NUMBER_TYPES:
+            return type(other) in _NUMBER_TYPES
+        if kind is str:
+            self.effort.spend(len(one))
+        return kind is type(other) and kind not in _CONTAINER_TYPES
+
+    def matches_pattern(self, text: Decoded, pattern: Decoded) -> bool:
+        """Return whether a string contains a match. As in Redis, an invalid expression matches nothing.
+
+        This uses RE2, whose time is linear. With Python's `re`, `(a+)+$` would hold every replica for ever.
+        """
+        if type(text) is not str or type(pattern) is not str:
+            return False
+        if self._compiled is None or self._compiled[0] != pattern:
+            size = _pattern_size(pattern)
+            if size > PATTERN_SIZE_MAX:
+                raise CommandError("ERR the regular expression in this path is too large")
+            self.effort.spend(COMPILE_NS * (size + 10))
+            self._compiled = pattern, size, _compile(pattern)
+        _, size, compiled = self._compiled
+        data = text.encode()
+        self.effort.spend(10 * STEP_NS + MATCH_BYTE_NS * size * len(data))
+        return compiled is not None and compiled.search(data) is not None
+
+
+def load(node: Node, effort: Effort) -> Decoded:
+    """Return a node as selectors take it: split if it is a large container, and decoded otherwise."""
+    node = split_if_large(node, effort)
+    if isinstance(node, SplitContainer):
+        return node
+    effort.spend(DECODE_BYTE_NS * len(node))
+    return decode(node)
+
+
+def _shape(value: Decoded) -> tuple[int, int]:
+    """Return ARRAY or OBJECT with the number of members, and zeros for any other value."""
+    if type(value) is SplitContainer:
+        return value.kind, count_members(value)
+    if type(value) is list:
+        return ARRAY, len(value)
+    if type(value) is dict:
+        return OBJECT, len(value)
+    return 0, 0
+
+
+def _pattern_size(pattern: str) -> int:
+    """Return about the length that an expression has with its counted repetitions written out."""
+    size = len(pattern)
+    for after_group, minimum, maximum in _repetitions(pattern[:PATTERN_SIZE_MAX]):
+        count = max(1, int(minimum), int(maximum or 0))
+        size = size * count if after_group else size + count
+    if "\\p" in pattern or "\\P" in pattern:
+        size *= UNICODE_CLASS_SIZE
+    return size
+
+
+def _compile(pattern: str) -> Any:
+    """Return a compiled regular expression, or None if it is invalid."""
+    import re2
+
+    options = re2.Options()
+    options.log_errors = False
+    options.never_capture = True
+    try:
+        return re2.compile(pattern.encode(), options)
+    except re2.error:
+        return None
+    finally:
+        re2.purge()  # its cache would keep 128 expressions with up to 8 MB each
+
+
+# -- selectors
+
+
+class Selector(Protocol):
+    """One part of a path."""
+
+    def select(self, place: Place, run: PathRun) -> Iterator[Place]:
+        """Yield the values that this part selects from an array or an object, in the order of the matches."""
+
+
+class Named(Struct, frozen=True):
+    """`.a`, `['a','b']`, `[0]` or `[0,-1]`."""
+
+    members: tuple[Member, ...]
+
+    def select(self, place: Place, run: PathRun) -> Iterator[Place]:
+        run.effort.spend(STEP_NS * len(self.members))
+        for member in self.members:
+            if (found := run.member(place[0], member)) is not None:
+                yield found[1], place, found[0]
+
+
+class Wildcard(Struct, frozen=True):
+    """`.*` or `[*]`."""
+
+    def select(self, place: Place, run: PathRun) -> Iterator[Place]:
+        for member, value in run.members(place[0]):
+            yield value, place, member
+
+
+class ArraySlice(Struct, frozen=True):
+    """`[start:stop:step]`, with a positive step."""
+
+    bounds: slice
+
+    def select(self, place: Place, run: PathRun) -> Iterator[Place]:
+        kind, count = _shape(place[0])
+        if kind == ARRAY:
+            for index, value in run.elements(place[0], range(count)[self.bounds]):
+                yield value, place, index
+
+
+class Descent(Struct, frozen=True):
+    """`..`: the container itself, and all containers within it. Another selector always follows."""
+
+    def select(self, place: Place, run: PathRun) -> Iterator[Place]:
+        yield place
+        pending = [(place, iter(run.members(place[0])))]
+        while pending:
+            container, members = pending[-1]
+            for member, value in members:
+                run.effort.spend(STEP_NS // 2)
+                if type(value) in _CONTAINER_TYPES:
+                    inner = value, container, member
+                    yield inner
+                    pending.append((inner, iter(run.members(value))))
+                    break
+            else:
+                pending.pop()
+
+
+class PathFilter(Struct, frozen=True):
+    """`[?(condition)]`: the members for which the condition holds."""
+
+    condition: FilterCondition
+
+    def select(self, place: Place, run: PathRun) -> Iterator[Place]:
+        for member, value in run.members(place[0]):
+            if self.condition.holds(value, run):
+                yield value, place, member
+
+
+# -- conditions of filters
+
+
+class FilterOperand(Struct, frozen=True):
+    """A constant, or a path that begins at the tested value (`@`) or at the root (`$`)."""
+
+    origin: str
+    """`@`, `$`, or empty for a constant."""
+    selectors: tuple[Selector, ...] = ()
+    constant: Decoded = None
+
+    def values(self, tested: Decoded, run: PathRun) -> Iterable[Decoded]:
+        if not self.origin:
+            return (self.constant,)
+        if self.origin == "$":
+            return run.values_from_root(self.selectors)
+        if not self.selectors:
+            return (tested,)
+        return map(operator.itemgetter(0), run.select(self.selectors, tested))
+
+
+class FilterCondition(Protocol):
+    def holds(self, tested: Decoded, run: PathRun) -> bool: ...
+
+
+class Existence(Struct, frozen=True):
+    """An operand alone, such as `@.a`. It holds if the operand has any value, even `false` or `null`."""
+
+    operand: FilterOperand
+
+    def holds(self, tested: Decoded, run: PathRun) -> bool:
+        run.effort.spend(2 * STEP_NS)
+        return next(iter(self.operand.values(tested, run)), _MISSING) is not _MISSING
+
+
+_ORDERINGS: Final[dict[str, Callable[[Any, Any], bool]]] = {
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+
+
+class FilterComparison(Struct, frozen=True):
+    """Two operands with `==`, `!=`, `<`, `<=`, `>`, `>=` or `=~` between them."""
+
+    left: FilterOperand
+    relation: str
+    right: FilterOperand
+
+    def holds(self, tested: Decoded, run: PathRun) -> bool:
+        run.effort.spend(3 * STEP_NS)
+        # `!=` is the negation of `==`, so it also holds if an operand has no value.
+        is_negated = self.relation == "!="
+        for left in self.left.values(tested, run):
+            for right in self.right.values(tested, run):
+                if self._relates(left, right, run):
+                    return not is_negated
+        return is_negated
+
+    def _relates(self, left: Decoded, right: Decoded, run: PathRun) -> bool:
+        if self.relation in ("==", "!="):
+            return run.are_equal(left, right)
+        run.effort.spend(STEP_NS)
+        if self.relation == "=~":
+            return run.matches_pattern(left, right)
+        if not run.are_comparable(left, right):
+            return False
+        if left is None:
+            return "=" in self.relation
+        return _ORDERINGS[self.relation](left, right)
+
+
+class Alternatives(Struct, frozen=True):
+    """Conditions joined by `&&` within each group, and by `||` between the groups."""
+
+    groups: tuple[tuple[FilterCondition, ...], ...]
+
+    def holds(self, tested: Decoded, run: PathRun) -> bool:
+        for group in self.groups:
+            run.effort.spend(STEP_NS)
+            for condition in group:
+                if not condition.holds(tested, run):
+                    break
+            else:
+                return True
+        return False

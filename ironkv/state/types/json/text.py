@@ -1,0 +1,150 @@
+"""Canonical JSON text: no blanks, no repeated names, the fewest escapes, and the shortest numbers.
+
+This is the text that JSON.GET of Redis returns. It is also what a key stores, so it enters the digests that
+replicas compare. msgspec reads and writes it, and `check_library` verifies that the installed version agrees.
+
+Error texts here become the replies of applied writes, which sessions keep as state. So they never contain a
+message of msgspec, which may change with its version.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import accumulate
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from ironkv.errors import CommandError, Fault
+
+Decoded: TypeAlias = Any
+"""A JSON value as Python objects: a dict with str keys, a list, a str, an int, a float, a bool or None."""
+
+DEPTH_MAX: Final = 127
+"""Maximum arrays and objects that enclose each other, as in Redis."""
+INTEGER_MIN: Final = -(1 << 63)
+INTEGER_MAX: Final = (1 << 64) - 1
+"""Range of integers. As in Redis, an integer beyond it becomes a float."""
+
+TOO_DEEP: Final = f"ERR recursion limit exceeded: a JSON document may have {DEPTH_MAX} levels"
+_MALFORMED: Final = "ERR expected value: the JSON text is malformed, or a number in it is out of range"
+
+decode: Final = msgspec.json.Decoder().decode
+"""Returns the `Decoded` value of canonical text. Text from a client must pass `canonical` first."""
+encode: Final = msgspec.json.Encoder().encode
+"""Returns the canonical text of a `Decoded` value."""
+_skip: Final = msgspec.json.Decoder(msgspec.Raw).decode
+
+
+def _translation(replacements: dict[bytes, bytes]) -> bytes:
+    """Return a table for `bytes.translate` that replaces each byte of a key, and all others by a blank."""
+    table = bytearray(b" " * 256)
+    for originals, replacement in replacements.items():
+        for original in originals:
+            table[original] = replacement[0]
+    return bytes(table)
+
+
+def _all_but(kept: bytes) -> bytes:
+    return bytes(byte for byte in range(256) if byte not in kept)
+
+
+_AS_LEVELS: Final = _translation({b"[{": b"\x01", b"]}": b"\xff", b'"': b'"'})
+"""Turns each bracket into the change of the depth, as a signed byte."""
+_NO_LEVELS: Final = _all_but(b'[{]}"')
+_NO_OPENING: Final = _all_but(b"[{")
+_NO_SEPARATORS: Final = _all_but(b"[{,:")
+_AS_DIGITS: Final = _translation({b"0123456789": b"0", b".": b"."})
+_LONG_INTEGER: Final = b"0" * 19
+"""The digits of the shortest integer that may be out of range, after `_AS_DIGITS`."""
+_remove_strings: Final = re.compile(rb'"[^"]*+"?').sub
+_find_offset: Final = re.compile(r"\(byte (\d+)\)").search
+
+
+def count_values(text: bytes) -> int:
+    """Return an upper bound of the values and names in a text. This takes about a nanosecond a byte."""
+    return 1 + len(text.translate(None, _NO_SEPARATORS))
+
+
+def depth_of(text: bytes) -> int:
+    """Return the number of arrays and objects that enclose each other. The text may be malformed."""
+    if b"\\" in text:
+        text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    # Most strings contain no bracket. Removing them first leaves little for the slower regular expression.
+    levels = text.translate(_AS_LEVELS, _NO_LEVELS).replace(b'""', b"")
+    return max(accumulate(memoryview(_remove_strings(b"", levels)).cast("b"), initial=0))
+
+
+def check_depth(text: bytes, enclosing: int = 0) -> None:
+    """Raise CommandError if a value is too deep for a place within `enclosing` arrays and objects.
+
+    This must precede any decoding. msgspec raises RecursionError at a depth that depends on the caller's
+    stack, and a node that meets this error while it applies an entry must stop.
+    """
+    allowed = DEPTH_MAX - enclosing
+    if len(text.translate(None, _NO_OPENING)) > allowed and depth_of(text) > allowed:
+        raise CommandError(TOO_DEEP)
+
+
+def check_syntax(text: bytes) -> None:
+    """Raise CommandError with the position of a mistake in a client's text, without creating its values.
+
+    This does not notice invalid UTF-8, or a number that is out of range. `canonical` does.
+    """
+    check_depth(text)
+    try:
+        _skip(text)
+    except msgspec.DecodeError as error:
+        found = _find_offset(str(error))
+        offset = len(text) if found is None else int(found[1])
+        line = 1 + text.count(b"\n", 0, offset)
+        column = offset - text.rfind(b"\n", 0, offset)
+        raise CommandError(f"ERR expected value at line {line} column {column}") from None
+
+
+def canonical(text: bytes) -> bytes:
+    """Return the canonical form of a client's text. Raises CommandError."""
+    check_depth(text)
+    try:
+        value = decode(text)
+        digits = text.translate(_AS_DIGITS)
+        if b" " + _LONG_INTEGER in digits or digits.startswith(_LONG_INTEGER):
+            value = _with_integers_in_range(value)
+    except (ValueError, OverflowError, msgspec.DecodeError):
+        raise CommandError(_MALFORMED) from None
+    return encode(value)
+
+
+def _with_integers_in_range(value: Decoded) -> Decoded:
+    """Return a value with floats in place of its integers that are out of range. Raises OverflowError."""
+    kind = type(value)
+    if kind is int and not INTEGER_MIN <= value <= INTEGER_MAX:
+        return float(value)
+    if kind is list:
+        return [_with_integers_in_range(element) for element in value]
+    if kind is dict:
+        return {name: _with_integers_in_range(member) for name, member in value.items()}
+    return value
+
+
+_SAMPLE: Final = (
+    rb'{"b": 0, "a": [1E21, 1e16, 1e15, 1e-5, 1e-6, 2.50, -0.0, -0, 0.1, 5e-324, 1.7976931348623157e308,'
+    rb' 9007199254740993.0, 18446744073709551615, 18446744073709551616], "b": "\u00e9\/\u0008\u001F\n\u007f"}'
+)
+_SAMPLE_AS_STORED: Final = (
+    b'{"b":"\xc3\xa9/\\b\\u001f\\n\x7f","a":[1e21,1e16,1000000000000000.0,0.00001,1e-6,2.5,-0.0,0,0.1,5e-324,'
+    b"1.7976931348623157e308,9007199254740992.0,18446744073709551615,1.8446744073709552e19]}"
+)
+
+
+def check_library() -> None:
+    """Raise Fault if the installed msgspec writes other text than the versions that IronKV was tested with.
+
+    A node with such a version would store other documents than its peers, so it must not start.
+    """
+    written = canonical(_SAMPLE)
+    if written != _SAMPLE_AS_STORED:
+        raise Fault(
+            f"msgspec {msgspec.__version__} writes JSON in another form than IronKV stores it ({written!r}): "
+            "install the version of msgspec that the other nodes have"
+        )
