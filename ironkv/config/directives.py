@@ -88,7 +88,7 @@ _CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
 UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "replicaof": (("", "no one"), "nodes join a cluster with --join, and `ironkv migrate` follows a Redis"),
     "rename-command": ((), "restrict commands with ACL SETUSER, such as `ACL SETUSER default -flushall`"),
-    "loadmodule": ((), "IronKV has no modules"),
+    "loadmodule": ((), "JSON and search are built in, and IronKV has no other modules"),
     "sentinel": ((), "every node answers SENTINEL commands itself, so no Sentinel process is needed"),
     "cluster-enabled": (("no",), 'for clients of Redis Cluster, set server.on_follower_write to "redirect"'),
     "min-replicas-to-write": (("0",), "in a cluster, a majority has every write before it is acknowledged"),
@@ -196,6 +196,8 @@ class Translation:
             return {FLAGS[name]: value} | ({"cluster.enabled": True} if name == "join" and value else {})
         if name in _IGNORED or (name == "user" and self._is_default_user(directive.words)):
             return {}
+        if name == "loadmodule" and directive.words and _is_built_in(directive.words[0]):
+            return {}
         if name in UNSUPPORTED:
             harmless, advice = UNSUPPORTED[name]
             if directive.words and text.lower() in harmless:
@@ -232,6 +234,12 @@ class Translation:
         login = f"#{hashlib.sha256(password).hexdigest()}" if password else "nopass"
         rules = set(words[1:]) - {"sanitize-payload", "alldbs"}
         return words[:1] == ("default",) and rules == _UNRESTRICTED | {login}
+
+
+def _is_built_in(path: str) -> bool:
+    """Return whether a file is the module for JSON or search, by its name in Redis or Valkey."""
+    name = os.path.basename(path).lower().partition(".")[0].removeprefix("lib")
+    return name in ("rejson", "redisjson", "json", "redisearch", "search", "valkeysearch")
 
 
 def _one_value(directive: Directive) -> str:

@@ -49,6 +49,8 @@ from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
+from ironkv.features.search.backlog import IndexBacklog
+from ironkv.features.search.indexing import Indexing
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.features.sessions.sessions import SessionManager
@@ -83,6 +85,7 @@ GATES: Final = (
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
     PausedForTransfer,  # waits
+    IndexBacklog,  # waits
     TrackedClient,  # records the keys of reads
     NoTouch,  # hides reads from eviction
 )
@@ -123,7 +126,8 @@ class Features:
         self.protected_mode = ProtectedMode(server, authorizer)
         self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
         self.crash_reports = CrashReports(server, activity)
-        self.transactions = transactions = Transactions(server, authorizer, scripts)
+        self.indexing = Indexing(server)
+        self.transactions = transactions = Transactions(server, authorizer, scripts, self.indexing)
         # This comes before Blocking, so that a request group is interrupted before its blocked command gets
         # an error.
         self.sessions = SessionManager(server)

@@ -226,7 +226,7 @@ class Admission:
             for args in requests:
                 if complaint := self.complaint(command, args):
                     return Invalid(complaint)
-        if command.runs_on_leader:
+        if command.runs_on_leader or command.uses_index:
             return Undecided.ON_DRAFT
         costs_when = command.costs_when
         if (

@@ -23,6 +23,7 @@ from ironkv.server.admission import REPLY_BYTE_NS, Admission
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.read_timer import ReadInterrupted, ReadTimer
 from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.costs.model import Cost
@@ -56,6 +57,10 @@ class Reads:
         self.budget = Budget(group)
         """Budget of costly reads and read-only scripts."""
         self.timer = ReadTimer(group)
+        self.check_index_access = ExtensionPoint[Callable[[Client, Command, Database, Args], None]](
+            "Reads.check_index_access"
+        )
+        """Raises CommandError unless the client may use the index of a read. `features.acl` provides it."""
         group.cron.every(0.0, self._after_raft_timer)
         self._patience_ms = group.patience_ms if group.settings.forwards else 0.0
         """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""
@@ -109,6 +114,8 @@ class Reads:
         try:
             if self.timer.is_up and self.timer.refuses(client.id, command):
                 raise ReadInterrupted
+            if command.uses_index:
+                self.check_index_access.current(client, command, database, args)
             if len(args) >= command.estimated_from:
                 work = check_read(self._admission.limits, command, database, args)
                 if budget is not None:

@@ -98,7 +98,7 @@ DIFFERING: Final = {
     "MEMORY MALLOC-STATS": "like a Redis without jemalloc",
     "MEMORY STATS": "only fields that apply to IronKV",
     "MEMORY USAGE": "an estimate of Python's memory",
-    "MODULE LIST": "always empty",
+    "MODULE LIST": "names the built-in `search` and `ReJSON`",
     "OBJECT ENCODING": "for a string, the encoding that Redis gives a newly set value: a change alone never makes it `raw`, nor does a long key",
     "OBJECT IDLETIME": "0 without an LRU policy, because the time is recorded only for these policies",
     "OBJECT FREQ, TOUCH": "each node records the reads of its own clients, and the writes of all",

@@ -2,13 +2,14 @@
 
 Only these clients have a `Guard`. A request is checked when its turn comes, against the users that this node
 has applied by then. A transaction is checked again at EXEC, a blocked command when it wakes, and a script's
-commands when it calls them (`rights_of`).
+commands when it calls them (`rights_of`). The keys of a search index are checked when the command runs.
 """
 
 from __future__ import annotations
 
 import logging
 import time
+from functools import partial
 from typing import Any, Final
 
 from ironkv.errors import CommandError, ReplyError
@@ -26,6 +27,7 @@ from ironkv.state.commands.acl.permissions import Denial, Permissions, Reason, p
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.admin.config import is_logged_item
 from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
@@ -39,6 +41,7 @@ _CHANGED_MEANWHILE: Final = (
     "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This "
     "command is no longer allowed for the following reason: "
 )
+_NO_INDEX_ACCESS: Final = "NOPERM User does not have the required permissions to query the index"
 _WHY: Final = {
     Reason.COMMAND: "no permission to execute the command or subcommand",
     Reason.KEY: "no permission to touch the specified keys",
@@ -115,6 +118,7 @@ class Authorizer(Feature, Observer):
         server.clients.connected.subscribe(self._reset_user)
         server.clients.was_reset.subscribe(self._reset_user)
         server.clients.refused.subscribe(self._on_refusal)
+        server.reads.check_index_access.provide(self.check_index_access)
         self.group.events.serving_changed.subscribe(self._on_serving_changed)
         server.live_settings.apply_and_watch(self._configure, "limits.acllog_max_len", "server.requirepass")
 
@@ -224,6 +228,22 @@ class Authorizer(Feature, Observer):
         if type(error) is PermissionDenied:
             return CommandError(_CHANGED_MEANWHILE + _WHY[error.denial.reason])
         return error
+
+    def check_index_access(self, client: Client, command: Command, db: Database, args: Args) -> None:
+        """Raise CommandError unless a client may use the index of a command that is about to run on `db`.
+
+        The guard cannot decide this. Between its check and the command, the name of the index may get another
+        meaning: a user who may only read some keys could send FT.CREATE for them and FT.DROPINDEX DD in one
+        pipeline, and the guard would find no index to protect. A denial is logged. Any thread may call this.
+        """
+        permissions = self.rights_of(client)
+        if permissions is None:
+            return
+        denial = permissions.index_denial(command, args, db.keyspace.tables.indexes)
+        if denial is not None:
+            error = PermissionDenied(CommandError(_NO_INDEX_ACCESS), denial)
+            self.group.scheduler.run_on_loop(partial(self._on_refusal, client, command, args, error))
+            raise error
 
     def rights_of(self, client: Client) -> Permissions | None:
         """Return the current permissions for a client's scripts; None if everything is allowed."""

@@ -66,7 +66,10 @@ class AclCommands(Feature):
             if not str(error).startswith("ERR wrong number"):
                 raise CommandError(f"ERR Command '{decode_text(args[3])}' not found") from None
             raise
-        denial = permissions_of(user).denial(command, args[3:])
+        permissions = permissions_of(user)
+        denial = permissions.denial(command, args[3:])
+        if denial is None and command.uses_index:
+            denial = permissions.index_denial(command, args[3:], self.keyspace.tables.indexes)
         return OK if denial is None else denial.describe().encode("utf-8", "surrogateescape")
 
     @serves("ACL|LOG")

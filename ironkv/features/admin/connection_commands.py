@@ -14,6 +14,7 @@ from ironkv.resp.replies import OK, PONG, Reply, Status
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.admin.modules import described_modules
 from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.table import Args
@@ -82,7 +83,7 @@ class ConnectionCommands(Feature):
             b"id": client.id,
             b"mode": b"cluster" if self.settings.redirects else b"standalone",
             b"role": b"master" if is_master(self.group) else b"replica",
-            b"modules": [],
+            b"modules": described_modules(),
         }
 
     @serves("AUTH")

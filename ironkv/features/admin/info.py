@@ -21,6 +21,7 @@ from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.admin.modules import MODULES
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.command_info import listed
 from ironkv.state.commands.redis_version import REDIS_VERSION
@@ -29,7 +30,7 @@ from ironkv.state.commands.table import Args, every
 DAY_S: Final = 86_400
 TITLES: Final = (
     "Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Modules", "Commandstats",
-    "Errorstats", "Latencystats", "Cluster", "Raft", "Migration", "Host", "Keyspace",
+    "Errorstats", "Latencystats", "Cluster", "Raft", "Migration", "Search", "Host", "Keyspace",
 )  # fmt: skip
 SECTIONS: Final = {title.lower(): title for title in TITLES}
 """Titles of the sections by name, in the order in which INFO always returns them."""
@@ -119,6 +120,11 @@ class Info(Feature):
         yield "uptime_in_seconds", uptime_s
         yield "uptime_in_days", uptime_s // DAY_S
         yield "config_file", self.settings.config_file
+
+    @reports("modules")
+    def _modules(self) -> Fields:
+        for name, number in MODULES.items():
+            yield "module", f"name={name},ver={number},api=1,filters=0,usedby=[],using=[],options=[]"
 
     @reports("clients")
     def _clients(self) -> Fields:

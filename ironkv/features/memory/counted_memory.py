@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.state.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
 from ironkv.state.commands.admin.process_memory import USUAL, process_memory
+from ironkv.state.search.indexer import indexer_of
 
 if TYPE_CHECKING:
     from ironkv.state.keyspace.keyspace import Keyspace
@@ -96,7 +97,7 @@ class CountedMemory:
         return self._rest + keys
 
     def _keys_bytes(self) -> int | None:
-        """Return the estimated size of all keys, or None if there are too many."""
+        """Return the estimated size of all keys and their indexes, or None if there are too many."""
         databases = self._keyspace.used()
         if sum(map(len, databases)) > KEYS_MAX:
             return None
@@ -109,4 +110,6 @@ class CountedMemory:
                 getsizeof(each) if type(each) is bytes else footprint(each, SAMPLES) for each in values
             )
             total += DEADLINE_BYTES * sum(map(len, filter(None, database.deadlines)))
+        if self._keyspace.tables.indexes.definitions:
+            total += indexer_of(self._keyspace).size_bytes
         return total

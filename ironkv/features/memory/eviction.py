@@ -36,7 +36,9 @@ from ironkv.state.keyspace.accesses import AccessFrequencies, AccessTimes, Modif
 from ironkv.state.keyspace.keyspace import DATABASES, Database
 from ironkv.state.keyspace.victims import POLICIES, VictimChooser, Victims
 from ironkv.state.machine.items import Effect, Effects
+from ironkv.state.search.indexer import indexer_of
 from ironkv.state.slots import slot_of
+from ironkv.state.tables.indexes import INDEXED_DATABASE
 from ironkv.system import clock
 
 SETTINGS: Final = (
@@ -335,4 +337,6 @@ def _size_of(database: Database, key: bytes) -> int:
     deadlines = database.deadlines[slot]
     deadline = DEADLINE_BYTES if deadlines and key in deadlines else 0
     size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
+    if database.index == INDEXED_DATABASE and database.keyspace.tables.indexes.definitions:
+        size += indexer_of(database.keyspace).bytes_for(key)
     return KEY_BYTES + getsizeof(key) + deadline + size

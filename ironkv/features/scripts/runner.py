@@ -68,7 +68,11 @@ class ScriptCall(NeedsState):
         self.client = client
         self.command = command
         self.is_script = (
-            command.runs_lua or command.runs_on_leader or command.publishes or type(original) is Transaction
+            command.runs_lua
+            or command.runs_on_leader
+            or command.publishes
+            or command.uses_index  # it must not be logged if its user lacks access to the index
+            or type(original) is Transaction
         )
         """Whether the log gets the call's effects.
 
@@ -396,6 +400,9 @@ class Runner:
         read = partial(self._server.reads.call_limited, client, command, handler)
         return self._group.scheduler.run_on_loop(read)
 
+    def check_index_access(self, client: Client, command: Command, db: Database, args: Args) -> None:
+        self._authorizer.check_index_access(client, command, db, args)
+
     # A read in the script's thread delays no heartbeat, but all clients wait for it. A timer signal can end a
     # read that takes too long, and only the event loop's thread receives signals. So on a leader, the
     # script's thread hands long reads to the event loop.
@@ -437,6 +444,8 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
             return command.handler(db, args, now_ms, context)
         if command.publishes:
             return context.publish(db.index, args)
+        if command.uses_index and context.env is not None:
+            context.env.check_index_access(context.client, command, db, args)
         return carry_out_write(context, command, db, args, now_ms)
     except CommandError as error:  # any other exception discards all effects of the call
         return error.with_traceback(None)

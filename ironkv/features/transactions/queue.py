@@ -6,7 +6,7 @@ from typing import Final
 
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, Step, Verdict
-from ironkv.state.commands.table import Args, Command, Route
+from ironkv.state.commands.table import WRITE, Args, Command, Route
 
 COMMAND_BYTES: Final = 200
 ARGUMENT_BYTES: Final = 50
@@ -23,6 +23,7 @@ class TransactionQueue(Gate):
         "checked_by",
         "commands",
         "flawed",
+        "has_query",
         "has_script",
         "routes",
     )
@@ -39,6 +40,8 @@ class TransactionQueue(Gate):
         self.routes: set[Route] = set()
         self.has_script = False
         """Whether a queued command, such as EVAL, must run on the leader and be logged as its effects."""
+        self.has_query = False
+        """Whether a queued command needs the contents of a search index."""
         self.changes_users = False
         self.flawed = False
         """Whether a request was refused, so that EXEC must refuse the transaction."""
@@ -50,8 +53,10 @@ class TransactionQueue(Gate):
         self.commands.append((command, args))
         self.bytes += COMMAND_BYTES + ARGUMENT_BYTES * len(args) + sum(map(len, args))
         self.routes.add(command.route)
-        if command.runs_lua or command.runs_on_leader:
+        if command.runs_lua or command.runs_on_leader or (command.uses_index and command.route is WRITE):
             self.has_script = True
+        if command.queries_index:
+            self.has_query = True
         if command.changes_users:
             self.changes_users = True
 

@@ -17,6 +17,7 @@ from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyErr
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.scripts.scripts import Scripts
+from ironkv.features.search.indexing import Indexing
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
@@ -52,10 +53,11 @@ Checking the arguments of its writes would already block the event loop for a lo
 class Transactions(Feature):
     """Transactions of all clients."""
 
-    def __init__(self, server: Server, authorizer: Authorizer, scripts: Scripts) -> None:
+    def __init__(self, server: Server, authorizer: Authorizer, scripts: Scripts, indexing: Indexing) -> None:
         super().__init__(server)
         self._authorizer = authorizer
         self._scripts = scripts
+        self._indexing = indexing
         self._admission = server.admission
         self.watches = WatchedKeys(self.group)
         self._exec_command = TABLE[EXEC]
@@ -186,6 +188,12 @@ class Transactions(Feature):
             return False
         if self.elsewhere.is_provided and self.elsewhere.current(client, queue):
             return True
+        if queue.has_query:
+            try:
+                if not self._indexing.may_query(client, args, queue.commands):
+                    return False
+            except CommandError as error:
+                return self._abort(client, error.with_traceback(None))
         if self._admission.no_room is not None:
             for each, _ in queue.commands:
                 if (no_room := self._admission.refusal_for_room(each)) is not None:

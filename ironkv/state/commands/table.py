@@ -31,6 +31,7 @@ from ironkv.resp.replies import Reply
 from ironkv.state import slots
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.traits import Traits
+from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.types.definitions.value_type import ValueType
 from ironkv.state.types.value_types import VALUE_TYPES
 
@@ -69,6 +70,9 @@ With a higher number, a blocked client's attempt could find nothing, and a later
 
 Fills: TypeAlias = Callable[[Args, int, Collection[Key]], Filled]
 """(request, index of its database, keys that clients wait for) -> the keys that it fills (`fills`)."""
+
+FindPrefixes: TypeAlias = Callable[[IndexCatalog, Args], tuple[Sequence[bytes], int]]
+"""(indexes, request) -> (prefixes of the keys that it uses, `users.READ` or `users.WRITE` or both)."""
 
 F = TypeVar("F", bound=Handler)
 
@@ -124,9 +128,9 @@ _CORE_CATEGORIES: Final = (
     "scripting",
 )  # fmt: skip
 CATEGORIES: Final = tuple(
-    dict.fromkeys([*_CORE_CATEGORIES, *(each.category for each in VALUE_TYPES.values())])
+    dict.fromkeys([*_CORE_CATEGORIES, *(each.category for each in VALUE_TYPES.values()), "search"])
 )
-"""ACL categories in the order of ACL CAT and COMMAND INFO. Those that further value types add come last."""
+"""ACL categories in the order of ACL CAT and COMMAND INFO. Those of Redis's modules come last."""
 
 NO_KEYS: Final = (0, 0, 0)
 ONE_KEY: Final = (1, 1, 1)
@@ -159,6 +163,7 @@ class Command(Traits):
         "estimated_from",
         "fills",
         "find_keys",
+        "find_prefixes",
         "flags",
         "grown_keys",
         "grows",
@@ -241,6 +246,8 @@ class Command(Traits):
         self.check = check
         self.find_keys = find_keys
         """Finds the keys of commands that (first, last, step) cannot describe."""
+        self.find_prefixes: FindPrefixes | None = None
+        """With `uses_index`: finds the prefixes that it uses. None if it reads the index that it names."""
         self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
         """Use of the keys at (first, last, step), for ACL rules. The default is the widest of its kind."""
         self.key_flags_of = key_flags_of
@@ -357,6 +364,10 @@ TABLE: Final[dict[bytes, Command]] = {}
 """Commands by name in upper case and in lower case. `find` handles mixed case."""
 command_named: Final = TABLE.get
 """`TABLE.get` for hot paths. Python 3.11 creates a bound method at each call on an imported name."""
+
+
+UNSUPPORTED: Final[dict[bytes, str]] = {}
+"""Why a command of Redis is missing, by its name in upper case. It has no row, so COMMAND INFO lacks it."""
 
 
 def commands() -> list[Command]:
@@ -477,6 +488,17 @@ def growth_of(*names: str, keys: slice = slice(None)) -> Callable[[Grows], Grows
     return enter
 
 
+def prefixes_of(*names: str) -> Callable[[FindPrefixes], FindPrefixes]:
+    """Add the function that finds the prefixes of keys which these commands of search use."""
+
+    def enter(find_prefixes: FindPrefixes) -> FindPrefixes:
+        for command in map(_named, names):
+            command.find_prefixes = find_prefixes
+        return find_prefixes
+
+    return enter
+
+
 def _named(name: str) -> Command:
     container, _, sub = name.encode().partition(b"|")
     return TABLE[container].subcommands[sub] if sub else TABLE[container]
@@ -535,6 +557,8 @@ def check_failed(args: Args) -> None:
 
 
 def _unknown(name: bytes, rest: Iterable[bytes]) -> str:
+    if name.upper() in UNSUPPORTED:
+        return f"ERR unknown command '{c_text(name)}': {UNSUPPORTED[name.upper()]}"
     # Redis shows 128 bytes of the name and of all arguments together (processCommand).
     shown = b""
     for arg in rest:

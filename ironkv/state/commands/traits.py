@@ -105,6 +105,15 @@ class Traits:
     timeout_first: bool = False
     """Whether the timeout of this blocking command is its first argument instead of its last."""
 
+    # -- search
+    uses_index: bool = False
+    """Whether it names or creates a search index, so that its user needs access to the index's prefixes.
+
+    Only the state on which the command runs tells which prefixes these are. So such a write runs on a draft.
+    """
+    queries_index: bool = False
+    """READ: whether it needs the contents of the index in its first argument, and so may wait for them."""
+
     # -- scripts
     runs_lua: bool = False
     """Whether it runs a script or a function."""

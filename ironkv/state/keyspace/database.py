@@ -214,6 +214,25 @@ class Database:
         finally:
             self.accesses = accesses
 
+    def look_at(self, key: bytes, *, as_logged: bool = False) -> Value | None:
+        """Return the live value of `key` as it is stored, or None. Raises ExpiryNotLogged (reads only).
+
+        Unlike `find` and `peek`, this changes and counts nothing, even within an entry. With `as_logged`, the
+        time is that of the last entry, so that no exception is raised.
+        """
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        value = self.values[slot].get(key)
+        deadlines = self.deadlines[slot]
+        if not deadlines and type(value) is not ExpiringHash:
+            return value
+        now_ms = self.keyspace.stamp_ms if as_logged else self.keyspace.now_ms
+        is_dead = now_ms.__ge__ if as_logged else self._is_dead
+        if deadlines and key in deadlines and is_dead(deadlines[key]):
+            return None
+        if type(value) is ExpiringHash and value.deadlines.from_ms <= now_ms:
+            return LiveFields(value, is_dead, now_ms) or None
+        return value
+
     def lives(self, key: bytes) -> bool:
         """Return whether an existing key is live. Raises ExpiryNotLogged (reads only)."""
         slot = slot_of(key)

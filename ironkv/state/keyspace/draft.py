@@ -222,6 +222,8 @@ class Draft(Keyspace):
 
         The batch must then be logged even without effects, or the key could return with the next leader.
         """
+        for observer in below.observers.want_drafts:
+            observer.draft_begun(self.observers)
 
     def ignore_migration(self) -> None:
         """Accept the writes that a migration refuses, because the migration itself is about to run them."""

@@ -12,7 +12,8 @@ simulations check that after every entry. Two things are left out on purpose. Re
 group changes the group, but Redis does not count that as a change of the key. And on a shard, the keys of
 slots that it does not own do not exist for commands, so they do not exist for observers either.
 
-An observer belongs to one node. Drafts and the offline tools have none. This has two consequences:
+An observer belongs to one node. The offline tools have none, and a draft only those that `draft_begun` gives
+it. This has two consequences:
 
     O1  An observer never changes the state. Other replicas, and a replay of the log, would lack that change.
     O2  An observer only takes notes, such as "this key is dirty", and does its work between two entries. It
@@ -24,7 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges
 from ironkv.state.tables.table import Table
@@ -98,11 +99,20 @@ class Observer:
     def message_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
         """Note a published message in the entry that is being applied. It does not change the state."""
 
+    def draft_begun(self, observers: Observers) -> None:
+        """Add an observer to the `observers` of a new draft. Only those that have asked for drafts get this.
+
+        That is for reads that use what this observer has derived. On a draft, they must know what differs.
+        """
+
+
+O = TypeVar("O", bound=Observer)  # noqa: E741
+
 
 class Observers:
     """The observers of one keyspace. Its reporting methods have the names of those of `Observer`."""
 
-    __slots__ = ("_keys_of", "_tables_of", "key_changed", "keys", "want_keys")
+    __slots__ = ("_keys_of", "_tables_of", "key_changed", "keys", "want_drafts", "want_keys")
 
     def __init__(self) -> None:
         self._tables_of: dict[Observer, Container[Table[Any]]] = {}
@@ -115,9 +125,16 @@ class Observers:
         self.keys: ObservedKeys = ()
         """The keys that any observer has asked for. Writes of all other keys may take their fast paths."""
         self.key_changed: Callable[[Database, bytes, bytes], None] = _NOBODY.key_changed
+        self.want_drafts: tuple[Observer, ...] = ()
+        """The observers that have asked for drafts."""
 
     def add(
-        self, observer: Observer, *, keys: ObservedKeys | None = None, tables: Container[Table[Any]] = ()
+        self,
+        observer: Observer,
+        *,
+        keys: ObservedKeys | None = None,
+        tables: Container[Table[Any]] = (),
+        drafts: bool = False,
     ) -> None:
         """Add an observer, or change what it asks for. Every observer gets replacements and messages.
 
@@ -125,6 +142,8 @@ class Observers:
         a write of an observed key cannot be applied in bulk.
         """
         self._tables_of[observer] = tables
+        if drafts != (observer in self.want_drafts):
+            self._ask_for_drafts(observer, drafts)
         if self._keys_of.get(observer) is keys:
             return
         if keys is None:
@@ -136,8 +155,21 @@ class Observers:
     def remove(self, observer: Observer) -> None:
         """Remove an observer, if it was added."""
         self._tables_of.pop(observer, None)
+        if observer in self.want_drafts:
+            self._ask_for_drafts(observer, False)
         if self._keys_of.pop(observer, None) is not None:
             self._combine()
+
+    def find(self, kind: type[O]) -> O | None:
+        """Return the observer of this class, or None. So a handler can reach what its node has derived."""
+        for observer in [*self._tables_of]:  # a copy, because a script's thread may be the caller
+            if isinstance(observer, kind):
+                return observer
+        return None
+
+    def _ask_for_drafts(self, observer: Observer, wanted: bool) -> None:
+        others = tuple(each for each in self.want_drafts if each is not observer)
+        self.want_drafts = (*others, observer) if wanted else others
 
     def _combine(self) -> None:
         self.want_keys = bool(self._keys_of)

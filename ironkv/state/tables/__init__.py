@@ -12,4 +12,5 @@ The tables
     sessions                   the replies that let a request be sent again and happen once
     migration                  the Redis server that the cluster follows
     sharding, shard_map        the slots of this shard, and of all others
+    indexes                    the definitions of search indexes, and their aliases
 """

@@ -41,6 +41,8 @@ SHARED_IN_PIECES: Final = 4
 """Level from which a shard logs only those users and libraries that it lacks (`shards.shared_state`)."""
 AUDITED_DENIALS: Final = 4
 """Level from which the leader reports its denials of forwarded requests for the audit log."""
+SEARCH: Final = 4
+"""Level from which the state has search indexes (`state.tables.indexes`)."""
 SHARD_HISTORIES: Final = 4
 """Level from which a shard records histories and past maps, and gives up only slots that it has frozen."""
 MOVES_IN_PIECES: Final = 4

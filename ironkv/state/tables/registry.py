@@ -20,6 +20,7 @@ from typing import Any, Final, TypeVar
 from ironkv.errors import Fault
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
+from ironkv.state.tables.indexes import IndexesTable
 from ironkv.state.tables.libraries import LibrariesTable
 from ironkv.state.tables.migration import MigrationTable
 from ironkv.state.tables.refused_scripts import RefusedScriptsTable
@@ -45,6 +46,7 @@ class Tables:
     migration = MigrationTable()
     sessions = SessionsTable()
     sharding = ShardingTable()
+    indexes = IndexesTable()
 
     def __init__(
         self, on_change: Callable[[Table[Any], Any], None] | None = None, below: Tables | None = None

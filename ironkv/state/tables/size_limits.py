@@ -1,4 +1,4 @@
-"""Size limits: how large users, libraries and cached scripts may be in total.
+"""Size limits: how large users, libraries, cached scripts and the definitions of indexes may be in total.
 
 Unlike keys, they are never evicted or divided: a snapshot encodes them in one piece, and every shard gets a
 copy of the users and libraries. Without a limit, one client could make that piece larger than the memory of
@@ -19,6 +19,8 @@ LOADED_SCRIPTS_BYTES: Final = 16 << 20
 """Limit for the scripts from SCRIPT LOAD."""
 EVALUATED_SCRIPTS_BYTES: Final = 16 << 20
 """Limit for the scripts that only EVAL has added. The oldest ones are removed, so EVAL never fails for it."""
+INDEXES_BYTES: Final = 4 << 20
+"""Limit for the definitions of search indexes and their aliases: some 2,000 indexes of ten fields."""
 ENTRY_BYTES: Final = 64
 """Bytes that each user, function and loaded script counts in addition to its text."""
 

@@ -91,11 +91,13 @@ def test_dryrun_reports_the_same_key_or_channel_as_redis(
 
 def test_categories_have_the_same_commands_as_in_redis(node: VirtualNode, oracle: Oracle) -> None:
     users = Session(node)
-    assert users.do("ACL CAT") == [name for name in meaning(oracle.ask([b"ACL", b"CAT"])) if name != b"array"]
+    of_modules = (b"json", b"search")  # the Redis of the tests has no modules
+    listed = [name for name in users.do("ACL CAT") if name not in of_modules]
+    assert listed == [name for name in meaning(oracle.ask([b"ACL", b"CAT"])) if name != b"array"]
     have = {row.lower_name.encode() for top in commands() for row in (top, *top.subcommands.values())}
     elsewhere = (b"ironkv", b"raft", b"sentinel")  # SENTINEL exists only in a Redis Sentinel
     in_redis = set(meaning(oracle.ask([b"COMMAND", b"LIST"])))
-    for category in CATEGORIES:
+    for category in (each for each in CATEGORIES if each.encode() not in of_modules):
         theirs = {*meaning(oracle.ask([b"ACL", b"CAT", category.encode()]))} & have
         ours = {name for name in users.do(f"ACL CAT {category}") if not name.startswith(elsewhere)}
         assert ours & in_redis == theirs, category

@@ -57,7 +57,12 @@ def test_hello_has_the_fields_and_order_of_redis(
     oracle.ask([b"CLIENT", b"SETNAME", b""], before)
     if wanted == 2:
         ours, theirs = (dict(zip(flat[::2], flat[1::2], strict=True)) for flat in (ours, theirs))
-    expected = {**theirs, b"version": REDIS_VERSION.encode(), b"id": session.client.id, b"modules": []}
+    expected = {
+        **theirs,
+        b"version": REDIS_VERSION.encode(),
+        b"id": session.client.id,
+        b"modules": session.do("MODULE LIST"),
+    }
     assert list(ours) == list(theirs)
     assert ours == expected
     assert (session.client.proto, session.client.name) == (wanted, b"me")

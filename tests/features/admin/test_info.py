@@ -24,7 +24,7 @@ FROM_REDIS_ELSEWHERE = {
     "slave_repl_offset", "slave_read_only",  # of a replica
 }  # fmt: skip
 
-OWN_SECTIONS = ("Raft", "Migration")
+OWN_SECTIONS = ("Raft", "Migration", "Search")
 
 
 def sections(text: bytes) -> dict[str, dict[str, str]]:
@@ -56,7 +56,7 @@ def test_info_has_the_fields_and_sections_of_redis(cluster: Cluster, oracle: Ora
             continue
         for name in fields:
             known = name in theirs[title] or name in FROM_REDIS_ELSEWHERE or name.startswith(OF_OUR_OWN)
-            assert known or name.rstrip("0123456789") in ("slave", "db"), f"{title}: {name}"
+            assert known or name.rstrip("0123456789") in ("slave", "db", "module"), f"{title}: {name}"
     assert [title for title in theirs if title in ours] == [
         title for title in ours if title not in OWN_SECTIONS
     ]

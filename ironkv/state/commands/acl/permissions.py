@@ -13,6 +13,7 @@ from ironkv.state.commands.acl.rules import matches
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses
 from ironkv.state.commands.patterns import beginning, matcher
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.tables.users import READ, WRITE, Selector, User
 
 USERS_KNOWN: Final = 256
@@ -112,6 +113,17 @@ class Rules:
                     return index
         return None
 
+    def forbidden_prefix(self, prefixes: Sequence[bytes], uses: int) -> bytes | None:
+        """Return the first prefix of an index that has keys which the selector does not allow, or None.
+
+        As in Redis, only a pattern that is a prefix and a star counts.
+        """
+        if self._selector.all_keys or any(
+            pattern == b"*" and granted & uses == uses for granted, pattern in self._selector.keys
+        ):
+            return None
+        return next((prefix for prefix in prefixes if not prefix.startswith(self._keys[uses].prefixes)), None)
+
     def prefixes(self, command: Command, uses: int) -> tuple[bytes, ...]:
         """Return the prefixes of keys with which a command is allowed, whatever its other arguments are."""
         allowed = self.allows(command, [command.wire_name])
@@ -208,6 +220,22 @@ class Permissions:
             return Denial(user.name, Reason.KEY, needed[key][0])
         return Denial(user.name, Reason.COMMAND, command.lower_name.encode())
 
+    def index_denial(self, command: Command, args: Args, catalog: IndexCatalog) -> Denial | None:
+        """Return why the user may not use the index of a request that `uses_index`, or None.
+
+        Such a request names no keys, but shows or deletes all keys with the index's prefixes. So one selector
+        must allow both the command and all these keys.
+        """
+        prefixes, uses = _prefixes_used(command, args, catalog)
+        denial = Denial(self.user.name, Reason.COMMAND, command.lower_name.encode())
+        for rules in self._selectors:
+            if rules.allows(command, args):
+                forbidden = rules.forbidden_prefix(prefixes, uses)
+                if forbidden is None:
+                    return None
+                denial = Denial(self.user.name, Reason.KEY, forbidden + b"*")
+        return denial
+
     def refusal(self, command: Command, args: Args) -> tuple[CommandError, Denial | None] | None:
         """Return the error for the client and the denial for ACL LOG, or None if the request is allowed."""
         denial = self.denial(command, args)
@@ -264,6 +292,18 @@ def _finder(command: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
     return lambda args: [
         (key, _uses(flags)) for key, flags in keys_and_uses(command, args) if "not_key" not in flags
     ]
+
+
+def _prefixes_used(command: Command, args: Args, catalog: IndexCatalog) -> tuple[Sequence[bytes], int]:
+    """Return the result of `Command.find_prefixes`. A request that will fail anyway uses no prefixes."""
+    if command.find_prefixes is not None:
+        try:
+            return command.find_prefixes(catalog, args)
+        except CommandError:
+            return (), READ
+    is_subcommand = "|" in command.name
+    definition = catalog.get(args[2] if is_subcommand else args[1])
+    return () if definition is None else definition.prefixes, READ
 
 
 def _declared_keys(command: Command, uses: int, args: Args) -> Sequence[tuple[bytes, int]]:

@@ -1,10 +1,18 @@
-"""MODULE: always an empty list, because IronKV cannot load modules."""
+"""MODULE: names the modules of Redis whose commands are built in. IronKV cannot load any.
+
+Libraries look for these modules, in MODULE LIST, HELLO or INFO, before they send JSON.* or FT.*.
+"""
 
 from __future__ import annotations
+
+from typing import Final
 
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.table import Args, Route, command
+
+MODULES: Final = {"search": 80002, "ReJSON": 80405}
+"""Name -> the version whose replies IronKV follows, as major * 10000 + minor * 100 + patch."""
 
 container(
     "MODULE",
@@ -17,5 +25,12 @@ LIST
 
 @command("MODULE|LIST", 2, Route.LOCAL, "admin noscript")
 def module_list(client: object, args: Args) -> Reply:
-    """Return an empty list."""
-    return []
+    return described_modules()
+
+
+def described_modules() -> list[dict[bytes, Reply]]:
+    """Return the modules as MODULE LIST and HELLO show them. A built-in module has no path."""
+    return [
+        {b"name": name.encode(), b"ver": version, b"path": b"", b"args": []}
+        for name, version in MODULES.items()
+    ]

@@ -84,6 +84,11 @@ def _check_unsharded(keyspace: Keyspace) -> None:
     """Raise CommandError unless a cluster can become a shard."""
     if keyspace.sharding is not None:
         raise CommandError(f"ERR this cluster is the shard {keyspace.sharding.name} already")
+    if keyspace.tables.indexes.definitions:
+        raise CommandError(
+            "ERR shards do not support search indexes, and this cluster has some: "
+            "see FT._LIST and FT.DROPINDEX"
+        )
     for database in keyspace.used():
         if database.index and any(database.values):
             raise CommandError(

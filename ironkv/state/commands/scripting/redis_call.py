@@ -121,6 +121,9 @@ class ScriptEnv(Protocol):
     def describe(self, client: Any, command: Command, args: Args) -> Reply:
         """Run a command that `describes_node` for a client. Any thread may call this. Raises CommandError."""
 
+    def check_index_access(self, client: Any, command: Command, db: Database, args: Args) -> None:
+        """Raise CommandError unless the client's user may use the index of a write that `uses_index`."""
+
     def long_read(self, client: Any, command: Command, handler: Callable[[], Reply]) -> Reply:
         """Call the bound handler of a script's read that may take long. Raises CommandError."""
 
@@ -392,6 +395,8 @@ class ScriptCommands:
 
     def _check(self, command: Command, args: Args) -> None:
         if "noscript" in command.flags:
+            if "search" in command.acl_categories:  # Redis allows these, so say what is missing
+                raise CommandError(f"ERR {command.name} is not supported in scripts")
             raise _not_allowed()
         permissions = self._context.permissions
         if permissions is not None and not permissions.allows_plainly(command, args):

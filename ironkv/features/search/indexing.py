@@ -1,0 +1,263 @@
+"""Indexing: indexes dirty keys and builds new indexes in slices, and lets queries wait for that.
+
+A query is an ordinary read, with two more conditions:
+
+1. Its client is owed no reply. Other reads join the batch of their client's writes. But within an entry, a
+   query could not wait for an index that the same batch creates. And in a session it would run on a draft,
+   where each query would index the batch's documents once more.
+2. Its index is ready: the index is built, and has so few dirty keys that the query can index them itself.
+
+A transaction with queries waits for the same at EXEC. Neither condition is needed for a correct result, which
+`commands.search.views` ensures in any case. They keep a query from failing or taking long.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Iterable
+from time import perf_counter_ns
+from typing import Any, Final
+
+from ironkv.errors import CommandError
+from ironkv.features.search.backlog import IndexBacklog
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+from ironkv.server.states import State
+from ironkv.state.commands.search.views import DOCUMENT_NS, NotBuilt
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.search.indexer import LocalIndex, import_engine, indexer_of, is_engine_imported
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
+
+SLICE_NS: Final = 5_000_000
+"""Time of one slice. A document is never divided, so a large one takes longer."""
+HURRIED_SLICE_NS: Final = 25_000_000
+"""Time of a slice on a follower that is behind. It cannot slow the writers, so it applies more slowly."""
+SLICE_STEPS: Final = 1_000
+"""Maximum steps of one slice."""
+PAUSE_S: Final = 0.0
+"""Seconds between two slices. The event loop serves its sockets and timers even in a pause of 0."""
+RETRY_S: Final = 1.0
+"""Seconds after a slice that has raised an exception. Its index begins again, and may meet the same cause."""
+BACKLOG_NS: Final = 50_000_000
+"""Work for the dirty keys above which writers and queries wait."""
+BACKLOG_KEYS: Final = 2_000
+"""Number of dirty keys above which they wait, however fast indexing has been."""
+STEP_MIN_NS: Final = 1_000
+"""Time that a step counts at least, even if the clock is too coarse to show it."""
+TIMEOUT_MS: Final = 30_000
+"""Time for which a query without the option TIMEOUT waits for its index.
+
+Redis's default of 500 ms would fail every query in the first seconds after a restart.
+"""
+
+
+class WaitingQuery(State):
+    """State of a client whose request waits for an index, from its first wait until it runs."""
+
+    def __init__(self, request: Args, began_ms: float, waiting: dict[Client, WaitingQuery]) -> None:
+        self.request = request
+        self.began_ms = began_ms
+        self.name = b""
+        """Name of the index for which the request waits now."""
+        self.until_ms = math.inf
+        self._waiting = waiting
+
+    def on_leave(self, client: Client) -> None:
+        self._waiting.pop(client, None)
+
+
+class Indexing(Feature, Observer):
+    """Background work for the indexes of this node. Without an index, none of its methods is called."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self.indexer = indexer_of(self.keyspace)
+        self._gate = IndexBacklog(self.indexer)
+        self._waiting: dict[Client, WaitingQuery] = {}
+        """The clients that are suspended for an index."""
+        self._is_scheduled = False
+        """Whether a slice is about to run, or the engine is being imported for it."""
+        self._step_ns = float(DOCUMENT_NS)
+        """Average time of the recent steps."""
+        self._spent_ns = 0
+        self._timeouts = 0
+        self.keyspace.observers.add(self, tables=[Tables.indexes])
+        self.route(self._run_query, lambda command: command.queries_index)
+
+    def table_changed(self, table: Table[Any]) -> None:
+        if self.indexer.indexes:
+            self.group.events.flush.subscribe(self._after_turn)
+
+    # -- slices
+
+    def _after_turn(self) -> None:
+        """Act on what the last entries or the last slice have changed. The Raft timer also leads here."""
+        self._slow_writers()
+        if self._waiting:
+            self._resume_queries()
+        if not self.indexer.indexes:
+            self.group.events.flush.unsubscribe(self._after_turn)
+        elif self.indexer.unfinished and self._may_index and not self._is_scheduled:
+            if is_engine_imported():
+                self.group.scheduler.call_later(PAUSE_S, self._run_slice)
+            else:  # on the event loop, the import would stop the node for longer than many slices
+                self.group.scheduler.run_in_thread(_try_import, lambda _: self._run_slice_soon(0.0))
+            self._is_scheduled = True
+
+    @property
+    def _may_index(self) -> bool:
+        """Whether a slice may run.
+
+        While the log is replayed, the same keys would be indexed many times. And while a transaction runs in
+        the thread of scripts, its queries use the contents.
+        """
+        return self.group.is_serving and self.group.abort_hold is None
+
+    def _run_slice_soon(self, delay_s: float) -> None:
+        self.group.scheduler.call_later(delay_s, self._run_slice)
+        self._is_scheduled = True
+
+    def _run_slice(self) -> None:
+        self._is_scheduled = False
+        if self._may_index and self.indexer.unfinished:
+            try:
+                self._index_for_a_while()
+            except Exception:
+                self._run_slice_soon(RETRY_S)
+                raise
+        self._after_turn()
+
+    def _index_for_a_while(self) -> None:
+        indexer = self.indexer
+        is_hurried = not self.group.leading and indexer.backlog > self._backlog_max
+        limit_ns = HURRIED_SLICE_NS if is_hurried else SLICE_NS
+        began_ns = perf_counter_ns()
+        steps = 0
+        took_ns = 0
+        while indexer.unfinished and steps < SLICE_STEPS and took_ns < limit_ns:
+            indexer.step()
+            steps += 1
+            took_ns = perf_counter_ns() - began_ns
+        self._spent_ns += took_ns
+        self._step_ns += (max(took_ns / steps, STEP_MIN_NS) - self._step_ns) / 4
+
+    # -- writers
+
+    @property
+    def _backlog_max(self) -> int:
+        """Number of dirty keys above which writers and queries wait."""
+        return min(BACKLOG_KEYS, int(BACKLOG_NS / self._step_ns))
+
+    def _slow_writers(self) -> None:
+        """Close or open the gate. It opens only at half the limit, because each change visits all clients."""
+        backlog = self.indexer.backlog if self.group.leading else 0
+        if backlog > self._backlog_max:
+            self.server.clients.close_gate(self._gate)
+        elif backlog <= self._backlog_max // 2:
+            self.server.clients.open_gate(self._gate)
+
+    # -- queries
+
+    def _run_query(self, client: Client, command: Command, args: Args) -> bool:
+        """Run a command that `queries_index`. This is a `Step`."""
+        reads = self.server.reads
+        # Only the current state tells which indexes there are.
+        if client.pending or not reads.is_current_for(client):
+            return False
+        try:
+            if not self.may_query(client, args, [(command, args)]):
+                return False
+        except CommandError as error:
+            client.refuse(command, args, error.with_traceback(None))
+            return True
+        return reads.run(client, command, args)
+
+    def may_query(self, client: Client, request: Args, commands: Iterable[tuple[Command, Args]]) -> bool:
+        """Return whether the queries among the `commands` of a request may run now.
+
+        If not, the request must wait, and the client is resumed later. Raises NotBuilt after the timeout.
+        """
+        if client.pending:
+            return False
+        catalog = self.keyspace.tables.indexes
+        for command, args in commands:
+            definition = catalog.get(args[1]) if command.queries_index else None
+            if definition is not None:
+                index = self.indexer.indexes[definition.name]
+                index.note_expired()
+                if not self._is_ready(index):
+                    self._suspend(client, request, definition.name, _timeout_ms(args))
+                    return False
+        client.leave(WaitingQuery)
+        return True
+
+    def _is_ready(self, index: LocalIndex) -> bool:
+        return index.is_built and len(index.dirty) <= self._backlog_max
+
+    def _suspend(self, client: Client, request: Args, name: bytes, timeout_ms: float) -> None:
+        """Suspend a client until an index is ready. Raises NotBuilt if its request has waited long enough."""
+        now_ms = self.group.scheduler.steady_ms()
+        waiting = client.state(WaitingQuery)
+        if waiting is None or waiting.request is not request:
+            waiting = client.enter(WaitingQuery(request, now_ms, self._waiting))
+        waiting.name = name
+        waiting.until_ms = waiting.began_ms + timeout_ms
+        if now_ms >= waiting.until_ms:
+            client.leave(WaitingQuery)
+            self._timeouts += 1
+            raise NotBuilt(name)
+        self._waiting[client] = waiting
+        client.suspend(waiting)
+        self.group.wake()  # `note_expired` may have found work
+
+    def _resume_queries(self) -> None:
+        """Resume the clients whose index is ready or gone, or whose time is up. They check all again."""
+        now_ms = self.group.scheduler.steady_ms()
+        for client, waiting in [*self._waiting.items()]:
+            index = self.indexer.indexes.get(waiting.name)
+            if index is None or self._is_ready(index) or now_ms >= waiting.until_ms:
+                if client.waits_for is waiting:
+                    client.resume()
+                del self._waiting[client]
+
+    # -- reports
+
+    @reports("search")
+    def _info(self) -> Fields:
+        indexes = self.indexer.indexes.values()
+        contents = [index.contents for index in indexes if index.contents is not None]
+        yield "search_number_of_indexes", len(indexes)
+        yield "search_indexes_building", sum(not index.is_built for index in indexes)
+        yield "search_documents", sum(map(len, contents))
+        yield "search_failed_documents", sum(len(each.failures) for each in contents)
+        yield "search_dirty_keys", self.indexer.backlog
+        yield "search_used_memory_indexes", self.indexer.size_bytes
+        yield "search_total_indexing_time", self._spent_ns // 1_000_000
+        yield "search_waiting_queries", len(self._waiting)
+        yield "search_timed_out_queries", self._timeouts
+        yield "search_writers_slowed", int(self._gate in self.server.clients.gates)
+
+
+def _try_import() -> None:
+    """Import the engine in a thread. If that fails, the next slice fails, too, and reports why."""
+    with contextlib.suppress(Exception):
+        import_engine()
+
+
+def _timeout_ms(args: Args) -> float:
+    """Return the option TIMEOUT of a query, where 0 means no limit. The handler checks it later."""
+    position = 3
+    while position < len(args) - 1:
+        option = args[position][:8].upper()
+        following = args[position + 1]
+        if following.isdigit() and len(following) < 19:
+            if option == b"TIMEOUT":
+                return int(following) or math.inf
+            if option == b"PARAMS":  # a parameter may be named `timeout`
+                position += 1 + int(following)
+        position += 1
+    return TIMEOUT_MS

@@ -1,0 +1,9 @@
+"""The FT.* commands. `state.search` has the query engine, and `features.search` the work between entries.
+
+Reading order
+    schema        parses the definition of an index
+    definitions   FT.CREATE, FT.ALTER, FT.DROPINDEX and the aliases: writes to `state.tables.indexes`
+    views         what a query sees of an index: on the keyspace, within an entry, or on a draft
+    index_info    FT.INFO and the lists of indexes and aliases
+    unsupported   the commands that IronKV refuses by name
+"""

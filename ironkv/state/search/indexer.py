@@ -1,0 +1,303 @@
+"""Indexer: keeps the contents of a node's search indexes in step with its keys.
+
+Applying an entry only notes which keys have changed. Those keys are *dirty* until the node reads them again,
+which it does in slices between entries (`features.search.indexing`), or right before a query
+(`commands.search.views`). A new index, a restart and a new state are one case: the contents begin empty, and
+a *scan* visits all slots. The index is *built* once its scan has ended.
+
+Invariant
+    I1  Take any key that an index covers. If the key is not dirty, and the scan has passed it, the contents
+        hold what the key held when it was read, together with the time from which that may be wrong because
+        the key or a field expires.
+
+Nothing here may be interrupted (`ironkv.interruption`), and each method does little at a time. So a query
+that is ended for taking too long stops between two documents, and leaves no document half indexed.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib import import_module
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final
+
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.keyspace.observers import Observer, Observers, Replacement
+from ironkv.state.slots import SLOTS
+from ironkv.state.tables.indexes import INDEXED_DATABASE, DocumentType, IndexDefinition
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
+from ironkv.state.types.field_expiry import ExpiringHash
+from ironkv.state.types.values import Value, type_name
+
+if TYPE_CHECKING:
+    from ironkv.state.search.contents import IndexContents
+
+SCANNED_SLOTS: Final = 64
+"""Slots whose keys a scan lists at once."""
+SKIPPED_MAX: Final = 500
+"""Keys with other prefixes that one step of a scan passes over."""
+
+_TYPE_NAMES: Final = {DocumentType.HASH: b"hash", DocumentType.JSON: b"ReJSON-RL"}
+_DEADLINE_EVENTS: Final = frozenset({b"expire", b"persist"})
+"""Events that change the deadline of a key, but not its value."""
+_ENGINE: Final = "ironkv.state.search.search"
+
+
+def is_engine_imported() -> bool:
+    return _ENGINE in sys.modules
+
+
+def import_engine() -> None:
+    """Import the modules that index and query. Any thread may call this.
+
+    They need numpy, which takes 18 MB and a tenth of a second. So a node imports them only for its first
+    index.
+    """
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # otherwise numpy starts a thread for each processor
+    import_module(_ENGINE)
+
+
+def new_contents(definition: IndexDefinition) -> IndexContents:
+    """Return empty contents for an index."""
+    import_engine()
+    from ironkv.state.search.contents import IndexContents
+
+    return IndexContents(definition)
+
+
+def document_at(db: Database, on: DocumentType, key: bytes, *, as_logged: bool = False) -> Value | None:
+    """Return the value of a key if it is live and has this type, as `Database.look_at` does. Else None."""
+    value = db.look_at(key, as_logged=as_logged)
+    if value is None or type_name(value) != _TYPE_NAMES[on]:
+        return None
+    return value
+
+
+class LocalIndex:
+    """One index on this node: its contents, and the work that is left to make them current."""
+
+    __slots__ = ("_database", "_next_slot", "_unfinished", "_unscanned", "contents", "definition", "dirty")
+
+    def __init__(
+        self, definition: IndexDefinition, database: Database, unfinished: dict[LocalIndex, None]
+    ) -> None:
+        """Begin an empty index. It enters itself into `unfinished` whenever it gets work."""
+        self.definition = definition
+        self._database = database
+        self._unfinished = unfinished
+        self.restart()
+
+    def restart(self) -> None:
+        """Drop the contents, and begin a new scan."""
+        self.contents: IndexContents | None = None
+        """None until they are first needed. Applying FT.CREATE must not import anything."""
+        self.dirty: dict[bytes, bool] = {}
+        """Dirty key -> whether its value may have changed, and not only its deadline."""
+        self._next_slot = 0
+        self._unscanned: list[bytes] = []
+        """Keys of the slots before `_next_slot` that the scan has not visited yet."""
+        self._unfinished[self] = None
+
+    @property
+    def is_built(self) -> bool:
+        """Whether the scan has ended, so that only the dirty keys are not current."""
+        return self._next_slot >= SLOTS and not self._unscanned
+
+    @property
+    def scanned_share(self) -> float:
+        """Share of the slots that the scan has finished, from 0 to 1."""
+        if self.is_built:
+            return 1.0
+        return max(self._next_slot - SCANNED_SLOTS, 0) / SLOTS
+
+    def note(self, key: bytes, has_new_value: bool) -> None:
+        """Make a key dirty."""
+        if has_new_value or key not in self.dirty:
+            self.dirty[key] = has_new_value
+        self._unfinished[self] = None
+
+    def note_expired(self) -> None:
+        """Make the keys dirty that have expired, or have expired fields. Their event may come much later."""
+        if self.contents is not None:
+            for key in self.contents.due(self._database.keyspace.stamp_ms):
+                self.note(key, True)
+
+    def step(self) -> bool:
+        """Index one dirty key, and one key of the scan. Return whether any work is left.
+
+        Both get a turn. If dirty keys came first, the scan would never end under a steady load of writes.
+        """
+        if self.dirty:
+            self.index_dirty_key()
+        if not self.is_built:
+            self._scan()
+        return bool(self.dirty) or not self.is_built
+
+    def index_dirty_key(self) -> None:
+        """Index one of the dirty keys. There must be one."""
+        self._index(*self.dirty.popitem())
+
+    def ensure_contents(self) -> IndexContents:
+        if self.contents is None:
+            self.contents = new_contents(self.definition)
+        return self.contents
+
+    def _scan(self) -> None:
+        """Index the next key with one of the prefixes, unless many others come first."""
+        prefixes = self.definition.prefixes
+        for _ in range(SKIPPED_MAX):
+            while not self._unscanned:
+                if self._next_slot >= SLOTS:
+                    return
+                # A list, because the dicts may change between two steps. A key that is added then is dirty.
+                slots = self._database.values[self._next_slot : self._next_slot + SCANNED_SLOTS]
+                self._unscanned = list(chain.from_iterable(slots))
+                self._next_slot += SCANNED_SLOTS
+            key = self._unscanned.pop()
+            if key.startswith(prefixes):
+                self._index(key, True)
+                return
+
+    def _index(self, key: bytes, has_new_value: bool) -> None:
+        database = self._database
+        try:
+            contents = self.ensure_contents()
+            value = document_at(database, self.definition.on, key, as_logged=True)
+            if value is None:
+                contents.remove(key)
+            # A field may have expired since the hash was indexed. Only its old deadline would tell that.
+            elif has_new_value or isinstance(value, ExpiringHash):
+                contents.put(key, value, database.next_deadline(key))
+            else:  # caches send EXPIRE at each hit
+                contents.set_deadline(key, database.next_deadline(key))
+        except BaseException:
+            self.restart()  # the key is no longer noted anywhere, and may be half indexed
+            raise
+
+
+class CoveredKeys:
+    """The keys that any index covers, as `ObservedKeys`."""
+
+    __slots__ = ("_prefixes",)
+
+    def __init__(self, prefixes: tuple[bytes, ...]) -> None:
+        self._prefixes = prefixes
+
+    def __contains__(self, key: Any) -> bool:
+        is_covered: bool = key[0] == INDEXED_DATABASE and key[1].startswith(self._prefixes)
+        return is_covered
+
+
+class DraftChanges(Observer):
+    """What a draft has changed. The contents of indexes know only the keyspace below it."""
+
+    def __init__(self) -> None:
+        self.keys: dict[bytes, None] = {}
+        """The changed keys that any index covers."""
+        self.is_replaced = False
+        """Whether all keys may have changed."""
+
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        self.keys[key] = None
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if _concerns_indexes(replacement):
+            self.is_replaced = True
+
+
+class Indexer(Observer):
+    """All indexes of one keyspace. Without an index it observes no key, and so costs a write nothing."""
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        """Begin to observe a keyspace. Use `indexer_of`, because a keyspace must have only one indexer."""
+        self._keyspace = keyspace
+        self.indexes: dict[bytes, LocalIndex] = {}
+        """By name: one for each definition in the state."""
+        self.unfinished: dict[LocalIndex, None] = {}
+        """The indexes that may have work, in the order of their turns."""
+        self._by_prefix: dict[bytes, list[LocalIndex]] = {}
+        self._prefix_lengths: list[int] = []
+        self.covered = CoveredKeys(())
+        self.table_changed(Tables.indexes)
+
+    # -- while an entry is applied
+
+    def table_changed(self, table: Table[Any]) -> None:
+        """Begin the indexes that are new or altered, and forget those that were dropped."""
+        before = self.indexes
+        indexes = {}
+        for name, definition in self._keyspace.tables.indexes.definitions.items():
+            index = before.get(name)
+            if index is None or index.definition is not definition:
+                index = LocalIndex(definition, self._keyspace.database(INDEXED_DATABASE), self.unfinished)
+            indexes[name] = index
+        self.indexes = indexes
+        for name, index in before.items():
+            if indexes.get(name) is not index:
+                self.unfinished.pop(index, None)
+        self._observe_prefixes()
+
+    def _observe_prefixes(self) -> None:
+        self._by_prefix = {}
+        for index in self.indexes.values():
+            for prefix in index.definition.prefixes:
+                self._by_prefix.setdefault(prefix, []).append(index)
+        self._prefix_lengths = sorted({*map(len, self._by_prefix)})
+        self.covered = CoveredKeys(tuple(self._by_prefix))
+        keys = self.covered if self.indexes else None
+        self._keyspace.observers.add(self, keys=keys, tables=[Tables.indexes], drafts=bool(self.indexes))
+
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        if database.index == INDEXED_DATABASE:
+            for length in self._prefix_lengths:
+                for index in self._by_prefix.get(key[:length], ()):
+                    index.note(key, event not in _DEADLINE_EVENTS)
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if _concerns_indexes(replacement):
+            for index in self.indexes.values():
+                index.restart()
+
+    def draft_begun(self, observers: Observers) -> None:
+        observers.add(DraftChanges(), keys=self.covered)
+
+    # -- between entries
+
+    def step(self) -> None:
+        """Do a little work for the index whose turn it is. `unfinished` must not be empty."""
+        index = next(iter(self.unfinished))
+        has_more = index.step()
+        if len(self.unfinished) > 1 or not has_more:
+            del self.unfinished[index]
+            if has_more:
+                self.unfinished[index] = None
+
+    @property
+    def backlog(self) -> int:
+        """Number of dirty keys. A key counts once for each of its indexes."""
+        return sum(len(index.dirty) for index in [*self.unfinished])
+
+    @property
+    def size_bytes(self) -> int:
+        """Memory of the contents of all indexes."""
+        every = [index.contents for index in self.indexes.values()]
+        return sum(contents.size_bytes for contents in every if contents is not None)
+
+    def bytes_for(self, key: bytes) -> int:
+        """Estimate the bytes that the indexes of a key free when the key is deleted."""
+        size = 0
+        for index in self.indexes.values():
+            if index.contents is not None and key in index.contents:
+                size += index.contents.size_bytes // len(index.contents)
+        return size
+
+
+def indexer_of(keyspace: Keyspace) -> Indexer:
+    """Return the indexer of a keyspace, which must not be a draft. The first call creates it."""
+    return keyspace.observers.find(Indexer) or Indexer(keyspace)
+
+
+def _concerns_indexes(replacement: Replacement) -> bool:
+    return any(database.index == INDEXED_DATABASE for database in replacement.databases)
