@@ -1,0 +1,68 @@
+"""FT.SEARCH and FT.TAGVALS. `state.search` runs them, and is imported only once there is an index."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.costs.model import Cost, Sizes
+from ironkv.state.commands.search.views import contents_of, cost_of_view, view_of
+from ironkv.state.commands.table import READ, Args, command, cost_of
+from ironkv.state.keyspace.keyspace import Database
+
+QUERY_NS: Final = 300_000
+"""Work of a query apart from its length and its documents."""
+QUERY_BYTE_NS: Final = 2_000
+"""Work for each byte of a query, which is parsed and evaluated in Python."""
+SCANNED_NS: Final = 20
+"""Work for each document of the index: a few passes over columns."""
+TAG_NS: Final = 500
+
+_QUERY: Final = "readonly noscript @search +uses_index +queries_index"
+
+
+@command("FT.SEARCH", -3, READ, _QUERY)
+def ft_search(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the documents that match a query.
+
+    FT.SEARCH index query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [WITHSCORES] [WITHSORTKEYS]
+    [FILTER field min max] [GEOFILTER field longitude latitude radius unit] [INKEYS count key [key ...]]
+    [INFIELDS count field [field ...]] [RETURN count identifier [AS name] ...] [SLOP slop] [INORDER]
+    [LANGUAGE language] [SCORER scorer] [SORTBY field [ASC | DESC]] [LIMIT offset count] [TIMEOUT timeout]
+    [PARAMS count name value [name value ...]] [DIALECT dialect]
+    """
+    view = view_of(db, args[1])
+
+    from ironkv.state.search.search import parse_search, search
+
+    return search(view, parse_search(view.definition, args))
+
+
+@command("FT.TAGVALS", 3, READ, _QUERY)
+def ft_tagvals(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the different values of a TAG field: FT.TAGVALS index field."""
+    view = view_of(db, args[1])
+
+    from ironkv.state.search.search import tag_values
+
+    return tag_values(view, args[2])
+
+
+@cost_of("FT.SEARCH")
+def _cost_of_search(sizes: Sizes, args: Args) -> Cost:
+    """Estimate what is known before the query runs.
+
+    The number of matches decides the rest, and finding it is the query itself. So a query is not refused for
+    its matches, but is ended like any other read when it has used its time.
+    """
+    contents = contents_of(sizes.db, args[1])
+    documents = 0 if contents is None else len(contents)
+    work = QUERY_NS + QUERY_BYTE_NS * len(args[2]) + SCANNED_NS * documents
+    return cost_of_view(sizes, args[1]) + Cost(work)
+
+
+@cost_of("FT.TAGVALS")
+def _cost_of_tag_values(sizes: Sizes, args: Args) -> Cost:
+    contents = contents_of(sizes.db, args[1])
+    tags = 0 if contents is None else contents.tag_count(args[2])
+    return cost_of_view(sizes, args[1]) + Cost(QUERY_NS + TAG_NS * tags)

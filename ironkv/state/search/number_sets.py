@@ -1,0 +1,38 @@
+"""Sets of document numbers, and their conversion to and from the arrays of numpy.
+
+An array of numbers is always in ascending order. Other arrays, such as scores, then run parallel to it.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable
+from typing import Any, TypeAlias
+
+import numpy as np
+from numpy.typing import NDArray
+from pyroaring import BitMap
+
+Numbers: TypeAlias = NDArray[np.uint32]
+Floats: TypeAlias = NDArray[np.float64]
+
+
+def as_array(numbers: BitMap) -> Numbers:
+    return np.frombuffer(numbers.to_array(), np.uint32)
+
+
+def as_set(numbers: Numbers) -> BitMap:
+    # pyroaring copies an `array` at once, but would take a numpy array element by element.
+    return BitMap(array("I", numbers.tobytes()), optimize=False)
+
+
+def set_of(numbers: Iterable[int]) -> BitMap:
+    """Return the set of some numbers, which may be repeated and in any order."""
+    return BitMap(array("I", numbers), optimize=False)
+
+
+def grown(column: NDArray[Any], capacity: int, filler: float) -> NDArray[Any]:
+    """Return a copy of an array with `capacity` elements, of which the new ones are `filler`."""
+    larger = np.full(capacity, filler, column.dtype)
+    larger[: len(column)] = column
+    return larger

@@ -1,0 +1,59 @@
+"""View: an index as one query must see it.
+
+The node's contents may be wrong for a query in a few keys: a draft has changed them, or they have expired and
+are not purged yet. The view hides those keys, and indexes their right values in small contents of its own. A
+query runs on both *layers*, with statistics that are summed over both. So its result is the same as that of
+one index of the right values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from pyroaring import BitMap
+
+from ironkv.state.search.contents import IndexContents
+from ironkv.state.types.values import Value
+
+
+class IndexView:
+    """An index for one query. The view is valid only until the keys or the contents change."""
+
+    __slots__ = ("definition", "layers", "read", "total_length", "visible")
+
+    def __init__(
+        self, contents: IndexContents, read: Callable[[bytes], Value | None], changed: Iterable[bytes] = ()
+    ) -> None:
+        """Create the view without changing `contents`.
+
+        `read` returns the live value of a key, or None if the key is missing or has another type than the
+        index. Its exceptions pass through the query. `changed` has the keys with a prefix of the index for
+        which `contents` may be wrong.
+        """
+        self.definition = contents.definition
+        self.read = read
+        self.total_length = contents.total_length
+        """Weighted number of words in all documents."""
+        hidden = BitMap()
+        apart: IndexContents | None = None
+        for key in changed:
+            number = contents.number_of.get(key)
+            if number is not None and number not in hidden:
+                hidden.add(number)
+                self.total_length -= int(contents.lengths[number])
+            value = read(key)
+            if value is not None:
+                if apart is None:
+                    apart = IndexContents(self.definition)
+                apart.put(key, value)
+        self.layers = [contents]
+        self.visible = [contents.numbers - hidden if hidden else contents.numbers]
+        """For each layer, the documents that the query may see."""
+        if apart is not None:
+            self.layers.append(apart)
+            self.visible.append(apart.numbers)
+            self.total_length += apart.total_length
+
+    def __len__(self) -> int:
+        """Return the number of documents."""
+        return sum(map(len, self.visible))
