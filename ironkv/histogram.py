@@ -34,6 +34,18 @@ class Histogram:
         self.counts[SMALL[value] if value < 1024 else bucket_of(value)] += times
         self.total += value * times
 
+    def copy(self) -> Histogram:
+        return self.since(Histogram())
+
+    def since(self, earlier: Histogram) -> Histogram:
+        """Return the values that were added after `earlier` was copied from this histogram."""
+        added = Histogram()
+        for bucket, count in list(self.counts.items()):  # another thread may be counting
+            if (more := count - earlier.counts.get(bucket, 0)) > 0:
+                added.counts[bucket] = more
+        added.total = self.total - earlier.total
+        return added
+
     def clear(self) -> None:
         self.counts.clear()
         self.total = 0

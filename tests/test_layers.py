@@ -75,13 +75,13 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "admin.client": {"message_pack", "repetition", "state.tables", "system.tls"},
-    "admin.diagnosis": {"storage.disk_space", "system"},
+    "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
     "admin.archive": {
         *STATE, "__version__", "admin.client", "errors", "message_pack", "raft.log", "raft.messages",
         "state.machine", "storage.flush", "storage.snapshots",
     },
-    "proxy": {"errors", "repetition", "resp", "state.commands", "state.tables", "system"},
+    "proxy": {"errors", "repetition", "resp", "state.commands", "state.tables", "system", "version"},
     "cli": {
         "__main__", "admin", "config", "errors", "exit_status", "message_pack", "proxy", "raft.configuration",
         "raft.messages", "resp", "state", "storage", "system", "version",

@@ -6,6 +6,7 @@ import argparse
 import gc
 import logging
 import re
+import socket
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -116,6 +117,12 @@ def _contexts(options: argparse.Namespace, files: tls.Files) -> Contexts:
         raise tls.TlsError(text) from None
 
 
+def _name(options: argparse.Namespace) -> str:
+    """Return the name under which the nodes show this proxy, such as `web1:6379`."""
+    name = f"{socket.gethostname()}:{options.port or options.tls_port or options.unixsocket}"
+    return re.sub(r"[^A-Za-z0-9._:/-]", "_", name)[:200]
+
+
 def run(options: argparse.Namespace) -> int:
     # Late, because the help of `ironkv` need not wait for the command table.
     import uvloop
@@ -143,6 +150,7 @@ def run(options: argparse.Namespace) -> int:
         maxclients,
         options.maxmemory_clients,
         options.protected_mode == "yes",
+        _name(options),
     )
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,

@@ -10,8 +10,8 @@ from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.replication.group import Group
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
-from ironkv.server.feature import Feature, serves
-from ironkv.server.server import Server
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import wrong_subcommand
@@ -99,6 +99,13 @@ class Pause(Feature):
         self._open(self._all)
         self._open(self._writes)
         return OK
+
+    @reports("health")
+    def _info(self) -> Fields:
+        now_ms = self.group.scheduler.steady_ms()
+        for name, gate in (("all", self._all), ("writes", self._writes)):
+            if gate in self._ends_ms:
+                yield f"paused_{name}_milliseconds", max(int(self._ends_ms[gate] - now_ms), 0)
 
     def _on_transfer(self, has_begun: bool) -> None:
         if has_begun:

@@ -32,6 +32,9 @@ from ironkv.features.cluster.standby import Standby
 from ironkv.features.forwarding.follower import Forwarding
 from ironkv.features.forwarding.handover import OwedByFormerLeader, TriedByFormerLeader
 from ironkv.features.forwarding.leader import RemoteConnections
+from ironkv.features.health.exchange import FactsExchange
+from ironkv.features.health.proxies import ProxyReports
+from ironkv.features.health.recent import RecentPast
 from ironkv.features.hot_keys import HotKeys
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
@@ -131,7 +134,8 @@ class Features:
         # This comes before Blocking, so that a request group is interrupted before its blocked command gets
         # an error.
         self.sessions = SessionManager(server)
-        self.session_commands = SessionCommands(server, self.sessions)
+        self.proxies = ProxyReports(server)
+        self.session_commands = SessionCommands(server, self.sessions, self.proxies)
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
         self.migration = RedisImporter(server, scripts, pubsub)
@@ -163,6 +167,8 @@ class Features:
         self.access_report = AccessReport(server, authorizer.accounts)
         self.shard_status = ShardStatus(server, self.shards)
         self.cluster = ClusterCommands(server, self.shard_status.views)
+        self.recent = RecentPast(server, self.comparison)
+        self.facts = FactsExchange(server, self.info, self.config, self.shards, self.shard_status)
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
         self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None

@@ -7,6 +7,7 @@ and then looks again at what it can do. So nothing has to be cancelled when a wa
 from __future__ import annotations
 
 import logging
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
@@ -15,6 +16,7 @@ from typing import Final, Protocol
 from ironkv.errors import NO_PROXY
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
 from ironkv.proxy.shard import ProxyShard
+from ironkv.version import full_version
 
 log = logging.getLogger(__name__)
 
@@ -43,6 +45,8 @@ class ProxyOptions:
     maxclients: int = 10_000
     maxmemory_clients: int = 512 << 20
     protected_mode: bool = True
+    name: str = "proxy"
+    """Name under which the nodes show this proxy: letters, digits and `._:/-`. A restart must keep it."""
 
 
 @dataclass(slots=True)
@@ -120,6 +124,7 @@ class ProxyCore:
         self._idle: dict[ServedClient, None] = {}
         self._on_shards = on_shards
         self._ticked_at = network.now()
+        self._identity = f"id={secrets.token_hex(8)},name={options.name},version={full_version()}"
         self._is_draining = False
         self._is_stopped = False
 
@@ -144,6 +149,13 @@ class ProxyCore:
     def is_ready(self) -> bool:
         """Whether a load balancer should send new clients to this proxy."""
         return self.shard.is_ready and not self._is_draining
+
+    def _describe(self) -> bytes:
+        """Return the report for the nodes, in the form that `features.health.proxies` accepts."""
+        return (
+            f"{self._identity},clients={len(self.clients)},maxclients={self.options.maxclients},"
+            f"uptime={int(self.now)},leaderless={int(self.shard.silent_s)},stopping={int(self._is_draining)}"
+        ).encode()
 
     # -- the clients
 
@@ -188,7 +200,7 @@ class ProxyCore:
         before = self._ticked_at
         self._ticked_at = self.network.now()
         self.now += min(self._ticked_at - before, STEP_MAX_S)
-        self.shard.tick(self.now)
+        self.shard.tick(self.now, self._describe)
         tracker = self.shard.tracker
         if tracker.leader is None and tracker.has_shards:
             for client in [*self.clients]:

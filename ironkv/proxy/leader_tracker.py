@@ -19,7 +19,6 @@ from typing import Final, NamedTuple
 from ironkv.errors import NO_PROXY
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
 from ironkv.proxy.replies import NEEDS_UPGRADE, decode, text_of
-from ironkv.state.commands.table import Args
 
 POLL_EVERY_S: Final = 0.1
 """Seconds between two polls while the leader is known. Without a leader, each tick polls."""
@@ -113,7 +112,7 @@ class _PolledNode(LinkOwner):
         if cluster:
             self._cluster = cluster
 
-    def poll(self, number: int, request: Args) -> None:
+    def poll(self, number: int, session: bytes, report: bytes) -> None:
         """Send a poll, unless the previous one is still open or it is too early to connect again."""
         now = self._tracker.now
         waited_s = now - self._polled_at
@@ -127,6 +126,11 @@ class _PolledNode(LinkOwner):
             self._link = NodeLink(self._tracker.network, self.address, self)
         self._awaits_answer = True
         self._polled_at = now
+        request = [b"IRONKV", b"LEADER"]
+        if self.answer is not None and not self.answer.is_old:  # an old node would refuse the report
+            request += [session, report]
+        elif session:
+            request.append(session)
         self._link.ask(request, lambda wire: self._on_reply_to_poll(number, wire))
 
     def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
@@ -257,19 +261,21 @@ class LeaderTracker:
         texts = {str(polled.address): polled.describe() for polled in self._polled.values()}
         return "; ".join(f"{address}: {text}" for address, text in texts.items())
 
-    def tick(self, now: float, session: bytes) -> None:
-        """Poll all nodes if it is time. The poll also keeps the `session` of an idle proxy from expiring."""
+    def tick(self, now: float, session: bytes, describe: Callable[[], bytes]) -> None:
+        """Poll all nodes if it is time.
+
+        The poll also keeps the `session` of an idle proxy from expiring, and carries the report that
+        `describe` returns.
+        """
         self.now = now
         is_sure = self.leader is not None and self.confirmed_poll >= self._requested_poll
         if is_sure and now - self._polled_at < POLL_EVERY_S:
             return
         self._last_poll += 1
         self._polled_at = now
-        request = [b"IRONKV", b"LEADER"]
-        if session:
-            request.append(session)
+        report = describe()
         for polled in [*self._polled.values()]:
-            polled.poll(self._last_poll, request)
+            polled.poll(self._last_poll, session, report)
 
     def close(self) -> None:
         for polled in self._polled.values():

@@ -56,9 +56,9 @@ class ProxyShard:
         """Whether a leader has answered recently (`READY_S`)."""
         return bool(self.term) and self.silent_s < READY_S
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, describe: Callable[[], bytes]) -> None:
         """Poll the nodes if it is time, and notice when there has been no leader for too long."""
-        self.tracker.tick(now, self.session.id)
+        self.tracker.tick(now, self.session.id, describe)
         if self.silent_s >= min(READY_S, self._failover_timeout_s) and not self._has_warned:
             self._has_warned = True
             log.warning("no leader for %.1f s (%s)", self.silent_s, self.tracker.problems())

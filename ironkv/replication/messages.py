@@ -34,6 +34,9 @@ docs/internals/forwarding.md shows the messages of one request.
         TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
         ARCHIVED* name, uploaded, needed   An uploader has reported. The name alone removes the mark.
+    between any two nodes that support feature level 4 (`features.health.exchange`)
+        ASK_FACTS  number
+        FACTS    number, facts        Reply: the sender's INFO fields, settings and members, as JSON.
     from the leader; `index` is its applied index, and only present for a RUN with a record
         PART     remote, serial, bytes, index*   Part of large replies.
         DONE     remote, serial, refused, bytes, index*
@@ -84,6 +87,8 @@ CHOSEN: Final = 33
 TRANSFERRED: Final = 34
 AUDIT: Final = 48
 ARCHIVED: Final = 64
+ASK_FACTS: Final = 80
+FACTS: Final = 81
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
 FROM_LEADER: Final = (PART, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 

@@ -26,7 +26,7 @@ class ReplicationStats:
         """Samples, one per second: (Unix time, commands/s, median and 99th percentile of commits)."""
         self._sampled_s = 0.0
         self._commands = 0
-        self._commits: dict[int, int] = {}
+        self._commits = Histogram()
         self._stood = self._won = 0
         self._leader: str | None = None
         self.proposals = self.proposals_refused = 0
@@ -57,11 +57,7 @@ class ReplicationStats:
 
     def sample(self, at_s: float, commands: int) -> None:
         """Add a sample at the Unix time `at_s`. `commands` is the total received since the start."""
-        commits = dict(self.commits.counts)
-        recent = Histogram()
-        for bucket, count in commits.items():
-            if (more := count - self._commits.get(bucket, 0)) > 0:
-                recent.counts[bucket] = more
+        recent = self.commits.since(self._commits)
         passed_s = max(at_s - self._sampled_s, 0.001)
         if self._sampled_s:
             per_second = max(commands - self._commands, 0) / passed_s
@@ -70,7 +66,7 @@ class ReplicationStats:
             self.history.append((round(at_s, 1), round(per_second), middle, worst))
         self._sampled_s = at_s
         self._commands = commands
-        self._commits = commits
+        self._commits = self.commits.copy()
 
     def reset(self) -> None:
         """Clear the histograms. Elections stay, because they are the node's history."""

@@ -265,7 +265,8 @@ class RequestLoop:
             reply = error.with_traceback(None)
         except Exception as error:
             reply = internal_error(command.lower_name, error)
-        self._command_stats.took(client, command, args, perf_counter_ns() - began)
+        if not command.is_poll:
+            self._command_stats.took(client, command, args, perf_counter_ns() - began)
         client.is_current = client.is_confirmed  # it may have taken long, or ended READONLY
         if client.lost:  # its transaction has outlived it, and nothing else would end a new state
             client.forget()

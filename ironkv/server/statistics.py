@@ -41,6 +41,17 @@ class Statistics:
             error.usage.rejected += 1
         self.errors[str(error).partition(" ")[0]] += 1
 
+    def leave_out(self, request_bytes: int, reply_bytes: int) -> None:
+        """Take the request that is running out of the counters, and its reply, which is counted next.
+
+        Requests are counted by the chunk, before their commands are known. Looking at each would cost all
+        clients time.
+        """
+        if self.commands_processed > 0 and self.bytes_in >= request_bytes:  # not after CONFIG RESETSTAT
+            self.commands_processed -= 1
+            self.bytes_in -= request_bytes
+            self.bytes_out -= reply_bytes
+
     def sample(self, now_s: float) -> None:
         """Record the counters at this monotonic time."""
         self._samples.append(_TrafficSample(now_s, self.commands_processed, self.bytes_in, self.bytes_out))

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ironkv.admin.diagnosis import cluster_checks, credential_checks, host_checks
+from ironkv.admin.diagnosis import credential_checks, host_checks, judgment
 from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli.online import disk
@@ -50,24 +49,26 @@ def cluster(**of_node2: str) -> list[NodeStatus]:
         for name in IDS
     ]
     well[0] = replace(well[0], info={**INFO, "raft_role": "leader"})
-    info = {**INFO, **{k: v for k, v in of_node2.items() if k in INFO or k.startswith("host_")}}
+    info = {
+        **INFO,
+        **{k: v for k, v in of_node2.items() if k in INFO or k.startswith(("host_", "recent_", "paused_"))},
+    }
     config = {**CONFIG, **{k: v for k, v in of_node2.items() if k in CONFIG}}
     well[1] = replace(well[1], info=info, config=config)
     return well
 
 
-def judged(nodes: list[NodeStatus]) -> Iterator[Finding]:
-    yield from cluster_checks.judge(nodes)
-    yield from host_checks.judge(nodes)
+def judged(nodes: list[NodeStatus]) -> list[Finding]:
+    return judgment.judge(judgment.ClusterFacts(nodes))
 
 
 def wrong(nodes: list[NodeStatus]) -> list[Finding]:
-    return [finding for finding in judged(nodes) if finding.level is not Level.FINE]
+    return [finding for finding in judged(nodes) if finding.is_problem]
 
 
 def test_healthy_cluster_has_no_findings() -> None:
     assert wrong(cluster()) == []
-    subjects = [finding.subject for finding in judged(cluster())]
+    subjects = [finding.subject for finding in judged(cluster()) if finding.level is Level.FINE]
     assert subjects == ["nodes", "leader", "links", "versions", "clocks", *host_checks.CHECKS]
 
 
@@ -96,7 +97,7 @@ def test_healthy_cluster_has_no_findings() -> None:
             "secrets",
             "cluster.secret is not the same on node1, node3 and on node2",
         ),
-        ({"host_http_token": "77aa"}, Level.TROUBLE, "secrets", "http.token is not the same"),
+        ({"host_http_token": "77aa"}, Level.WARNING, "secrets", "http.token is not the same"),
         (
             {"host_disk_free": str(100 << 20), "host_disk_reserve": str(1 << 20)},
             Level.WARNING,
@@ -107,15 +108,15 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_clock_usec": str(10**9 - 5_000_000)}, Level.WARNING, "clocks", "5.0 s behind"),
         ({"host_clock_may_stop": "1"}, Level.WARNING, "leases", "stale reads"),
         ({"connected_clients": "9500"}, Level.WARNING, "clients", "9,500 of 10,000"),
-        ({"requirepass": "", "protected-mode": "no"}, Level.TROUBLE, "access", "no password"),
+        ({"protected-mode": "no"}, Level.WARNING, "settings", "protected-mode differs"),
         ({"requirepass": ""}, Level.WARNING, "access", "rejects clients"),
         ({"cluster.allow_insecure": "yes"}, Level.WARNING, "access", "can act as a node"),
         ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
         ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "kills it"),
-        ({"maxmemory": "0"}, Level.WARNING, "memory", "1.00 GiB on node1, node3; none on node2"),
+        ({"maxmemory": "0"}, Level.WARNING, "settings", "1.00 GiB on node1, node3; none on node2"),
         ({"host_memory_swapped": str(GIB)}, Level.WARNING, "memory", "1.00 GiB of node2"),
-        ({"host_disk_filesystem": "tmpfs"}, Level.TROUBLE, "disk", "in memory"),
+        ({"host_disk_filesystem": "tmpfs"}, Level.WARNING, "disk", "in memory"),
         ({"host_disk_filesystem": "nfs4"}, Level.TROUBLE, "disk", "network file system"),
         ({"host_disk_filesystem": "overlay"}, Level.WARNING, "disk", "Use a volume"),
         ({"host_disk_options": "rw,nobarrier"}, Level.TROUBLE, "disk", "power cut"),
@@ -125,6 +126,12 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_disk_free": str(100 << 20)}, Level.TROUBLE, "disk space", "rejects commands"),
         ({"host_disk_free": str(GIB)}, Level.WARNING, "disk space", "next snapshot"),
         ({"host_disk_free": str(5 * GIB)}, Level.WARNING, "disk space", "5 % of the disk"),
+        ({"connected_clients": "10000"}, Level.TROUBLE, "clients", "rejects more"),
+        ({"raft_leader": ""}, Level.TROUBLE, "leader", "not followed by node2"),
+        ({"paused_all_milliseconds": "9000"}, Level.TROUBLE, "clients", "for another 9 s"),
+        ({"recent_replica_differences": "1"}, Level.TROUBLE, "replicas", "different data"),
+        ({"recent_refused_writes": "3"}, Level.WARNING, "writes", "OOM"),
+        ({"recent_stalls": "12"}, Level.WARNING, "event loop", "stood still 12 times"),
         ({"host_overcommit_memory": "2"}, Level.WARNING, "kernel", "overcommit"),
         ({"host_thp_defrag": "always"}, Level.WARNING, "kernel", "huge pages"),
         ({"host_somaxconn": "128"}, Level.WARNING, "kernel", "somaxconn"),
@@ -136,6 +143,45 @@ def test_one_fact_makes_one_finding(facts: dict[str, str], level: Level, subject
     assert (finding.level, finding.subject) == (level, subject)
     assert said in finding.text
     assert "node2" in finding.text
+
+
+@pytest.mark.parametrize(
+    ("facts", "subject", "said"),
+    [
+        ({"raft_behind_seconds": "node2=0,node3=40"}, "followers", "node3 lacks the writes of the last 40 s"),
+        ({"raft_unapplied_seconds": "7"}, "writes", "have waited at node1 for 7 s"),
+        ({"migration_state": "stopped", "migration_error": "no room"}, "migration", "has stopped: no room"),
+        ({"migration_state": "following", "migration_lag_seconds": "?"}, "checks", "migration_checks failed"),
+    ],
+)
+def test_one_fact_of_the_leader_makes_one_error(facts: dict[str, str], subject: str, said: str) -> None:
+    leader, *others = cluster()
+    (finding,) = wrong([replace(leader, info={**leader.info, **facts}), *others])
+    assert (finding.level, finding.subject) == (Level.TROUBLE, subject)
+    assert said in finding.text
+
+
+def test_a_rolling_restart_is_no_unsteady_leadership() -> None:
+    """A node that has just started takes the present leader for elected, but the others know better."""
+    nodes = cluster(recent_leader_terms=",".join(f"{term}=election" for term in range(1, 7)))
+    assert [each.subject for each in wrong(nodes)] == ["elections"]
+    transfers = ",".join(f"{term}=transfer" for term in range(2, 7))
+    nodes[2] = replace(nodes[2], info={**INFO, "recent_leader_terms": transfers})
+    assert wrong(nodes) == []
+
+
+def test_any_new_setting_is_compared_but_no_secret() -> None:
+    nodes = [
+        replace(node, config={**CONFIG, "new": node.id, "requirepass": node.id, "port": node.id})
+        for node in cluster()
+    ]
+    assert [each.text.partition(":")[0] for each in wrong(nodes)] == ["new differs"]
+
+
+def test_open_access_is_found() -> None:
+    found = wrong(cluster(**{"requirepass": "", "protected-mode": "no"}))
+    assert [each.subject for each in found] == ["access", "settings"]
+    assert "node2 serves any client" in found[0].text
 
 
 def test_refused_scripts_are_found() -> None:
@@ -162,13 +208,13 @@ def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:
     left = [replace(node, members=gone) for node in nodes[:2]]
     (lost,) = wrong([*left, away])
     assert (lost.level, lost.since) == (Level.TROUBLE, 1_700_000_000)
-    assert lost.text == (
+    assert lost.text.startswith(
         "node3 is down since {since}. If one more fails, writes stop. "
-        "Start it with: systemctl start ironkv@node3"
+        "Start it with `systemctl start ironkv@node3`. If it exits with status 70"
     )
     assert re.search(r"since 2023-11-1\d \d\d:\d\d:20\.", lost.shown())
     (hidden,) = wrong([*nodes[:2], away])
-    assert hidden.level is Level.WARNING
+    assert hidden.level is Level.TROUBLE
     assert "node3 runs, but does not answer" in hidden.text
     cut = [{"id": name, "online": name != "node3"} for name in IDS]
     found = wrong([nodes[0], replace(nodes[1], members=cut), nodes[2]])
@@ -189,12 +235,12 @@ def test_writes_do_not_need_a_learner() -> None:
     assert "node4 is down since {since}. It has no vote, so writes do not need it. Start" in lost.text
 
 
-def test_loading_node_is_a_warning_with_its_progress() -> None:
+def test_loading_node_is_an_error_with_its_progress() -> None:
     nodes = cluster()
     loading = {"loading": "1", "loading_loaded_perc": "61.70", "loading_eta_seconds": "8"}
     nodes[2] = replace(nodes[2], info={**INFO, **loading}, members=[{"id": "node1", "online": 0}], config={})
     (finding,) = wrong(nodes)
-    assert (finding.level, finding.subject) == (Level.WARNING, "state")
+    assert (finding.level, finding.subject) == (Level.TROUBLE, "state")
     assert finding.text == "node3: loading, 62 %, 8 s left"
     (first, *_) = wrong([replace(node, info={**INFO, **loading}) for node in nodes])
     assert first.text == "no node leads, so nothing can be written. Nodes are still loading"
@@ -212,7 +258,7 @@ def test_disk_latency_is_measured(tmp_path: Path) -> None:
     assert any(finding.subject == "this disk" for finding in disk.judge(tmp_path))
     shared = Path("/dev/shm")
     if shared.is_dir():
-        assert any(f.level is Level.TROUBLE and "in memory" in f.text for f in disk.judge(shared))
+        assert any(f.level is Level.WARNING and "in memory" in f.text for f in disk.judge(shared))
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from ironkv.admin.client.shards import MoveInfo, ShardInfo, ShardingStatus
-from ironkv.admin.diagnosis import shard_checks
 from ironkv.admin.diagnosis.findings import Finding, Level
+from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli import output
@@ -57,8 +57,8 @@ def with_move(shards: AllShards, move: MoveInfo = MOVE) -> AllShards:
 
 
 def wrong(shards: AllShards) -> list[Finding]:
-    found = [*shard_checks.judge_each(shards), *shard_checks.judge(shards)]
-    return [each for each in found if each.level is not Level.FINE]
+    found = judge(ClusterFacts(shards.nodes["s1"], shards))
+    return [each for each in found if each.level is not Level.FINE and each.subject != "backup"]
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def wrong(shards: AllShards) -> list[Finding]:
 )
 def test_nothing_is_found(shards: AllShards) -> None:
     assert wrong(shards) == []
-    assert ClusterView([], shards).problems() == []
+    assert ClusterView(ClusterFacts([], shards)).exit_status == 0
 
 
 @pytest.mark.parametrize(
@@ -96,25 +96,25 @@ def test_nothing_is_found(shards: AllShards) -> None:
         ),
         (cluster(s3={"mode": "forward"}), Level.TROUBLE, "of s3 has server.on_follower_write = forward"),
         (cluster(s3={"ironkv_version": "0.4.0"}), Level.WARNING, "0.4.0 on s3"),
-        (with_shard(cluster(), 1, slots=((0, 9),)), Level.WARNING, "s3 has 5,462 slots, and s2 has 10."),
+        (with_shard(cluster(), 1, slots=((0, 9),)), Level.ADVICE, "s3 has 5,462 slots, and s2 has 10."),
         (cluster(s2={"used_memory": str(3 * GIB)}), Level.WARNING, "s2 uses 3.00 GiB, and s1 only 1.00 GiB"),
-        (cluster(("node1", "node2", "node1")), Level.WARNING, "Give node3 of s3 the highest raft.priority"),
+        (cluster(("node1", "node2", "node1")), Level.ADVICE, "Give node3 of s3 the highest raft.priority"),
         (cluster(s1=ARCHIVE, s3=ARCHIVE), Level.TROUBLE, "there is none for s2,"),
     ],
 )  # fmt: skip
 def test_one_problem_is_found(shards: AllShards, level: Level, said: str) -> None:
     found = wrong(shards)
     assert {(each.level, each.subject) for each in found} == {(level, found[0].subject)}
-    assert said in f"{found[0].subject}: {found[0].text}"
+    assert said in f"{found[0].heading}: {found[0].text}"
 
 
-def test_status_names_a_shard_without_a_leader_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_names_a_shard_without_a_leader(capsys: pytest.CaptureFixture[str]) -> None:
     down = {"shard_count_down": "1"}
     shards = with_move(with_shard(cluster(("node1", "", "node3"), s1=down, s3=down), 1, up=False))
-    seen = ClusterView(shards.nodes["s1"], shards)
-    assert seen.problems() == ["s2 has no leader, so its 5,461 slots are not served"]
+    seen = ClusterView(ClusterFacts(shards.nodes["s1"], shards))
+    assert "s2 has no leader, so its 5,461 slots are not served" in seen.document()["problems"]
     assert [(each["shard"], each["leader"]) for each in seen.document()["shards"]] == [
         ("s1", "node1"), ("s2", None), ("s3", "node3"),
     ]  # fmt: skip
     output.report(seen.shown())
-    assert "! 100 slots still to move" in capsys.readouterr().out
+    assert "i 100 slots still to move" in capsys.readouterr().out

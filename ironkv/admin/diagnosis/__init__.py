@@ -1,11 +1,19 @@
 """Diagnosis: judges a cluster by the facts that its nodes report, and says what to do.
 
-`ironkv doctor` and the console show the same findings. This package collects nothing itself.
+`judgment.judge` is the only judge of health. The doctor, `ironkv status`, the console, /health and the alerts
+all show its findings (docs/decisions/0052-one-judgment.md). This package collects nothing itself.
 
-    findings        one finding: its severity and its text
-    node_status     facts about one node, and its most important problem
-    cluster_checks  checks across the nodes
-    archive_checks  checks of the archives
-    shard_checks    checks across shards
-    host_checks     checks of the nodes' machines
+    findings           one finding: its severity and its text
+    node_status        facts about one node
+    judgment           the list of all checks
+
+    cluster_checks     which nodes are up, the leader, links, versions, clocks and access
+    node_checks        what keeps a running node from serving
+    setting_checks     settings that differ between nodes
+    credential_checks  certificates and secrets
+    archive_checks     archives
+    migration_checks   a migration from Redis
+    proxy_checks       proxies
+    host_checks        the nodes' machines
+    shard_checks       checks across shards
 """

@@ -10,7 +10,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus, fields
 from ironkv.system.units import duration
 
 LAG_S: Final = 60
-"""Lag in seconds above which an archive is in trouble, as in the alert IronKVArchiveLags."""
+"""Lag in seconds above which an archive is in trouble."""
 GAP_SHOWN_S: Final = 86_400
 
 

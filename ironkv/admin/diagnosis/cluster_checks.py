@@ -1,32 +1,23 @@
-"""Checks of the whole cluster: nodes, leader, links, versions, clocks and access."""
+"""Checks of the members as a group: which are up, the leader, links, versions, clocks and access."""
 
 from __future__ import annotations
 
 import statistics
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from ironkv.admin.diagnosis import archive_checks, credential_checks
-from ironkv.admin.diagnosis.findings import SINCE, Finding, fine, trouble, warning
-from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of, refused_scripts, remark
+from ironkv.admin.diagnosis.findings import SINCE, Finding, advice, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, by_value, fields, leader_of
 from ironkv.system.tls import is_loopback
-from ironkv.system.units import size
 
-PARAMETERS: Final = (
-    "bind", "requirepass", "protected-mode", "cluster.enabled", "cluster.secret", "cluster.secret_file",
-    "cluster.allow_insecure", "tls-cluster", "maxclients", "maxmemory", "maxmemory-policy",
-    "raft.election_timeout_ms", "raft.reads", "node.start_command", "server.on_follower_write",
-    "cluster.compare_every_s",
-)  # fmt: skip
-SHARED: Final = {
-    "server.on_follower_write": "Clients are served differently, depending on the node and on the leader",
-    "cluster.compare_every_s": "Replicas cannot compare their data",
-}
-"""Settings that must be the same on all nodes, and what follows from a difference."""
 CLOCKS_S: Final = 1.0
 """Maximum difference between clocks in seconds. Synchronized clocks differ by milliseconds."""
-NEAR: Final = 0.9
-STANDBY_LAG_S: Final = 30.0
+SILENT_MS: Final = 1_500
+"""Time without a message after which the leader's connection to a follower proves nothing."""
+ELECTIONS_MAX: Final = 4
+"""Recent elections without a transfer that a start of the cluster and a few failures can explain."""
+CHANGES_MAX: Final = 7
+"""Recent changes of the leader, transfers included, that a rolling restart can explain."""
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -35,47 +26,59 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _reach(nodes, up)
     yield from _cluster_ids(up)
     yield from _leader(up, loading=len(there) > len(up))
+    if len(nodes) > 1:  # a single node is elected at each start, and `node_checks` counts these
+        yield from _elections(up)
     yield from _links(up)
-    yield from _state(there)
-    yield from _obstacles(up)
-    yield from _standbys(up)
-    yield from archive_checks.judge(up)
     yield from _versions(there)
-    yield from _settings(there)
-    yield from credential_checks.judge(there)
     yield from _leases(there)
-    yield from _memory_limits(there)
     yield from _clocks(there)
-    yield from _clients(there)
-    yield from _scripts(there)
     yield from _doors(there)
 
 
 def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Name the nodes that are down, what follows from that, and how to start them."""
-    seen = {
+    """Name the nodes that do not answer, what follows from that, and how to bring them back."""
+    views = {
         node.id: [member for other in up for member in other.members if member["id"] == node.id]
         for node in nodes
         if node.why
     }
-    hidden = [name for name, views in seen.items() if any(view["online"] for view in views)]
+    connected = {name for name, seen in views.items() if any(view["online"] for view in seen)}
+    # The connections of a frozen process stay open. Only the leader notices that nothing arrives on them.
+    silent = {
+        name for name, seen in views.items() if any((view.get("lag_ms") or 0) > SILENT_MS for view in seen)
+    }
     learners = {
         each["id"] for node in up for each in node.members if each.get("vote") in ("learner", "standby")
     }
     voters = {node.id for node in nodes} - learners
-    result = _result(len(voters), len(voters & {*hidden, *(node.id for node in up)}))
+    working = voters & {*(connected - silent), *(node.id for node in up)}
+    has_majority = 2 * len(working) > len(voters)
     for node in nodes:
-        if node.id in hidden:
-            yield warning("nodes", f"{node.id} runs, but does not answer: {node.why}")
-        elif node.why and not seen[node.id]:
-            yield trouble("nodes", f"{node.id} does not answer: {node.why}. {result}")
-        elif node.why:
-            since = max(view.get("offline_since") or 0 for view in seen[node.id]) or None
+        if not node.why:
+            continue
+        result = _result(len(voters), len(working))
+        if node.id in learners:
+            result = "It has no vote, so writes do not need it"
+        if node.id in connected & silent:
+            text = (
+                f"{node.id} is connected, but answers neither the leader nor this check. {result}. Unless it is loading "
+                "its data, it hangs: check its machine, and kill and start it if it does not recover"
+            )
+            yield trouble("nodes", text).about(node.id)
+        elif node.id in connected:
+            yield trouble("nodes", f"{node.id} runs, but does not answer: {node.why}").about(node.id)
+        elif not views[node.id]:
+            yield trouble("nodes", f"{node.id} does not answer: {node.why}. {result}").about(node.id)
+        else:
+            since = max(view.get("offline_since") or 0 for view in views[node.id]) or None
             when = f" since {SINCE}" if since else ""
-            follows = "It has no vote, so writes do not need it" if node.id in learners else result
-            yield trouble("nodes", f"{node.id} is down{when}. {follows}. {_how_to_start(node, up)}", since)
+            start = _how_to_start(node, up, has_majority=has_majority)
+            yield trouble("nodes", f"{node.id} is down{when}. {result}. {start}", since).about(node.id)
+    # A node that is loading may complete the majority in a moment.
+    if up and 2 * len(working | {node.id for node in nodes if node.loading}) <= len(voters):
+        yield trouble("majority", _how_to_recover(up, has_voters=bool(working)))
     if len(nodes) == 1:
-        yield warning(
+        yield advice(
             "nodes", "this is the only node: if it fails, nothing is served, and its disk has the only copy"
         )
     elif len(voters) % 2 == 0:
@@ -97,12 +100,36 @@ def _result(count: int, up: int) -> str:
     )
 
 
-def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus]) -> str:
-    """Return how to start a node. The others know the command, because all are started in the same way."""
+def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus], *, has_majority: bool) -> str:
+    """Return how to start a node. The others know the command, because all are started in the same way.
+
+    They cannot know why the node has stopped. One with a damaged file stops again at each start, so the advice
+    must cover that case. Without a majority, its directory may hold the only copy of some writes.
+    """
     commands = [command for other in up if (command := other.config.get("node.start_command"))]
-    if not commands:
-        return f"Start ironkv-server on {node.host}"
-    return f"Start it with: {commands[0].replace('{id}', node.id)}"
+    start = f"Start ironkv-server on {node.host}"
+    if commands:
+        start = f"Start it with `{commands[0].replace('{id}', node.id)}`"
+    remedy = "keep its data directory, and start the other nodes first"
+    if has_majority:
+        remedy = "move its data directory away and start it again: it copies the data from the other nodes"
+    return f"{start}. If it exits with status 70 because its journal or snapshot is damaged, {remedy}"
+
+
+def _how_to_recover(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
+    """Return what to do without a majority. No node can be added then, so only a new cluster helps."""
+    best = max(up, key=lambda node: (node.number("raft_term"), node.number("raft_last_index")))
+    state = (
+        "most voters are down" if has_voters else f"no voter is up, and {best.id} cannot take over by itself"
+    )
+    if "shard_name" in best.info:
+        return f"{state}. If they are lost for good, see docs/guides/repair.md#with-shards"
+    directory = best.config.get("dir", "DIR")
+    return (
+        f"{state}. If they are lost for good, stop {best.id}, run `ironkv recover {directory} --into {directory}-new "
+        "--cluster NEW_NAME`, and start it alone with that directory and name. Writes that only the lost nodes had are "
+        "lost (docs/guides/repair.md#when-a-majority-is-lost-for-good)"
+    )
 
 
 def _cluster_ids(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -118,17 +145,36 @@ def _cluster_ids(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _leader(there: Sequence[NodeStatus], *, loading: bool) -> Iterator[Finding]:
     leader = leader_of(there)
-    others = {node.info.get("raft_leader") for node in there} - {leader.id if leader else None}
     if leader is None:
         why = "Nodes are still loading" if loading else "Are enough nodes up, and do they reach each other?"
         yield trouble("leader", f"no node leads, so nothing can be written. {why}")
-    elif others:
-        yield warning(
+    elif astray := [node.id for node in there if node.info.get("raft_leader") != leader.id]:
+        yield trouble(
             "leader",
-            f"{leader.id} leads, but not all nodes follow it. If that persists, check the links between the nodes",
+            f"{leader.id} leads, but is not followed by {', '.join(astray)}. If that persists, check the links between the nodes",
         )
     else:
         yield fine("leader", f"{leader.id}, in term {leader.number('raft_term')}")
+
+
+def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Count the recent leaders. Each node misses those during its own downtime, so all nodes are asked."""
+    seen = [pair for node in up for pair in fields(node.info.get("recent_leader_terms", "")).items()]
+    terms = {term for term, _ in seen}
+    elections = terms - {term for term, cause in seen if cause == "transfer"}
+    if len(elections) > ELECTIONS_MAX:
+        yield trouble(
+            "elections",
+            f"the cluster has lost its leader {len(elections)} times {RECENTLY}, and writes paused each time. The logs of the "
+            "former leaders say why. Look for crashes, stalling disks and slow commands. On a slow network, raise "
+            "raft.election_timeout_ms",
+        )
+    elif len(terms) > CHANGES_MAX:
+        yield trouble(
+            "elections",
+            f"the leader has changed {len(terms)} times {RECENTLY}, and writes paused each time. "
+            f"{len(terms) - len(elections)} of these were transfers: find out what restarts the nodes or sends RAFT TRANSFER",
+        )
 
 
 def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -143,38 +189,6 @@ def _links(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         )  # fmt: skip
     if len(there) > 1 and not among:
         yield fine("links", "the nodes reach each other")
-
-
-def _state(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    for node in there:
-        what = remark(node)
-        if node.loading:
-            yield warning("state", f"{node.id}: {what}")
-        elif what and not what.startswith("does not reach"):
-            yield trouble("state", f"{node.id}: {what}")
-
-
-def _obstacles(up: Sequence[NodeStatus]) -> Iterator[Finding]:
-    for node in up:
-        if failed := node.info.get("ironkv_obstacles"):
-            advice = "Please report the traceback in its log"
-            if "MemoryError" in failed:
-                advice = "Give the node more memory, or lower maxmemory"
-            yield warning(
-                "state", f"{node.id} runs, but some work failed in the last minute: {failed}. {advice}"
-            )
-
-
-def _standbys(up: Sequence[NodeStatus]) -> Iterator[Finding]:
-    for node in up:
-        lag_s = node.number("raft_standby_lag_ms") / 1000
-        if lag_s > STANDBY_LAG_S:
-            yield warning(
-                "standby",
-                f"{node.id} may lack the writes of the last {lag_s:,.0f} s. Check its link to the leader",
-            )
-        elif lag_s >= 0:
-            yield fine("standby", f"{node.id} is at most {lag_s:.1f} s behind")
 
 
 def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -193,16 +207,6 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             f"the feature level differs: {by_value(levels)}. A node with a lower level lacks the newest entries of the log. If "
             "that persists, its log says why",
         )
-
-
-def _settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Compare the settings that must be the same on all nodes."""
-    for name, result in SHARED.items():
-        values = {node.id: node.config[name] for node in there if name in node.config}
-        if len({*values.values()}) > 1:
-            yield warning(
-                "settings", f"{name} differs: {by_value(values)}. {result}. Set the same value on all nodes"
-            )
 
 
 def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -236,33 +240,6 @@ def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             )
 
 
-def _memory_limits(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Compare maxmemory: the limit of the current leader decides which writes are rejected."""
-    limits = {node.id: node.config["maxmemory"] for node in there if "maxmemory" in node.config}
-    if len({*limits.values()}) > 1:
-        shown = {node: "none" if limit == "0" else size(int(limit)) for node, limit in limits.items()}
-        yield warning(
-            "memory", f"maxmemory differs: {by_value(shown)}. The leader's value applies, so a new leader may reject writes. "
-            "Set the same value on all nodes",
-        )  # fmt: skip
-    policies = {
-        node.id: node.config["maxmemory-policy"] for node in there if "maxmemory-policy" in node.config
-    }
-    if len({*policies.values()}) > 1:
-        yield warning(
-            "memory",
-            f"maxmemory-policy differs: {by_value(policies)}. The leader's value applies. Set the same value on all nodes",
-        )
-
-
-def by_value(of_nodes: Mapping[str, str]) -> str:
-    """Group nodes by value: `300 on node1, node3; 2000 on node2`."""
-    nodes: dict[str, list[str]] = {}
-    for node, what in of_nodes.items():
-        nodes.setdefault(what, []).append(node)
-    return "; ".join(f"{what} on {', '.join(ids)}" for what, ids in sorted(nodes.items()))
-
-
 def _clocks(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Compare each clock with the median. Differences within the round-trip time are ignored."""
     offsets = {
@@ -291,27 +268,6 @@ def _clocks(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield fine("clocks", f"within {max(1000 * worst, 1):.0f} ms of each other")
 
 
-def _clients(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    for node in there:
-        now = node.number("connected_clients")
-        maximum = node.number("maxclients")
-        if maximum > 0 and now > NEAR * maximum:
-            yield warning(
-                "clients",
-                f"{node.id} has {now:,} of {maximum:,} clients and will soon reject new ones. Look for a leaking connection pool, "
-                "or raise maxclients",
-            )
-
-
-def _scripts(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    if (count := refused_scripts(there)) > 0:
-        yield warning(
-            "scripts",
-            f"the nodes refuse scripts that ended a node: {count}. IRONKV REFUSED-SCRIPTS shows when and how. Find the "
-            "client that sends them. IRONKV ALLOW-SCRIPT allows a script again",
-        )
-
-
 def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Check which access other machines have."""
     exposed = [node for node in there if node.config and not is_loopback(node.config.get("bind", ""))]
@@ -319,7 +275,7 @@ def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         given = node.config
         if not given.get("requirepass"):
             if given.get("protected-mode") == "no":
-                yield trouble(
+                yield warning(
                     "access",
                     f"{node.id} serves any client that reaches it: there is no password, and protected-mode is off",
                 )

@@ -10,10 +10,10 @@ from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import NodeStatus
 
 SECRETS: Final = (
-    ("cluster.secret", "cluster_secret", "Nodes with different secrets do not connect"),
-    ("http.token", "http_token", "The console cannot ask nodes with another token"),
+    ("cluster.secret", "cluster_secret", trouble, "Nodes with different secrets do not connect"),
+    ("http.token", "http_token", warning, "The console cannot ask nodes with another token"),
 )
-"""Secrets that all nodes must share: setting, name in INFO, and what follows from a difference."""
+"""Secrets that all nodes must share: setting, name in INFO, severity, and what follows from a difference."""
 DAY_S: Final = 86_400
 SOON_S: Final = 14 * DAY_S
 SOON_SHARE: Final = 0.2
@@ -28,7 +28,7 @@ def judge(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Compare secrets by their fingerprints. During a rotation, two nodes need one in common."""
-    for name, field, result in SECRETS:
+    for name, field, report, result in SECRETS:
         marks = {node.id: mark for node in there if (mark := node.info.get(f"host_{field}"))}
         accepted = [
             {marks[node.id]} | {node.info.get(f"host_previous_{field}", "none")} - {"none"}
@@ -39,7 +39,7 @@ def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             groups = [
                 ", ".join(node for node in marks if marks[node] == mark) for mark in sorted({*marks.values()})
             ]
-            yield trouble(
+            yield report(
                 "secrets",
                 f"{name} is not the same on {' and on '.join(groups)}. {result}. Set the same on all nodes",
             )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
 from enum import IntEnum
 from typing import Final, NamedTuple
@@ -10,21 +11,52 @@ SINCE: Final = "{since}"
 
 
 class Level(IntEnum):
-    """Severity of a finding. The highest one is the exit status of `ironkv doctor`."""
+    """Severity of a finding."""
 
     FINE = 0
-    WARNING = 1
-    TROUBLE = 2
+    ADVICE = 1
+    """Something that the operator may have chosen. It changes no exit status, and fires no alert."""
+    WARNING = 2
+    """A risk, or something that has gone wrong a short time ago."""
+    TROUBLE = 3
+    """An error: a part of the cluster does not do its work now."""
+
+    @property
+    def rank(self) -> int:
+        """0 without a problem, 1 for a warning and 2 for an error, as in the exit status of the doctor."""
+        return max(self - Level.ADVICE, 0)
+
+    @property
+    def label(self) -> str:
+        """Name of the level in JSON and in metrics."""
+        return ("ok", "advice", "warning", "error")[self]
 
 
 class Finding(NamedTuple):
     level: Level
     subject: str
-    """Subject of the check, such as `clocks` or `disk`."""
+    """Subject of the check, such as `clocks` or `disk`. It is a label of alerts, so it holds no figures."""
     text: str
     """The observation, its consequence, and what to do. `SINCE` stands for the time `since`."""
     since: int | None = None
     """Unix time in seconds at which the problem began; None if it is unknown."""
+    node: str = ""
+    """Id of the node that the finding is about; empty if it is not about one node."""
+    shard: str = ""
+    """Name of the shard that the finding is about; empty if it is not about one shard."""
+
+    @property
+    def is_problem(self) -> bool:
+        return self.level >= Level.WARNING
+
+    @property
+    def heading(self) -> str:
+        """The subject, behind the name of the shard if there is one."""
+        return f"{self.shard} {self.subject}".lstrip()
+
+    def about(self, node: str) -> Finding:
+        """Return this finding with the id of its node."""
+        return self._replace(node=node)
 
     def shown(self) -> str:
         """Return the text with times in this machine's time zone."""
@@ -39,9 +71,23 @@ def fine(subject: str, text: str) -> Finding:
     return Finding(Level.FINE, subject, text)
 
 
+def advice(subject: str, text: str) -> Finding:
+    return Finding(Level.ADVICE, subject, text)
+
+
 def warning(subject: str, text: str) -> Finding:
     return Finding(Level.WARNING, subject, text)
 
 
 def trouble(subject: str, text: str, since: int | None = None) -> Finding:
     return Finding(Level.TROUBLE, subject, text, since)
+
+
+def worst(findings: Iterable[Finding]) -> Level:
+    """Return the highest level of the findings."""
+    return max((each.level for each in findings), default=Level.FINE)
+
+
+def worst_first(findings: Iterable[Finding]) -> list[Finding]:
+    """Return the findings above the level FINE, by falling level."""
+    return sorted((each for each in findings if each.level > Level.FINE), key=lambda each: -each.level)

@@ -6,12 +6,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
-from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus
 from ironkv.storage.disk_space import NETWORK
 from ironkv.system.open_files import clients_within
 from ironkv.system.units import size
 
-PARAMETERS: Final = ("raft.election_timeout_ms", "raft.heartbeat_ms")
 IN_MEMORY: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
 LAYERED: Final = frozenset({"overlay", "aufs"})
 UNFLUSHED: Final = frozenset({"nobarrier", "barrier=0"})
@@ -24,6 +23,8 @@ QUICK_US: Final = 30
 """Microseconds below which a journal write implies a cache in the disk."""
 SLOW_US: Final = 50_000
 LATE_US: Final = 100_000
+STALLS_MAX: Final = 9
+"""Recent stalls of the event loop that chance can explain."""
 BACKLOG: Final = 511
 FULL: Final = 0.85
 SWAPPED: Final = 16 << 20
@@ -33,7 +34,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Run all checks: yield the problems by node, or one positive finding for a check without problems."""
     reporting = [node for node in nodes if "host_cores" in node.info]
     for subject, check in CHECKS.items():
-        found = [finding for node in reporting for finding in check(node)]
+        found = [finding.about(node.id) for node in reporting for finding in check(node)]
         yield from found
         if reporting and not found:
             yield fine(subject, _all_clear(subject, reporting))
@@ -43,7 +44,7 @@ def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:
     if subject == "disk speed":
         measured = [node for node in reporting if node.number("host_journal_writes") >= ENOUGH]
         if not measured:
-            return f"not measured yet: that needs {ENOUGH} writes"
+            return f"not measured: that needs {ENOUGH} writes {RECENTLY}"
         worst = max(node.number("host_journal_p99_usec") for node in measured)
         return f"99 % of the journal's writes took {worst / 1000:.1f} ms or less, flushes included"
     if subject == "disk space":
@@ -98,7 +99,7 @@ def _disk(node: NodeStatus) -> Iterator[Finding]:
 def filesystem(place: str, kind: str, options: str) -> Iterator[Finding]:
     """Yield the problems of a file system as a place for data. `place` is the node or the directory."""
     if kind in IN_MEMORY:
-        yield trouble(
+        yield warning(
             "disk",
             f"{place}'s data is in memory ({kind}): a restart of the machine loses all of it, acknowledged writes included",
         )
@@ -206,6 +207,12 @@ def _loop(node: NodeStatus) -> Iterator[Finding]:
             "event loop",
             f"{node.id}'s event loop is often blocked for {late / 1000:.0f} ms or more. Look for slow commands (SLOWLOG GET) or a "
             "lack of processor time",
+        )
+    elif (stalls := node.number("recent_stalls")) > STALLS_MAX:  # a long stall is only one sample of many
+        yield warning(
+            "event loop",
+            f"{node.id} has stood still {stalls:,} times {RECENTLY}. Look for slow commands (SLOWLOG GET), swapping or a "
+            "machine that is paused",
         )
 
 

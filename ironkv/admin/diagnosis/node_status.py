@@ -1,4 +1,4 @@
-"""Facts about one node, and its most important problem."""
+"""Facts about one node."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ironkv.system.progress import progress_of
-
 LEADER: Final = "leader"
+RECENTLY: Final = "in the last ten minutes"
+"""Period that the INFO fields `recent_*` cover (`features.health.recent`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class NodeStatus:
     members: Sequence[Mapping[str, Any]] = ()
     why: str = ""
     config: Mapping[str, str] = field(default_factory=dict)
-    """Requested parameters; empty if the user may not read them."""
+    """Parameters of CONFIG GET; empty if the user may not read them."""
     received_us: int = 0
     """Time of the INFO reply by this machine's clock, in microseconds since the epoch."""
     uncertain_us: int = 0
@@ -37,6 +37,17 @@ class NodeStatus:
     @property
     def loading(self) -> bool:
         return self.info.get("loading") == "1"
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the node has answered, and has loaded its state."""
+        return not (self.why or self.loading)
+
+    @property
+    def keys(self) -> int:
+        """Number of keys in all databases."""
+        databases = (text for name, text in self.info.items() if name.removeprefix("db").isdigit())
+        return sum(int(fields(text)["keys"]) for text in databases)
 
     def number(self, name: str) -> int:
         """Return an INFO field as an integer; -1 if it is missing or not a number."""
@@ -53,32 +64,12 @@ def leader_of(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
     return max(claims, key=lambda node: node.number("raft_term"), default=None)
 
 
-def remark(node: NodeStatus) -> str:
-    """Return the most important problem of a node; empty if there is none."""
-    fields = node.info
-    if node.why:
-        return node.why
-    if fields.get("ironkv_replica_difference", "no") != "no":
-        return fields["ironkv_replica_difference"]
-    if node.loading:
-        return progress_of(fields)
-    if fields.get("raft_fresh") == "1":
-        return "recovering: its disk is new or was lost, and it has not caught up yet"
-    if fields.get("shard_unjoined") == "1":
-        return "serves no keys until it is a shard: add it if it is new, restore it if it has lost its disks"
-    if fields.get("ironkv_writes_refused", "no") != "no":
-        return fields["ironkv_writes_refused"]
-    if fields.get("aof_last_write_status") == "err":
-        return "a write waits for disk space"
-    if fields.get("rdb_last_bgsave_status") == "err":
-        return "the last snapshot failed"
-    away = [each["id"] for each in node.members if not each["online"]]
-    return f"does not reach {', '.join(away)}" if away else ""
-
-
-def refused_scripts(nodes: Sequence[NodeStatus]) -> int:
-    """Return how many scripts the cluster refuses because they ended a node."""
-    return max((node.number("ironkv_refused_scripts") for node in nodes), default=0)
+def by_value(of_nodes: Mapping[str, str]) -> str:
+    """Group nodes by value: `300 on node1, node3; 2000 on node2`."""
+    nodes: dict[str, list[str]] = {}
+    for node, what in of_nodes.items():
+        nodes.setdefault(what, []).append(node)
+    return "; ".join(f"{what} on {', '.join(ids)}" for what, ids in sorted(nodes.items()))
 
 
 def fields(text: str) -> dict[str, str]:

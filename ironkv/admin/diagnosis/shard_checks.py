@@ -7,9 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from ironkv.admin.diagnosis import cluster_checks, host_checks
-from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble, warning
-from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
+from ironkv.admin.diagnosis.findings import Finding, advice, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus, by_value, fields, leader_of
 from ironkv.system.units import duration, size
 
 if TYPE_CHECKING:
@@ -32,7 +31,10 @@ class AllShards:
 
     status: ShardingStatus
     nodes: Mapping[str, Sequence[NodeStatus]]
-    """Nodes by the name of their shard, which may be missing from the map. The console has only its own."""
+    """Nodes by the name of their shard, which may be missing from the map.
+
+    A shard has no nodes here if they could not be asked.
+    """
 
     @property
     def leaders(self) -> dict[str, NodeStatus]:
@@ -41,27 +43,22 @@ class AllShards:
         return {name: leader for name, leader in found.items() if leader is not None}
 
 
-def judge_each(cluster: AllShards) -> Iterator[Finding]:
-    """Run the checks of a cluster for each shard. A shard without a problem gets a single finding."""
-    for name, nodes in cluster.nodes.items():
-        found = [*cluster_checks.judge(nodes), *host_checks.judge(nodes)] if nodes else []
-        wrong = [each for each in found if each.level is not Level.FINE]
-        yield from (each._replace(subject=f"{name} {each.subject}") for each in wrong)
-        if not wrong and (leader := leader_of(nodes)):
-            yield fine(name, f"{leader.id} leads, and its {len(nodes)} nodes pass all checks")
-
-
 def judge(cluster: AllShards) -> Iterator[Finding]:
     """Run all checks across the shards."""
-    yield from state(cluster)
+    for check in (_stopped, _leaders, _unasked, _map, _strays, _moves):
+        yield from check(cluster)
     for check in (_mode, _versions, _slots, _memory, _machines, _archives):
         yield from check(cluster)
 
 
-def state(cluster: AllShards) -> Iterator[Finding]:
-    """Run the checks that `ironkv status` shows, too."""
-    for check in (_stopped, _leaders, _map, _strays, _moves):
-        yield from check(cluster)
+def _unasked(cluster: AllShards) -> Iterator[Finding]:
+    """Report what the heartbeats say about shards whose nodes could not be asked, as during an upgrade."""
+    for shard in cluster.status.shards:
+        if shard.up and not cluster.nodes.get(shard.name):
+            for member in shard.members:
+                if not member.online:
+                    finding = trouble("nodes", f"{member.id} is down, according to the leader of its shard")
+                    yield finding._replace(node=member.id, shard=shard.name)
 
 
 def _stopped(cluster: AllShards) -> Iterator[Finding]:
@@ -80,14 +77,14 @@ def _leaders(cluster: AllShards) -> Iterator[Finding]:
     if status.shard in leaders and leaders[status.shard].info.get("shard_stopped"):
         return  # it no longer listens to the others
     down = [shard for shard in status.shards if not shard.up]
-    advice = "Check that the shards have the same cluster secret, and reach each other's cluster ports"
+    remedy = "Check that the shards have the same cluster secret, and reach each other's cluster ports"
     for shard in down:
         if shard.name in leaders:
             leader = leaders[shard.name]
             # Otherwise `_map` or `_stopped` gives the reason.
             if leader.number("shard_map_version") >= 0 and not leader.info.get("shard_stopped"):
                 yield trouble(
-                    "shards", f"{shard.name} has a leader, but {status.shard} does not hear it. {advice}"
+                    "shards", f"{shard.name} has a leader, but {status.shard} does not hear it. {remedy}"
                 )
             continue
         more = ". Moves and changes of users or functions wait for it" if shard is status.shards[0] else ""
@@ -97,7 +94,7 @@ def _leaders(cluster: AllShards) -> Iterator[Finding]:
     for name, leader in leaders.items():
         unheard = leader.number("shard_count_down") - len(down)
         if unheard > 0 and not leader.info.get("shard_stopped"):
-            yield warning("shards", f"{name} does not hear {unheard} of the running shards. {advice}")
+            yield warning("shards", f"{name} does not hear {unheard} of the running shards. {remedy}")
     if not down and len(leaders) == len(status.shards):
         yield fine("shards", f"each of the {len(leaders)} shards has a leader")
 
@@ -174,7 +171,7 @@ def _mode(cluster: AllShards) -> Iterator[Finding]:
 def _versions(cluster: AllShards) -> Iterator[Finding]:
     versions = {name: each.info.get("ironkv_version", "unknown") for name, each in cluster.leaders.items()}
     if len({*versions.values()}) > 1:
-        shown = cluster_checks.by_value(versions)
+        shown = by_value(versions)
         yield warning(
             "versions", f"the shards differ: {shown}. This is normal only during an upgrade: finish it"
         )
@@ -188,7 +185,7 @@ def _slots(cluster: AllShards) -> Iterator[Finding]:
     if cluster.status.moves:
         yield fine("slots", f"moves under way: {len(cluster.status.moves)}")
     elif max(most.slot_count - mean, mean - least.slot_count) > UNEVEN_SLOTS * mean:
-        yield warning(
+        yield advice(
             "slots",
             f"{most.name} has {most.slot_count:,} slots, and {least.name} has {least.slot_count:,}. `ironkv "
             "shards rebalance` makes them even",
@@ -229,7 +226,7 @@ def _machines(cluster: AllShards) -> Iterator[Finding]:
         idle = min(able, key=lambda node: counts[machine(node)], default=None)
         if idle is not None and counts[machine(leader)] >= counts[machine(idle)] + 2:
             piled = ", ".join(shard for shard, each in leaders.items() if machine(each) == machine(leader))
-            yield warning(
+            yield advice(
                 "leaders",
                 f"the leaders of {piled} run on one machine ({leader.host}), which does most of the "
                 f"work. Give {idle.id} of {name} the highest raft.priority of its shard",

@@ -10,21 +10,18 @@ from rich.markup import escape
 
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.outcomes import is_rejected_login
-from ironkv.admin.diagnosis import cluster_checks, host_checks, shard_checks
-from ironkv.admin.diagnosis.findings import Finding, Level, trouble
+from ironkv.admin.diagnosis.findings import Finding, Level, trouble, worst
+from ironkv.admin.diagnosis.judgment import judge
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
 from ironkv.cli.online.connection_options import access_from, add_options
-from ironkv.cli.online.node_queries import read_status
-from ironkv.cli.online.shard_queries import read_shards
+from ironkv.cli.online.shard_queries import read_cluster
 
-SECTIONS: Final = ("default", "host")
-PARAMETERS: Final = (*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
-LEVELS: Final = {Level.FINE: "ok", Level.WARNING: "warning", Level.TROUBLE: "error"}
 MARKS: Final = {
     Level.FINE: "[green]✓[/green]",
+    Level.ADVICE: "[blue]i[/blue]",
     Level.WARNING: "[yellow]![/yellow]",
     Level.TROUBLE: "[red]✗[/red]",
 }
@@ -32,7 +29,7 @@ MARKS: Final = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
-        "The exit status is 0 without findings, 1 if there are only warnings, and 2 if there is an error."
+        "The exit status is 0 without problems, 1 if there are only warnings, and 2 if there is an error."
     )
     parser.add_argument(
         "--data-dir", type=arguments.path, metavar="DIR", help="also measure the disk of this local directory"
@@ -42,36 +39,29 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run all checks, print the findings and return the highest level."""
+    """Run all checks, print the findings and return the exit status for the worst."""
     access = access_from(options)
     if options.data_dir is not None and not must_exist(options.data_dir).is_dir():
         raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
-    found: list[Finding] = []
     try:
-        nodes = read_status(access, *SECTIONS, parameters=PARAMETERS)
-        shards = read_shards(access, nodes, *SECTIONS, parameters=PARAMETERS)
+        found = judge(read_cluster(access))
     except Unreachable as error:
         if is_rejected_login(error):
             raise
-        found.append(trouble("nodes", f"the node does not answer: {error}"))
-    else:
-        if shards is None:
-            found += [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
-        else:
-            found += [*shard_checks.judge_each(shards), *shard_checks.judge(shards)]
+        found = [trouble("nodes", f"the node does not answer: {error}. Ask another node of the cluster")]
     if options.data_dir is not None:
         found += disk.judge(options.data_dir)
     _print(found, options.json)
-    return max(finding.level for finding in found)
+    return worst(found).rank
 
 
 def _print(found: Sequence[Finding], as_json: bool) -> None:
     if as_json:
         output.as_json(
-            [{**each._asdict(), "level": LEVELS[each.level], "text": each.shown()} for each in found]
+            [{**each._asdict(), "level": each.level.label, "text": each.shown()} for each in found]
         )
         return
     for each in found:
         output.out.print(
-            f"{MARKS[each.level]} [bold]{each.subject}[/bold]: {escape(each.shown())}", soft_wrap=True
+            f"{MARKS[each.level]} [bold]{escape(each.heading)}[/bold]: {escape(each.shown())}", soft_wrap=True
         )

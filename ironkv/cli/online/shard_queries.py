@@ -9,12 +9,19 @@ from typing import Final
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
 from ironkv.admin.client.shards import ShardInfo, ShardingStatus, status_of
+from ironkv.admin.diagnosis.judgment import ClusterFacts
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus
 from ironkv.admin.diagnosis.shard_checks import AllShards
-from ironkv.cli.online.node_queries import ANSWER_S, ask_node
+from ironkv.cli.online.node_queries import ANSWER_S, ask_node, read_status
 
 AT_ONCE: Final = 64
 """Maximum number of nodes that are queried at the same time."""
+
+
+def read_cluster(access: Access) -> ClusterFacts:
+    """Query all nodes of all shards for all that a check may need. Raises Unreachable."""
+    nodes = read_status(access, "everything", parameters=["*"])
+    return ClusterFacts(nodes, _read_shards(access, nodes, "everything", parameters=["*"]))
 
 
 def shard_of(nodes: Sequence[NodeStatus]) -> str:
@@ -22,7 +29,7 @@ def shard_of(nodes: Sequence[NodeStatus]) -> str:
     return next((node.info["shard_name"] for node in nodes if "shard_name" in node.info), "")
 
 
-def read_shards(
+def _read_shards(
     access: Access, nodes: Sequence[NodeStatus], *sections: str, parameters: Sequence[str] = ()
 ) -> AllShards | None:
     """Query the other shards of the cluster to which `nodes` belong. Return None if it has no shards.

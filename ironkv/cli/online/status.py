@@ -1,4 +1,4 @@
-"""`ironkv status`: shows the nodes in a table, once or continuously."""
+"""`ironkv status`: shows the nodes, the proxies and the problems of a cluster, once or continuously."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import argparse
 import contextlib
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from rich.console import Group
 from rich.live import Live
@@ -17,15 +16,15 @@ from rich.text import Text
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.shards import ONLY_SHARD, ShardInfo, count
-from ironkv.admin.diagnosis import shard_checks
-from ironkv.admin.diagnosis.findings import Level
-from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, fields, leader_of, refused_scripts, remark
-from ironkv.admin.diagnosis.shard_checks import AllShards
+from ironkv.admin.diagnosis.findings import Finding, Level, worst, worst_first
+from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
+from ironkv.admin.diagnosis.node_checks import refused_scripts
+from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
+from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.cli import arguments, output
 from ironkv.cli.online import migrate
 from ironkv.cli.online.connection_options import access_from, add_options
-from ironkv.cli.online.node_queries import read_status
-from ironkv.cli.online.shard_queries import read_shards
+from ironkv.cli.online.shard_queries import read_cluster
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",
@@ -34,89 +33,85 @@ COLUMNS: Final = (
 DISPENSABLE: Final = frozenset({">term", ">clients", ">journal"})
 """Columns to omit on a narrow terminal."""
 WIDE: Final = 110
-NO_LEADER: Final = "there is no leader, so nothing can be written"
 STYLES: Final = {LEADER: "bold green", "follower": "", "unreachable": "bold red"}
 
 
-class ClusterView(NamedTuple):
-    """Result of one query of all nodes. A cluster without shards is shown as one shard without a name."""
+class ClusterView:
+    """Facts about a cluster with the findings for them, as tables or as JSON."""
 
-    nodes: Sequence[NodeStatus]
-    """Nodes of the shard to which the queried node belongs."""
-    shards: AllShards | None = None
-
-    @classmethod
-    def through(cls, access: Access) -> ClusterView:
-        """Query all nodes. Raises Unreachable."""
-        nodes = read_status(access)
-        return cls(nodes, read_shards(access, nodes))
+    def __init__(self, facts: ClusterFacts) -> None:
+        self._facts = facts
+        self._shards = facts.shards
+        self._problems = [each for each in worst_first(judge(facts)) if each.is_problem]
+        self._proxies = proxies_of(facts.nodes)
 
     @property
-    def by_shard(self) -> Mapping[str, Sequence[NodeStatus]]:
-        """Nodes by the name of their shard, which may have been removed from the map."""
-        return {"": self.nodes} if self.shards is None else self.shards.nodes
+    def exit_status(self) -> int:
+        """1 if there is an error. A warning must not stop a script, because every upgrade causes one."""
+        return int(worst(self._problems) is Level.TROUBLE)
 
     @property
-    def in_map(self) -> Sequence[ShardInfo]:
+    def _in_map(self) -> Sequence[ShardInfo]:
         """Shards that belong to the cluster."""
-        return [ONLY_SHARD] if self.shards is None else self.shards.status.shards
-
-    def problems(self) -> list[str]:
-        """Return the problems across the shards, and then those within each."""
-        found = self._findings(Level.TROUBLE)
-        for shard in self.in_map:
-            for problem in problems(self.by_shard[shard.name]):
-                if problem != NO_LEADER or shard.up:  # the findings have a line for a shard that is down
-                    found.append(_of_shard(shard.name, problem))
-        return found
-
-    def _findings(self, level: Level) -> list[str]:
-        if self.shards is None:
-            return []
-        return [each.text for each in shard_checks.state(self.shards) if each.level is level]
+        return [ONLY_SHARD] if self._shards is None else self._shards.status.shards
 
     def document(self) -> dict[str, Any]:
         """Return the status for --json. With shards, the fields of the queried shard are still at the top."""
-        result = {**document(self.nodes), "problems": self.problems()}
-        if self.shards is not None:
-            result["warnings"] = self._findings(Level.WARNING)
-            result["moves"] = len(self.shards.status.moves)
+        own = "" if self._shards is None else self._shards.status.shard
+        result = {
+            **self._shard_document(own),
+            "problems": _texts(self._problems, Level.TROUBLE),
+            "warnings": _texts(self._problems, Level.WARNING),
+            "proxies": [{**each._asdict(), "state": each.state} for each in self._proxies],
+        }
+        if self._shards is not None:
+            result["moves"] = len(self._shards.status.moves)
             result["shards"] = [
-                {"shard": each.name, "slots": each.slot_count, **document(self.by_shard[each.name])}
-                for each in self.in_map
+                {"shard": each.name, "slots": each.slot_count, **self._shard_document(each.name)}
+                for each in self._in_map
             ]
         return result
 
+    def _shard_document(self, name: str) -> dict[str, Any]:
+        return _document(self._facts.by_shard[name], [each for each in self._problems if each.shard == name])
+
     def shown(self) -> Group:
-        """Return the table of the nodes, and the lines below it."""
-        slots = {each.name: f"{each.slot_count:,}" for each in self.in_map}
+        """Return the tables of the nodes and the proxies, and the lines below them."""
+        slots = {each.name: f"{each.slot_count:,}" for each in self._in_map}
         rows = []
-        notes = self._findings(Level.WARNING)
-        for name, nodes in self.by_shard.items():
+        notes = []
+        for name, nodes in self._facts.by_shard.items():
             leader = leader_of(nodes)
             own = [_cells(node, leader) for node in nodes] or [{}]
             own[0] |= {"shard": escape(name), "slots": slots.get(name, "none")}
             rows += own
-            notes += [_of_shard(name, note) for note in _notes(nodes)]
-        if self.shards is not None and (moves := self.shards.status.moves):
+            if leader is not None and (migration := migrate.summary(leader.info)):
+                notes.append(_of_shard(name, migration))
+        if self._shards is not None and (moves := self._shards.status.moves):
             moving = output.counted(sum(count(move.slots) for move in moves), "slot")
             notes.append(f"{moving} still to move: `ironkv shards status` shows the progress")
-        verdict = self._verdict()
-        for note in notes:
-            verdict.append(f"\n! {note}", "yellow")
-        first_columns = () if self.shards is None else ("shard", ">slots")
-        return Group(_table(rows, *first_columns), verdict)
+        first_columns = () if self._shards is None else ("shard", ">slots")
+        tables = [_table(rows, *first_columns)]
+        if self._proxies:
+            tables.append(_proxy_table(self._proxies))
+        return Group(*tables, *self._verdict(), *(Text(f"i {note}") for note in notes))
 
-    def _verdict(self) -> Text:
-        leaders = [leader for each in self.in_map if (leader := leader_of(self.by_shard[each.name]))]
-        if found := self.problems():
-            style = "yellow" if len(leaders) == len(self.in_map) else "bold red"
-            return Text("\n".join(f"! {each}" for each in found), style)
-        nodes = sum(len(self.by_shard[each.name]) for each in self.in_map)
-        if self.shards is not None:
-            return Text(f"✓ every shard has a leader, and all {nodes} nodes are healthy", "green")
+    def _verdict(self) -> list[Text]:
+        """Return one line for each problem, or else one that says that there is none."""
+        if self._problems:
+            errors = [Text(f"✗ {each}", "bold red") for each in _texts(self._problems, Level.TROUBLE)]
+            return errors + [Text(f"! {each}", "yellow") for each in _texts(self._problems, Level.WARNING)]
+        nodes = sum(len(self._facts.by_shard[each.name]) for each in self._in_map)
+        if self._shards is not None:
+            return [Text(f"✓ every shard has a leader, and all {nodes} nodes are healthy", "green")]
+        leader = leader_of(self._facts.nodes)
+        assert leader is not None  # a cluster without one has a problem
         healthy = f", and all {nodes} nodes are healthy" if nodes > 1 else " and is healthy"
-        return Text(f"✓ {leaders[0].id} leads in term {leaders[0].number('raft_term')}{healthy}", "green")
+        return [Text(f"✓ {leader.id} leads in term {leader.number('raft_term')}{healthy}", "green")]
+
+
+def _texts(findings: Sequence[Finding], level: Level) -> list[str]:
+    return [_of_shard(each.shard, each.shown()) for each in findings if each.level is level]
 
 
 def _of_shard(name: str, text: str) -> str:
@@ -124,7 +119,7 @@ def _of_shard(name: str, text: str) -> str:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.epilog = "The exit status is 0 if there is a leader and all nodes are healthy, and 1 otherwise."
+    parser.epilog = "The exit status is 1 if `ironkv doctor` would report an error, and 0 otherwise."
     parser.add_argument(
         "--watch", nargs="?", type=arguments.seconds, const=1.0, metavar="SECONDS",
         help="repeat until Ctrl-C, by default every second",
@@ -134,16 +129,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show the nodes. Return 0 if there is a leader and every node is healthy, else 1."""
+    """Show the cluster. Return 1 if it has an error, else 0."""
     access = access_from(options)
     if options.watch is not None:
         return _watch(access, max(options.watch, 0.1), as_json=options.json)
-    view = ClusterView.through(access)
+    view = ClusterView(read_cluster(access))
     if options.json:
         output.as_json(view.document())
     else:
         output.report(view.shown())
-    return 0 if not view.problems() else 1
+    return view.exit_status
 
 
 def _watch(access: Access, every_s: float, *, as_json: bool) -> int:
@@ -157,11 +152,18 @@ def _watch(access: Access, every_s: float, *, as_json: bool) -> int:
     try:
         with live or contextlib.nullcontext():
             while True:
-                view, known, why = _read_again(known)
-                status = 1 if not view.nodes or view.problems() else 0
-                shown = view.shown() if view.nodes else Text(why, "bold red")
+                facts, known, why = _read_again(known)
+                if facts is None:
+                    status = 1
+                    document = {**_document([], []), "problems": [why]}
+                    shown = Group(Text(why, "bold red"))
+                else:
+                    view = ClusterView(facts)
+                    status = view.exit_status
+                    document = view.document()
+                    shown = view.shown()
                 if as_json:
-                    output.as_json(view.document())
+                    output.as_json(document)
                 elif live is not None:
                     live.update(shown, refresh=True)
                 else:
@@ -171,51 +173,39 @@ def _watch(access: Access, every_s: float, *, as_json: bool) -> int:
         return status
 
 
-def _read_again(known: list[Access]) -> tuple[ClusterView, list[Access], str]:
+def _read_again(known: list[Access]) -> tuple[ClusterFacts | None, list[Access], str]:
     """Query the known nodes in turn until one answers.
 
-    Returns the nodes, the nodes to query next time, and the reason if none answered.
+    Returns the facts or None, the nodes to query next time, and the reason if none answered.
     """
     why = ""
     for access in known:
         try:
-            view = ClusterView.through(access)
+            facts = read_cluster(access)
         except Unreachable as error:
             why = why or str(error)
             continue
         others = [
             access.for_node(node.host, node.port)
-            for nodes in view.by_shard.values()
+            for nodes in facts.by_shard.values()
             for node in nodes
             if (node.host, node.port) != (access.host, access.port)
         ]
-        return view, [access, *others], ""
-    return ClusterView([]), known, why
+        return facts, [access, *others], ""
+    return None, known, why
 
 
-# -- problems and JSON
+# -- JSON
 
 
-def problems(nodes: Sequence[NodeStatus]) -> list[str]:
-    """Return the problems of the cluster as a whole, and then those of its nodes."""
-    found = [] if leader_of(nodes) else [NO_LEADER]
-    down = {node.id for node in nodes if node.why}
-    for node in nodes:
-        # A node that is down has its own line, which the others need not repeat.
-        others = [each for each in node.members if each["id"] not in down]
-        if what := remark(replace(node, members=others)):
-            found.append(f"{node.id} is unreachable: {what}" if node.why else f"{node.id}: {what}")
-    return found
-
-
-def document(nodes: Sequence[NodeStatus]) -> dict[str, Any]:
-    """Return the status as a JSON document."""
+def _document(nodes: Sequence[NodeStatus], problems: Sequence[Finding]) -> dict[str, Any]:
+    """Return the status of one shard as a JSON document. `problems` has the worst first."""
     leader = leader_of(nodes)
     return {
         "leader": leader.id if leader else None,
         "term": leader.number("raft_term") if leader else None,
-        "problems": problems(nodes),
-        "refused_scripts": max(refused_scripts(nodes), 0),
+        "problems": _texts(problems, Level.TROUBLE),
+        "refused_scripts": refused_scripts(nodes),
         "migration": leader.info.get("migration_state") if leader else None,
         "nodes": [
             {
@@ -223,10 +213,10 @@ def document(nodes: Sequence[NodeStatus]) -> dict[str, Any]:
                 "term": node.number("raft_term"), "commit": node.number("raft_commit_index"),
                 "applied": node.number("raft_applied_index"), "lag": lag(node, leader),
                 "ops_per_second": node.number("instantaneous_ops_per_sec"),
-                "clients": node.number("connected_clients"), "keys": keys(node),
+                "clients": node.number("connected_clients"), "keys": node.keys,
                 "memory": node.number("used_memory"), "journal": node.number("aof_current_size"),
                 "uptime": node.number("uptime_in_seconds"), "version": node.info.get("ironkv_version"),
-                "remark": remark(node),
+                "remark": next((each.shown() for each in problems if each.node == node.id), ""),
             }
             for node in nodes
         ],
@@ -241,28 +231,16 @@ def lag(node: NodeStatus, leader: NodeStatus | None) -> int | None:
     return None if match is None else max(leader.number("raft_last_index") - int(match), 0)
 
 
-def keys(node: NodeStatus) -> int:
-    """Count the keys in all databases."""
-    return sum(int(fields(text)["keys"]) for name, text in node.info.items() if _is_database(name))
+# -- tables
 
 
-def _is_database(name: str) -> bool:
-    return name.startswith("db") and name[2:].isdigit()
-
-
-# -- table
-
-
-def _notes(nodes: Sequence[NodeStatus]) -> list[str]:
-    """Return what an operator should know, although it is no problem."""
-    notes = []
-    if (refused := refused_scripts(nodes)) > 0:
-        notes.append(
-            f"scripts that are refused because they crashed a node: {refused} (see IRONKV REFUSED-SCRIPTS)"
+def _proxy_table(proxies: Sequence[ProxyStatus]) -> Table:
+    table = output.table("", "proxy", "from", "state", "version", ">clients", ">uptime")
+    for each in proxies:
+        output.row(
+            table, each.name, each.ip, each.state, each.version, f"{each.clients:,}", age(each.uptime_s)
         )
-    if (leader := leader_of(nodes)) and (moving := migrate.summary(leader.info)):
-        notes.append(moving)
-    return notes
+    return table
 
 
 def _table(rows: Sequence[Mapping[str, str | Text]], *first: str) -> Table:
@@ -293,7 +271,7 @@ def _cells(node: NodeStatus, leader: NodeStatus | None) -> dict[str, str | Text]
         "lag": "" if behind is None else f"{behind:,}",
         "ops/s": _count(node.number("instantaneous_ops_per_sec")),
         "clients": _count(node.number("connected_clients")),
-        "keys": f"{keys(node):,}",
+        "keys": f"{node.keys:,}",
         "memory": output.size(max(node.number("used_memory"), 0)),
         "journal": output.size(max(node.number("aof_current_size"), 0)),
         "uptime": age(node.number("uptime_in_seconds")),

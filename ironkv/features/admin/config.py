@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from ironkv.config.parameters import Parameter
 from ironkv.errors import CommandError, IronKVError
 from ironkv.interruption import interruptible
 from ironkv.resp.replies import OK, Reply
@@ -14,7 +15,7 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.admin.config import Wanted, changes_of, logged_item, parameters_named, parse_set
-from ironkv.state.commands.admin.config_parameters import Password, Threshold
+from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, every
 from ironkv.system.open_files import raise_open_files_limit
@@ -39,18 +40,26 @@ class ConfigCommands(Feature):
     @interruptible
     def config_get(self, client: Client, args: Args) -> Reply:
         """Return settings by name or pattern: CONFIG GET parameter [parameter ...]."""
-        settings = self.settings
         found: dict[bytes, bytes] = {}
         for pattern in args[2:]:
             for name, parameter in parameters_named(pattern):
-                if isinstance(parameter, Threshold):
-                    value = parameter.shown_in(self.keyspace)
-                elif isinstance(parameter, Password):
-                    value = parameter.shown_to(self._accounts)
-                else:
-                    value = parameter.read(settings)
-                found[name.encode()] = value.encode("utf-8", "surrogateescape")
+                found[name.encode()] = self._shown(parameter).encode("utf-8", "surrogateescape")
         return found
+
+    def without_secrets(self) -> dict[str, str]:
+        """Return all parameters as CONFIG GET shows them, but with `***` for a password that is set."""
+        values = {}
+        for name, parameter in PARAMETERS.items():
+            value = self._shown(parameter)
+            values[name] = "***" if value and isinstance(parameter, Password) else value
+        return values
+
+    def _shown(self, parameter: Parameter) -> str:
+        if isinstance(parameter, Threshold):
+            return parameter.shown_in(self.keyspace)
+        if isinstance(parameter, Password):
+            return parameter.shown_to(self._accounts)
+        return parameter.read(self.settings)
 
     @serves("CONFIG|SET")
     def config_set(self, client: Client, args: Args) -> Reply:

@@ -15,30 +15,18 @@ import time
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ironkv.storage.disk_space import mount
 from ironkv.system import clock
 from ironkv.system.cgroups import memory_limit
 
-if TYPE_CHECKING:
-    from ironkv.histogram import Histogram
-
 THP: Final = Path("/sys/kernel/mm/transparent_hugepage")
 
 
-def host_info(data_dir: Path, journal_us: Histogram, loop_lag_us: Histogram) -> dict[str, object]:
+def host_info(data_dir: Path) -> dict[str, object]:
     """Return the facts by name. Sizes are in bytes; times in microseconds end with `_usec`."""
-    return dict(
-        [
-            *_clock(),
-            *_limits(),
-            *_memory(),
-            *_network(),
-            *_disk(data_dir),
-            *_times(journal_us, loop_lag_us),
-        ]
-    )
+    return dict([*_clock(), *_limits(), *_memory(), *_network(), *_disk(data_dir)])
 
 
 def fingerprint(secret: bytes) -> str:
@@ -92,6 +80,7 @@ def _network() -> Facts:
 
 
 def _disk(directory: Path) -> Facts:
+    yield "data_dir_exists", int(os.path.exists(directory / "identity"))
     on = mount(directory)
     yield "disk_filesystem", on.kind
     yield "disk_options", on.options
@@ -99,14 +88,6 @@ def _disk(directory: Path) -> Facts:
         space = os.statvfs(directory)
         yield "disk_total", space.f_blocks * space.f_frsize
         yield "disk_free", space.f_bavail * space.f_frsize
-
-
-def _times(took: Histogram, late: Histogram) -> Facts:
-    """Yield the latencies of journal writes, flushes included, and of the event loop since the start."""
-    yield "journal_writes", took.count
-    yield "journal_p50_usec", took.percentile(50)
-    yield "journal_p99_usec", took.percentile(99)
-    yield "loop_late_p99_usec", late.percentile(99)
 
 
 def _read(path: str | Path) -> str:

@@ -30,12 +30,12 @@ from ironkv.state.commands.table import Args, every
 DAY_S: Final = 86_400
 TITLES: Final = (
     "Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Modules", "Commandstats",
-    "Errorstats", "Latencystats", "Cluster", "Raft", "Migration", "Search", "Host", "Keyspace",
+    "Errorstats", "Latencystats", "Cluster", "Raft", "Migration", "Search", "Host", "Health", "Keyspace",
 )  # fmt: skip
 SECTIONS: Final = {title.lower(): title for title in TITLES}
 """Titles of the sections by name, in the order in which INFO always returns them."""
 EVERY: Final = frozenset(SECTIONS)
-DEFAULT: Final = EVERY - {"commandstats", "latencystats", "host"}
+DEFAULT: Final = EVERY - {"commandstats", "latencystats", "host", "health"}
 """Sections of INFO without arguments."""
 _GROUPS: Final = {
     "default": DEFAULT,
@@ -201,7 +201,7 @@ class Info(Feature):
         group = self.group
         settings = self.settings
         facts = {
-            **host_info(Path(settings.node.data_dir), group.persistence.writer.took, group.stats.loop_lag),
+            **host_info(Path(settings.node.data_dir)),
             "disk_reserve": group.persistence.disk.space.reserve,
             "cluster_secret": fingerprint(group.links.secret),
             "http_token": fingerprint(settings.http.token.encode("utf-8", "surrogateescape")),

@@ -104,6 +104,7 @@ class Snapshots(Feature):
         yield "aof_current_size", journal["bytes_used"]
         yield "ironkv_journal_first_index", journal["first_index"]
         yield "ironkv_journal_last_index", journal["last_index"]
+        yield "ironkv_journal_bytes_free", journal["bytes_free"]
         yield "ironkv_journal_bytes_mapped", journal["bytes_mapped"]
         yield "ironkv_journal_writes", journal["writes"]
         yield "ironkv_journal_last_write_ms", journal["last_write_ms"]

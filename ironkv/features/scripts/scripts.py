@@ -18,8 +18,8 @@ from ironkv.features.scripts.runner import Runner, ScriptCall, ScriptResult, Tak
 from ironkv.features.scripts.window import FIRST, Window
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
-from ironkv.server.feature import Feature, serves
-from ironkv.server.server import Server
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.reply_future import ReplyFuture
@@ -69,6 +69,11 @@ class Scripts(Feature):
         self.route(self._run_writing, lambda command: command.runs_lua and command.route is WRITE)
         self.route(self._run_read_only, lambda command: command.runs_lua and command.route is READ)
         self.group.cron.every(1.0, self._limit_lua)
+
+    @reports("health")
+    def _info(self) -> Fields:
+        if self.running is not None and self.running.refuses:
+            yield "busy_script_milliseconds", self.running.took_ms
 
     def _limit_lua(self) -> None:
         """Keep scripts from taking the memory that this node needs to apply entries."""

@@ -14,8 +14,9 @@ from functools import partial
 
 from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
+from ironkv.features.health.proxies import ProxyReports
 from ironkv.features.sessions.sessions import SessionManager
-from ironkv.resp.replies import OK, Reply
+from ironkv.resp.replies import OK, Reply, encode
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
@@ -28,8 +29,9 @@ from ironkv.state.tables.sessions import Ticket
 class SessionCommands(Feature):
     """IRONKV LEADER, SESSION-OPEN, SESSION-RUN and SESSION-RESUME."""
 
-    def __init__(self, server: Server, sessions: SessionManager) -> None:
+    def __init__(self, server: Server, sessions: SessionManager, proxies: ProxyReports) -> None:
         super().__init__(server)
+        self._proxies = proxies
         self._sessions = sessions
         self.route(self._run_head, lambda command: command.heads_group)
         server.clients.refused.subscribe(self._on_refusal)
@@ -40,14 +42,17 @@ class SessionCommands(Feature):
 
         A member is [id, host, port]. A transferred term is a recent one whose leader has handed over.
 
-        IRONKV LEADER [session]: naming the session counts as activity, so an idle proxy keeps its session.
+        IRONKV LEADER [session [report]]: naming the session counts as activity, so an idle proxy keeps its
+        session. The report describes the proxy for operators (`features.health.proxies`).
         """
-        if len(args) > 3:
+        if len(args) > 4:
             raise SyntaxFault
         if self.keyspace.sharding is not None:
             return NO_PROXY
-        if len(args) == 3:
+        if len(args) >= 3:
             self._sessions.keep_alive(args[2])
+        if len(args) == 4:
+            self._proxies.add(client, args[3])
         group = self.group
         term = 0
         leader = ""
@@ -61,7 +66,10 @@ class SessionCommands(Feature):
         cluster = b"%x" % group.machine.membership[1].cluster_id
         level = self.keyspace.feature_level
         transferred = [*self.server.transferred_terms]
-        return [term, leader.encode(), me.encode(), level, members, cluster, transferred]
+        reply: Reply = [term, leader.encode(), me.encode(), level, members, cluster, transferred]
+        # Each proxy polls ten times a second, which would make an idle cluster look busy.
+        self.server.statistics.leave_out(len(encode([*args])), len(encode(reply, client.proto)))
+        return reply
 
     @serves("IRONKV|SESSION-OPEN")
     def open(self, client: Client, args: Args) -> Reply:

@@ -194,6 +194,19 @@ class Holdings(Struct, tag=31, array_like=True):
     libraries: tuple[bytes, ...]
 
 
+class FactsRequest(Struct, tag=50, array_like=True):
+    """Request for a node's facts (`features.health.exchange`). Needs `feature_level.FACTS`."""
+
+    number: int
+
+
+class FactsReply(Struct, tag=51, array_like=True):
+    """A node's answer to a `FactsRequest`."""
+
+    number: int
+    facts: bytes
+
+
 Body: TypeAlias = (
     Heartbeat
     | HeartbeatRequest
@@ -207,6 +220,8 @@ Body: TypeAlias = (
     | Compare
     | Holdings
     | Objection
+    | FactsRequest
+    | FactsReply
 )
 
 
@@ -223,6 +238,8 @@ SENDERS: Final[dict[type, AcceptedSender]] = {
     Heartbeat: AcceptedSender.ANY_SHARD,  # so that a shard learns that it was added or removed
     HeartbeatRequest: AcceptedSender.ANY_SHARD,
     SharedRequest: AcceptedSender.ANY_SHARD,  # a shard outside the map gets an error for its client
+    FactsRequest: AcceptedSender.ANY_SHARD,
+    FactsReply: AcceptedSender.ANY_SHARD,
     MapNews: AcceptedSender.FIRST_SHARD,
     Compare: AcceptedSender.FIRST_SHARD,
     SharedUpdate: AcceptedSender.FIRST_SHARD,

@@ -22,6 +22,7 @@ from ironkv.features.shards.own_log import OwnLog
 from ironkv.features.shards.replica_reads import ReplicaReads
 from ironkv.features.shards.shared import FirstShardCommands, SharedCommands
 from ironkv.features.shards.unjoined import Unjoined
+from ironkv.replication.events import Event
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
@@ -68,6 +69,8 @@ class Shards(Feature, Observer):
         self._neighbours = neighbours
         self.node: ShardNode | None = None
         """None while the cluster has no shards."""
+        self.began: Event[[ShardNode]] = Event()
+        """This node has begun to run as a node of a shard."""
         self.unjoined = Unjoined(server.clients)
         self.keyspace.observers.add(self, tables=[Tables.sharding])
         self.group.events.serving_changed.subscribe(self._follow)
@@ -79,7 +82,9 @@ class Shards(Feature, Observer):
 
     def _follow(self) -> None:
         if self.keyspace.sharding is not None and not self.group.loading:
-            self.node = self.node or ShardNode(self.server, self._neighbours)
+            if self.node is None:
+                self.node = ShardNode(self.server, self._neighbours)
+                self.began(self.node)
             self.node.follow()
             self.unjoined.follow()
 

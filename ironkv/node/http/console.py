@@ -10,13 +10,11 @@ import asyncio
 import contextlib
 import shutil
 import time
-from collections.abc import Awaitable, Mapping
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from ironkv.node.http import findings
 from ironkv.node.http.auth import TABS
 from ironkv.node.http.command_runner import CommandRunner
 from ironkv.node.http.data_routes import DataRoutes
@@ -27,6 +25,7 @@ from ironkv.node.http.peer_client import PeerClient
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
+    from ironkv.node.http.findings import Findings
     from ironkv.node.http.node_api import AskNode, NodeApi
 
 CHANGE_TIMEOUT_S: Final = 45.0
@@ -56,7 +55,10 @@ HEADERS: Final = {
 class Console:
     """Console: routes for the page and its data. `ask` runs a function on the node's loop."""
 
-    def __init__(self, settings: HttpSection, source: NodeApi, ask: AskNode, peers: PeerClient) -> None:
+    def __init__(
+        self, settings: HttpSection, source: NodeApi, ask: AskNode, peers: PeerClient, findings: Findings
+    ) -> None:
+        self._findings = findings
         self._token = settings.token
         self._source = source
         self._ask = ask
@@ -72,8 +74,7 @@ class Console:
             web.get("/console/{name}", self._file),
             web.get("/api/node", self._node),
             web.get("/api/cluster", self._cluster),
-            web.get(findings.PATH, self._facts),
-            web.get("/api/findings", self._findings),
+            web.get("/api/findings", self._verdict),
             web.get("/api/history", self._lines),
             web.get("/api/samples", self._samples),
             *self._data.routes(),
@@ -129,20 +130,9 @@ class Console:
             {"me": mine["id"], "node": mine, "others": seen, "may_change": bool(self._token)}
         )
 
-    async def _facts(self, request: web.Request) -> web.Response:
-        return json_response(await self._ask(self._source.facts))
-
-    async def _findings(self, request: web.Request) -> web.Response:
-        """Return what is wrong with the cluster, in words."""
-        stats = await self._ask(self._source.stats)
-
-        def answer(member: Mapping[str, Any]) -> Awaitable[Mapping[str, Any]]:
-            if member["id"] == self._source.id:
-                return self._ask(self._source.facts)
-            return self._peers.ask(member["id"], member["peer_host"], member["http_port"], findings.PATH)
-
-        answers = {each["id"]: answer(each) for each in stats["nodes"]}
-        return json_response(await findings.judge(answers, stats))
+    async def _verdict(self, request: web.Request) -> web.Response:
+        """Return what is wrong with the cluster, in words, and its proxies."""
+        return json_response((await self._findings.current()).for_console())
 
     # -- the history
 

@@ -1,80 +1,142 @@
-"""Findings for the console: the same as those of `ironkv doctor`, from the facts of all nodes."""
+"""Findings for the console, /health and the alerts: those of `ironkv doctor`, for the whole cluster.
+
+The node's loop only gathers the facts (`features.health.exchange`). The HTTP thread decodes and judges them.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import time
-from collections.abc import Awaitable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ironkv.admin.client.shards import ShardingStatus
-from ironkv.admin.diagnosis import cluster_checks, host_checks, shard_checks
-from ironkv.admin.diagnosis.findings import Finding, Level
+from ironkv.admin.diagnosis.findings import Finding, Level, worst, worst_first
+from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, judge_alone
 from ironkv.admin.diagnosis.node_status import NodeStatus
-from ironkv.features.admin.info import DEFAULT, SECTIONS
-from ironkv.features.cluster.status import raft_status
-from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password
+from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
+from ironkv.admin.diagnosis.shard_checks import AllShards
+from ironkv.features.health.exchange import ANSWER_S, FactsOfNode, GatheredFacts
+from ironkv.node.http.node_api import Busy
 
 if TYPE_CHECKING:
-    from ironkv.node.node import Node
+    from ironkv.node.http.node_api import AskNode, NodeApi
 
-PATH: Final = "/api/facts"
-COMPARED: Final = (*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
-
-Facts = Mapping[str, Any]
+FRESH_S: Final = 1.0
+"""Seconds for which a verdict is reused. So HTTP clients cannot make a node ask the others more often."""
 
 
-def facts_of(node: Node) -> dict[str, Any]:
-    """Return the facts about this node that the checks need. Passwords are masked."""
-    info = {
-        name: str(value)
-        for section in SECTIONS
-        if section in DEFAULT or section == "host"
-        for name, value in node.features.info.fields(section)
-    }
-    return {
-        "id": node.settings.node.id,
-        "info": info,
-        "config": {name: _value(name, node) for name in COMPARED},
-        "members": [member._asdict() for member in raft_status(node.group).nodes],
-    }
+class HealthVerdict(NamedTuple):
+    """Result of one judgment of the cluster, in the forms that the HTTP port serves."""
+
+    findings: list[Finding]
+    """Findings above the level FINE, the worst first."""
+    proxies: list[ProxyStatus]
+
+    def for_console(self) -> dict[str, Any]:
+        return {
+            "level": worst(self.findings).label,
+            "findings": [{**each._asdict(), "level": each.level.label} for each in self.findings],
+            "proxies": [{**each._asdict(), "state": each.state} for each in self.proxies],
+        }
+
+    def for_metrics(self) -> dict[str, Any]:
+        """Return the findings without their texts, whose changing figures would restart an alert's timer."""
+        counts = Counter((each.level.label, each.subject, each.shard, each.node) for each in self.findings)
+        return {
+            "health": worst(self.findings).rank,
+            "findings": [
+                {"level": level, "subject": subject, "shard": shard, "node": node, "count": count}
+                for (level, subject, shard, node), count in counts.items()
+            ],
+        }
+
+    def errors(self) -> dict[str, str]:
+        """Return the first sentence of each error, by heading.
+
+        This may be read without a token, and the advice behind that sentence names commands and directories.
+        """
+        sentences: dict[str, list[str]] = {}
+        for each in self.findings:
+            if each.level is Level.TROUBLE:
+                sentences.setdefault(each.heading, []).append(each.shown().partition(". ")[0])
+        return {heading: "; ".join(texts) for heading, texts in sentences.items()}
 
 
-def _value(name: str, node: Node) -> str:
-    parameter = PARAMETERS[name]
-    if isinstance(parameter, Password):
-        return "***" if parameter.shown_to(node.features.authorizer.accounts) else ""
-    return parameter.read(node.settings)
+class Findings:
+    """Source of the newest verdict. Only the HTTP thread uses it."""
+
+    def __init__(self, source: NodeApi, ask: AskNode) -> None:
+        self._source = source
+        self._ask = ask
+        self._newest: asyncio.Task[HealthVerdict] | None = None
+        self._began_at = 0.0
+
+    async def current(self) -> HealthVerdict:
+        """Return a recent verdict. Concurrent requests share one. Raises Busy."""
+        if self._newest is None or (self._newest.done() and time.monotonic() - self._began_at > FRESH_S):
+            self._began_at = time.monotonic()
+            self._newest = asyncio.create_task(self._judge())
+        return await asyncio.shield(self._newest)
+
+    async def _judge(self) -> HealthVerdict:
+        gathering = await self._ask(lambda: self._source.gather_facts())
+        try:
+            gathered = await asyncio.wait_for(asyncio.wrap_future(gathering), 2 * ANSWER_S)
+        except TimeoutError:
+            raise Busy from None
+        return verdict_of(gathered)
 
 
-async def timed(member: Facts, answer: Awaitable[Facts]) -> NodeStatus:
-    """Return a member's status from its answer, which has its facts or an `error`."""
-    sent_us = _now_us()
-    facts = await answer
-    back_us = _now_us()
-    address = str(member["id"]), str(member["host"]), int(member["port"])
-    if "error" in facts:
-        return NodeStatus(*address, why=f"its HTTP port does not answer: {facts['error']}")
+def verdict_of(gathered: GatheredFacts) -> HealthVerdict:
+    """Judge the facts that a node has gathered."""
+    me = _status(gathered.own)
+    if me.loading:
+        return HealthVerdict(worst_first(judge_alone(me)), [])
+    peers = [_from_hearsay(each, me) if each.is_old else _status(each) for each in gathered.peers]
+    nodes = _by_id([me, *peers])
+    shards = None
+    if gathered.sharding is not None:
+        status = ShardingStatus.of({**gathered.sharding, b"token": b""})
+        by_shard: dict[str, Sequence[NodeStatus]] = {
+            each.name: _by_id([*map(_status, gathered.other_shards.get(each.name, ()))])
+            for each in status.shards
+        }
+        shards = AllShards(status, {**by_shard, status.shard: nodes})
+    return HealthVerdict(worst_first(judge(ClusterFacts(nodes, shards))), proxies_of(nodes))
+
+
+def _by_id(nodes: list[NodeStatus]) -> list[NodeStatus]:
+    return sorted(nodes, key=lambda node: node.id)
+
+
+def _status(answer: FactsOfNode) -> NodeStatus:
+    if not answer.facts:
+        return NodeStatus(answer.id, answer.host, answer.port, why=answer.why)
+    facts = json.loads(answer.facts)
     return NodeStatus(
-        *address, facts["info"], facts["members"], "", facts["config"],
-        (sent_us + back_us) // 2, (back_us - sent_us) // 2,
-    )  # fmt: skip
+        answer.id,
+        answer.host,
+        answer.port,
+        facts["info"],
+        facts["members"],
+        config=facts["config"],
+        received_us=(answer.asked_us + answer.answered_us) // 2,
+        uncertain_us=(answer.answered_us - answer.asked_us) // 2,
+    )
 
 
-def _now_us() -> int:
-    return time.time_ns() // 1000
+def _from_hearsay(peer: FactsOfNode, me: NodeStatus) -> NodeStatus:
+    """Return what this node knows of a connected member that is too old to be asked.
 
-
-async def judge(answers: Mapping[str, Awaitable[Facts]], stats: Facts) -> list[dict[str, Any]]:
-    """Return what is wrong, the worst first. `answers` has the facts of each member by id."""
-    nodes = await asyncio.gather(*(timed(member, answers[member["id"]]) for member in stats["nodes"]))
-    found = [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
-    if "shards" in stats:
-        status = ShardingStatus.of({**stats["shards"], b"token": b""})
-        found += shard_checks.judge(shard_checks.AllShards(status, {status.shard: nodes}))
-    wrong = sorted((each for each in found if each.level is not Level.FINE), key=lambda each: -each.level)
-    return [_plain(each) for each in wrong]
-
-
-def _plain(finding: Finding) -> dict[str, Any]:
-    return {**finding._asdict(), "level": finding.level.name.lower()}
+    Without this, a cluster whose leader is not upgraded yet would seem to have none.
+    """
+    info = {name: text for name, text in me.info.items() if name.startswith("shard_")}
+    info["ironkv_version"] = "an older version"
+    info["raft_role"] = "leader" if me.info["raft_leader"] == peer.id else "follower"
+    info["raft_leader"] = me.info["raft_leader"]
+    info["raft_term"] = me.info["raft_term"]
+    return replace(_status(peer), info=info, why="")

@@ -1,8 +1,8 @@
-"""Health checks, derived from the node's stats.
+"""Probes of one node, derived from the node's stats.
 
 Live: the process works. If not, restart it. A full disk or a missing majority does not count, because a
 restart repairs neither. Ready: the node can serve clients. Leading: the node is ready and is the leader.
-Healthy: the node is ready and needs no operator.
+Whether the cluster needs an operator is another question, which `node.http.findings` answers.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ SILENT_S: Final = 30.0
 
 _NO_LEADER: Final = "no leader is known: an election is under way or too few nodes are up"
 _RECOVERING: Final = "recovering: the disk was lost or is new, and the node has not caught up with the leader"
-_MEMORY_FULL: Final = "maxmemory is reached: commands that add data are refused"
 
 Checks = dict[str, str]
 """Result by check: an empty string if passed, otherwise the problem."""
@@ -55,21 +54,6 @@ def leadership(stats: Mapping[str, Any]) -> Checks:
     return {
         **readiness(stats),
         "role": "" if leads else f"the leader is {stats['raft']['leader'] or 'unknown'}",
-    }
-
-
-def health(stats: Mapping[str, Any]) -> Checks:
-    """Check whether the node needs an operator."""
-    snapshot = stats["snapshot"]
-    # A node connects to the others only when it has loaded its state.
-    away = [each["id"] for each in stats["nodes"] if not (each["online"] or stats["loading"])]
-    return {
-        **readiness(stats),
-        "disk": snapshot["lacking"] or "",
-        "memory": _MEMORY_FULL if stats["memory"]["full"] else "",
-        "snapshot": f"the last snapshot failed: {snapshot['error']}" if snapshot["error"] else "",
-        "replicas": snapshot["difference"],
-        "peers": f"unreachable: {', '.join(away)}" if away else "",
     }
 
 

@@ -30,6 +30,7 @@ class Collected(Collector):
 
     def collect(self) -> Iterator[Metric]:
         storage = _journal, _snapshots, _archives
+        yield from _health(self._stats)
         for part in (_node, _raft, _commands, _clients, _keyspace, *storage, _migration, _shards, _times):
             yield from part(self._stats)
 
@@ -80,6 +81,21 @@ def _buckets(seen: Sequence[Sequence[int]], unit: float, doublings: range) -> li
         buckets.append((str(maximum / unit), float(so_far)))
     buckets.append(("+Inf", float(seen[-1][1] if seen else 0)))
     return buckets
+
+
+def _health(stats: Stats) -> Iterator[Metric]:
+    yield _gauge(
+        "health", "State of the whole cluster: 0 if healthy, 1 with warnings, 2 with errors.", stats["health"]
+    )
+    labels = ["level", "subject", "shard", "node"]
+    findings = GaugeMetricFamily(
+        "ironkv_findings",
+        "Findings of `ironkv doctor` for the whole cluster, as this node sees it.",
+        labels=labels,
+    )
+    for each in stats["findings"]:
+        findings.add_metric([each[label] for label in labels], float(each["count"]))
+    yield findings
 
 
 def _node(stats: Stats) -> Iterator[Metric]:

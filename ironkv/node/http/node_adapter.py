@@ -17,13 +17,13 @@ from ironkv.errors import ReplyError
 from ironkv.features.audit.audit import result_of
 from ironkv.features.cluster import raft
 from ironkv.node.http import health
-from ironkv.node.http.findings import facts_of
 from ironkv.node.http.key_survey import KeySurvey
 from ironkv.node.http.node_stats import collect_stats
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.slots import slot_of
 
 if TYPE_CHECKING:
+    from ironkv.features.health.exchange import GatheredFacts
     from ironkv.node.http.server import HttpServer
     from ironkv.node.node import Node
 
@@ -82,8 +82,11 @@ class NodeAdapter:
     def data_dir(self) -> Path:
         return Path(self._node.settings.node.data_dir)
 
-    def facts(self) -> dict[str, Any]:
-        return facts_of(self._node)
+    def gather_facts(self) -> Future[GatheredFacts]:
+        future: Future[GatheredFacts] = Future()
+        future.set_running_or_notify_cancel()  # so that the HTTP thread cannot cancel it
+        self._node.features.facts.gather(future.set_result)
+        return future
 
     def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
         future: Future[tuple[bytes, int]] = Future()
@@ -122,7 +125,7 @@ class NodeAdapter:
         now = collect_stats(node)
         return {
             **now,
-            "failing": health.failures(health.health(now)),
+            "failing": health.failures(health.readiness(now)),
             "databases": 1 if node.settings.redirects else 16,
             "slow": slow,
             "biggest": [{"bytes": size, "db": db, "key": key} for size, db, key in survey.biggest()],

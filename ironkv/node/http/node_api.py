@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from ironkv.features.health.exchange import GatheredFacts
 
 T = TypeVar("T")
 
@@ -34,8 +37,8 @@ class NodeApi(Protocol):
     def data_dir(self) -> Path:
         """Data directory of the node. Any thread may read it."""
 
-    def facts(self) -> dict[str, Any]:
-        """Return the facts for `findings`. Call this on the node's loop, as well as `run_command`."""
+    def gather_facts(self) -> Future[GatheredFacts]:
+        """Ask all nodes for their facts. Call this on the node's loop, as well as `run_command`."""
 
     def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
         """Run a command without restrictions, with `client` as the client's address.

@@ -18,6 +18,7 @@ from aiohttp.typedefs import Handler, Middleware
 from ironkv.node.http import health, metrics
 from ironkv.node.http.auth import auth_middleware
 from ironkv.node.http.console import Console
+from ironkv.node.http.findings import Findings
 from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
@@ -75,7 +76,8 @@ class HttpServer:
         self._context = context
         self._port: Port | None = None
         self._peers = PeerClient(settings.tokens, None if context is None else authority)
-        self._console = Console(settings, source, self._ask, self._peers)
+        self._findings = Findings(source, self._ask)
+        self._console = Console(settings, source, self._ask, self._peers, self._findings)
         self._stats: dict[str, Any] = {}
         self._taken_at = 0.0
         self._taking: asyncio.Task[dict[str, Any]] | None = None
@@ -219,7 +221,9 @@ class HttpServer:
     # -- answers
 
     async def _metrics(self, request: web.Request) -> web.Response:
-        body, content_type = metrics.render(await self._current(), request.headers.get("Accept", ""))
+        verdict = await self._findings.current()
+        stats = {**await self._current(), **verdict.for_metrics()}
+        body, content_type = metrics.render(stats, request.headers.get("Accept", ""))
         return web.Response(body=body, headers={"Content-Type": content_type})
 
     async def _livez(self, request: web.Request) -> web.Response:
@@ -233,17 +237,15 @@ class HttpServer:
 
     async def _health(self, request: web.Request) -> web.Response:
         """Reply in the format of etcd: `{"health": "true", "reason": ""}`."""
-        failed = health.failures(health.health(await self._current()))
+        failed = (await self._findings.current()).errors()
         reason = "; ".join(failed.values())
         answer = {"health": "false" if failed else "true", "reason": reason}
         return web.json_response(answer, status=503 if failed else 200)
 
     async def _status(self, request: web.Request) -> web.Response:
+        verdict = await self._findings.current()
         stats = await self._current()
-        checks = {
-            "ready": health.failures(health.readiness(stats)),
-            "health": health.failures(health.health(stats)),
-        }
+        checks = {"ready": health.failures(health.readiness(stats)), "health": verdict.errors()}
         return web.json_response({**stats, "failing": checks})
 
 

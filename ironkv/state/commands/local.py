@@ -391,7 +391,9 @@ declare("LASTSAVE", 1, "loading stale fast @admin @dangerous +describes_node +ha
 _OF_SENDERS: Final = (
     "noscript loading stale fast no_auth allow_busy skip_monitor skip_slowlog +not_queued +of_proxy"
 )
-declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless +direct_only +always_admitted", secrets_from=2)
+declare(
+    "IRONKV|LEADER", -2, f"{_OF_SENDERS} +is_poll +harmless +direct_only +always_admitted", secrets_from=2
+)
 declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
 declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
 declare(

@@ -73,6 +73,8 @@ class Traits:
     """LOCAL: whether IRONKV RESTORE accepts it, although it changes neither settings nor subscriptions."""
     of_proxy: bool = False
     """LOCAL: whether the proxy sends it by itself, so that it does not use up the rate limits of clients."""
+    is_poll: bool = False
+    """LOCAL: whether the proxy sends it all the time, so that the statistics of commands leave it out."""
     not_repeated: bool = False
     """LOCAL: whether the proxy must not send it to the next leader if its reply is lost."""
     direct_only: bool = False

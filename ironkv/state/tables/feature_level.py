@@ -49,6 +49,8 @@ MOVES_IN_PIECES: Final = 4
 """Level from which a shard takes a large value in pieces (`state.machine.shards.pieces`)."""
 RESTARTED_MOVES: Final = 4
 """Level from which the first shard restarts a move that has failed after its freeze."""
+FACTS: Final = 4
+"""Level from which nodes ask each other for the facts that show their health."""
 FAIR_SESSIONS: Final = 4
 """Level from which the user that holds most sessions or kept replies loses first (`tables.sessions`)."""
 SLOW_CLOCK: Final = 4

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.node.http.auth import TABS
-from ironkv.testing import Cluster, Node
+from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
 from tests.node.http.conftest import TOKEN, get, post, settled
 
@@ -59,7 +59,7 @@ def test_nodes_ask_each_other_at_their_own_addresses(tmp_path: Path) -> None:
             "node3": "node3",
         }
         assert post(cluster.followers()[0], "/api/command", line="SET a 1").json["reply"] == "OK"
-        assert "HTTP port does not answer" not in get(cluster.nodes[0], "/api/findings", TOKEN).text
+        wait_for(lambda: get(cluster.nodes[0], "/health", TOKEN).status == 200, "all nodes give their facts")
     finally:
         cluster.close()
 

@@ -89,9 +89,8 @@ def test_node_at_maxmemory_is_not_healthy(watched: Cluster) -> None:
         client.call("CONFIG", "SET", "maxmemory", "1mb")
         try:
             wait_for(lambda: stats(node)["ironkv_writes_refused",] == 1, "it is told")
-            assert get(node, "/health").json == {
-                "health": "false", "reason": "maxmemory is reached: commands that add data are refused"
-            }  # fmt: skip
+            reason = f"{node.id} refuses commands that add data: maxmemory is reached"
+            wait_for(lambda: reason in get(node, "/health").json["reason"], "it is unhealthy")
             assert get(node, "/readyz").status == 200
             assert b"ironkv_writes_refused:maxmemory is reached" in client.call("INFO", "persistence")  # type: ignore[operator]
         finally:
@@ -177,7 +176,8 @@ def test_without_a_majority_a_node_is_live_but_not_ready(tmp_path: Path) -> None
         assert get(node, "/livez")[:2] == (200, "ok")
         health = get(node, "/health", TOKEN)
         assert health.status == 503
-        assert "unreachable: node2, node3" in health.json["reason"]
+        assert "node2 is down" in health.json["reason"]
+        assert "ironkv recover" not in health.text, "advice names directories and commands"
         # All paths need the token, except the probes /livez, /readyz and /leader.
         for path in ("/metrics", "/status", "/health"):
             assert get(node, path).status == 401

@@ -254,12 +254,12 @@ def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -
     leader.kill()
     page.find(f"[data-node={leader.id}][data-role=unreachable]")
     now = cluster.wait_for_leader(other_than=leader)
-    page.find("#verdict", "1 of 3 nodes unreachable")
+    page.find("#verdict", "Needs attention")
     page.find("#timeline > :last-child", f"{now.id} · term")
     page.find("#findings", f"{leader.id} is down since")
     (text,) = page.texts("#findings")
     assert re.search(
-        r"is down since [\d :-]+\d\d:\d\d.*\. If one more fails, writes stop\. Start it with: ", text
+        r"is down since [\d :-]+\d\d:\d\d.*\. If one more fails, writes stop\. Start it with ", text
     )
     assert f"start {leader.id} now" in page.texts("#findings code")
     page.emulate(1280, 800)

@@ -39,7 +39,7 @@ def test_every_metric_of_dashboard_and_alerts_exists(watched: Cluster) -> None:
 def test_every_alert_is_documented() -> None:
     alerts = re.findall(r"alert: (\w+)", RULES.read_text())
     text = MONITORING.read_text()
-    assert len(alerts) == len(set(alerts)) >= 10
+    assert len(alerts) == len(set(alerts)) >= 4
     for alert in alerts:
         assert f"`{alert}`" in text, alert
 

@@ -1,35 +1,47 @@
-// What is wrong with the cluster, in words: the findings of the doctor.
+// What is wrong with the cluster, in words: the findings of the doctor. The proxies arrive with them.
 
 import { ask } from "/console/api.js";
-import { byId, icon, make, update } from "/console/dom.js";
-import { counted, moment } from "/console/format.js";
+import { sentence } from "/console/dialog.js";
+import { byId, fill, icon, make, update } from "/console/dom.js";
+import { count, counted, duration, moment } from "/console/format.js";
 
 const EVERY_MS = 2000;
-const COMMAND = "Start it with: ";
-let found = null;
+const TIMEOUT_MS = 10000;
+const PROXY_KINDS = { up: "good", silent: "warn", "no leader": "bad" };
+let verdict = null;
 
-export const troubles = () => found?.filter((each) => each.level === "trouble").length ?? 0;
+// Return the worst level: "ok", "advice", "warning" or "error"; null while it is not known.
+export const level = () => verdict?.level ?? null;
 
-function words({ text, since }) {
-  const [before, command] = text.replace("{since}", since ? moment(since) : "").split(COMMAND);
-  return make("span", {}, before, command === undefined ? null : [COMMAND, make("code", {}, command)]);
+// Commands are between backticks.
+function words({ text, since, shard }) {
+  const parts = text.replace("{since}", since ? moment(since) : "").split("`");
+  return make("span", {}, shard ? `${shard}: ` : null, parts.map((part, index) => (index % 2 ? make("code", {}, part) : part)));
 }
 
 export function drawFindings() {
-  if (found === null) return update(byId("findings"), make("p", { class: "note" }, "Checking the cluster …"));
-  const severe = found.filter((each) => each.level === "trouble");
-  const rest = found.filter((each) => each.level !== "trouble");
-  const warnings = rest.length > 0 && make("details", { class: "note warn" },
-    make("summary", {}, icon("warning"), make("strong", {}, counted(rest.length, "warning")), words(rest[0]), icon("next")),
-    make("ul", {}, rest.map((each) => make("li", {}, words(each)))));
+  if (verdict === null) return update(byId("findings"), make("p", { class: "note" }, "Checking the cluster …"));
+  const [errors, warnings, advice] = ["error", "warning", "advice"].map((name) => verdict.findings.filter((each) => each.level === name));
   return update(byId("findings"),
-    severe.length > 0 && make("ul", { class: "note bad" }, severe.map((each) => make("li", {}, icon("warning"), words(each)))), warnings,
-    !found.length && make("p", { class: "note good" }, icon("ok"), "No problems found"));
+    errors.length > 0 && make("ul", { class: "note bad" }, errors.map((each) => make("li", {}, icon("warning"), words(each)))),
+    warnings.length > 0 && make("details", { class: "note warn" },
+      make("summary", {}, icon("warning"), make("strong", {}, counted(warnings.length, "warning")), words(warnings[0]), icon("next")),
+      make("ul", {}, warnings.map((each) => make("li", {}, words(each))))),
+    !errors.length && !warnings.length && make("p", { class: "note good" }, icon("ok"), "No problems found"),
+    advice.length > 0 && make("ul", { class: "note" }, advice.map((each) => make("li", {}, make("strong", {}, "Advice"), words(each)))));
+}
+
+export function drawProxies() {
+  const proxies = verdict?.proxies ?? [];
+  byId("proxies").hidden = !proxies.length;
+  fill(byId("proxy-list"), [["Proxy"], ["State"], ["From"], ["Version"], ["Clients", "number"], ["Uptime", "number"], ["", "rest"]],
+    proxies.map(({ name, state, ip, version, clients, uptime_s: uptime }) => [
+      make("b", {}, name), make("span", { class: `pill ${PROXY_KINDS[state]}` }, sentence(state)), ip, version, count(clients), duration(uptime), ""]));
 }
 
 export async function watchFindings(redraw) {
-  // The main loop shows that this node does not answer.
-  found = await ask("/api/findings").catch(() => found);
+  // An old verdict must not stay green. The main loop shows that this node does not answer.
+  verdict = await ask("/api/findings", { wait: TIMEOUT_MS }).catch(() => null);
   setTimeout(watchFindings, document.hidden ? 5 * EVERY_MS : EVERY_MS, redraw);
   redraw();
 }

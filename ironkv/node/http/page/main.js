@@ -7,8 +7,8 @@ import * as cluster from "/console/cluster.js";
 import * as commands from "/console/commands.js";
 import { sentence } from "/console/dialog.js";
 import { byId, make, update } from "/console/dom.js";
-import { troubles, watchFindings } from "/console/findings.js";
-import { clock, counted } from "/console/format.js";
+import { level, watchFindings } from "/console/findings.js";
+import { clock } from "/console/format.js";
 import * as keys from "/console/keys.js";
 import * as overview from "/console/overview.js";
 import { learnShards } from "/console/shards.js";
@@ -45,12 +45,12 @@ function verdict(kind, text) {
   update(byId("verdict"), text);
 }
 
-function drawVerdict({ nodes, leader }) {
-  const away = nodes.filter((node) => !node.told).length;
-  const failing = nodes.some((node) => node.told && Object.keys(node.told.failing).length);
+// Only the findings can make the verdict green, so that it agrees with the doctor and the alerts.
+function drawVerdict({ leader }) {
   if (!leader) verdict("bad", "No leader");
-  else if (away) verdict("warn", `${away} of ${counted(nodes.length, "node")} unreachable`);
-  else if (failing || troubles()) verdict("warn", "Needs attention");
+  else if (level() === null) verdict("", "Checking …");
+  else if (level() === "error") verdict("bad", "Needs attention");
+  else if (level() === "warning") verdict("warn", "Has warnings");
   else verdict("good", `Healthy, ${leader} leads`);
 }
 

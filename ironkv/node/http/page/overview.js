@@ -5,7 +5,7 @@ import { drawArchives } from "/console/archive.js";
 import { drawCharts, periodOf, reigns } from "/console/charts.js";
 import { sentence } from "/console/dialog.js";
 import { byId, dot, figures, make, update } from "/console/dom.js";
-import { drawFindings } from "/console/findings.js";
+import { drawFindings, drawProxies } from "/console/findings.js";
 import { count, duration, moment, short, size } from "/console/format.js";
 import { drawMigration } from "/console/migration.js";
 
@@ -17,8 +17,7 @@ const brief = (number) => (number < 100_000 ? count(number) : short(number));
 
 function card(node, me) {
   const { told } = node;
-  // Unreachable peers have cards of their own.
-  const reasons = told ? Object.entries(told.failing).filter(([check]) => check !== "peers").map(([, reason]) => reason) : [node.why];
+  const reasons = told ? Object.values(told.failing) : [node.why];
   return make("article", { class: "card node", "data-node": node.id, "data-role": node.role },
     make("h2", {}, dot(node.colour),
       node.id === me ? make("span", { title: "This node serves the page" }, node.id) : make("a", { href: consoleOf(node), title: `Open the console of ${node.id}` }, node.id),
@@ -52,6 +51,7 @@ export function draw(state) {
   drawMigration(state.nodes);
   drawArchives(state.nodes);
   update(byId("nodes"), state.nodes.map((node) => card(node, state.mine.id)));
+  drawProxies();
   drawTimeline(state);
   drawCharts(state, "rates", "commits", "memory", "failures");
 }

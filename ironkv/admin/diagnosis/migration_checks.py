@@ -1,0 +1,60 @@
+"""Checks of a migration from Redis (`ironkv migrate`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.system.units import duration
+
+LAG_S: Final = 60
+"""Seconds by which the cluster may be behind a source that it follows."""
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    node = leader_of(nodes) or max(nodes, key=lambda each: each.number("raft_applied_index"), default=None)
+    if node is None:
+        return
+    info = node.info
+    state = info.get("migration_state", "none")
+    source = info.get("migration_source")
+    lag_s = float(info.get("migration_lag_seconds", 0))
+    if state == "none":
+        return
+    if state == "stopped":
+        yield trouble(
+            "migration",
+            f"the migration from {source} has stopped: {info.get('migration_error')}. Remove the cause, end "
+            "the migration with `ironkv migrate --abort`, and begin again",
+        )
+    elif info.get("migration_source_lost") == "1":
+        why = f" ({reason})" if (reason := info.get("migration_trouble")) else ""
+        yield trouble(
+            "migration",
+            f"the migration has been without its source {source} for "
+            f"{duration(node.number('migration_without_source_seconds'))}{why}, so the cluster's data is "
+            "stale. Bring the source back, or give its new address to `ironkv migrate`",
+        )
+    elif state == "following" and lag_s > LAG_S:
+        yield warning(
+            "migration",
+            f"the cluster is {duration(lag_s)} behind its source {source}. Do not switch until it has caught "
+            "up. If this figure grows, the source gets more writes than the cluster can take",
+        )
+    else:
+        yield fine("migration", f"{state}, from {source}")
+    yield from _sentinels(node)
+
+
+def _sentinels(node: NodeStatus) -> Iterator[Finding]:
+    agreeing = node.number("migration_sentinels_agreeing")
+    count = len(node.info.get("migration_sentinels", "").split(","))
+    if 0 <= agreeing <= count // 2:
+        why = f" ({reason})" if (reason := node.info.get("migration_sentinel_trouble")) else ""
+        yield warning(
+            "migration",
+            f"only {agreeing} of {count} Sentinels name the primary that the cluster follows{why}, so the "
+            "cluster may miss a failover of the source. Check that the Sentinels run and can be reached",
+        )

@@ -1,0 +1,254 @@
+"""Checks of each running node: what keeps it from serving, or soon will."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fields
+from ironkv.system.progress import progress_of
+from ironkv.system.units import duration, size
+
+NEAR: Final = 0.9
+"""Share of `maxclients` or `maxmemory` from which the limit is near."""
+JOURNAL_FULL: Final = 0.8
+STUCK_S: Final = 5
+"""Seconds after which an entry that is still not applied means that writes have stalled."""
+BEHIND_S: Final = 10
+"""Seconds by which a follower may be behind the leader."""
+STANDBY_LAG_S: Final = 30.0
+SLOW_COMMIT_US: Final = 250_000
+COMMITS_MIN: Final = 100
+"""Minimum number of commits for a meaningful percentile."""
+STARTS_MAX: Final = 4
+"""Recent starts of one node that maintenance can explain."""
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for node in nodes:
+        if node.loading:
+            checks = [_loading]
+        else:
+            checks = [
+                _membership, _replicas, _writes, _maxmemory, _storage, _progress, _followers, _standby,
+                _held_clients, _clients, _obstacles, _starts,
+            ]  # fmt: skip
+        for check in checks:
+            for finding in check(node):
+                yield finding if finding.node else finding.about(node.id)
+    if (count := refused_scripts(nodes)) > 0:
+        yield warning(
+            "scripts",
+            f"the nodes refuse scripts that ended a node: {count}. IRONKV REFUSED-SCRIPTS shows when and "
+            "how. Find the client that sends them. IRONKV ALLOW-SCRIPT allows a script again",
+        )
+
+
+def refused_scripts(nodes: Sequence[NodeStatus]) -> int:
+    """Return how many scripts the cluster refuses because they ended a node."""
+    return max([0, *(node.number("ironkv_refused_scripts") for node in nodes)])
+
+
+def _difference(node: NodeStatus) -> str:
+    """Return what a node says about a difference between replicas; empty if it knows none."""
+    text = node.info.get("ironkv_replica_difference", "no")
+    return "" if text == "no" else text
+
+
+def _loading(node: NodeStatus) -> Iterator[Finding]:
+    yield trouble("state", f"{node.id}: {_difference(node) or progress_of(node.info)}")
+
+
+def _membership(node: NodeStatus) -> Iterator[Finding]:
+    if node.info.get("raft_member") == "0":
+        yield trouble(
+            "state",
+            f"{node.id} is not a member of the cluster, and serves no keys. Stop it if it was removed. "
+            "Otherwise add it with `ironkv members add`",
+        )
+    elif node.info.get("raft_fresh") == "1":
+        yield trouble(
+            "state", f"{node.id} is recovering: its disk is new or was lost, and it has not caught up yet"
+        )
+    if node.info.get("shard_unjoined") == "1":
+        yield trouble(
+            "state",
+            f"{node.id} serves no keys until it is a shard: add it if it is new, restore it if it has lost "
+            "its disks",
+        )
+
+
+def _replicas(node: NodeStatus) -> Iterator[Finding]:
+    guide = "See docs/guides/repair.md#replicas-that-differ"
+    if difference := _difference(node):
+        yield trouble("replicas", f"{node.id}: {difference}. {guide}")
+    elif node.number("recent_replica_differences") > 0:
+        yield trouble("replicas", f"{node.id} has found replicas with different data {RECENTLY}. {guide}")
+
+
+def _writes(node: NodeStatus) -> Iterator[Finding]:
+    reason = node.info.get("ironkv_writes_refused", "no")
+    if reason != "no":
+        advice = "Free space on its disk, or raise disk.quota"
+        if "maxmemory" in reason:
+            advice = "Delete keys, or raise maxmemory on all nodes"
+        yield trouble("writes", f"{node.id} refuses commands that add data: {reason}. {advice}")
+    elif node.info.get("aof_last_write_status") == "err":
+        yield trouble("writes", f"{node.id}: a write waits for disk space. Free space on its disk")
+    elif (count := node.number("recent_refused_writes")) > 0:
+        yield warning(
+            "writes",
+            f"{node.id} has refused commands with OOM or MISCONF {RECENTLY}: {count:,}. Check maxmemory, "
+            "and the memory and the disk of its machine",
+        )
+
+
+def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
+    """Check the limit on followers, too: it has no effect there until the next election."""
+    limit = node.number("maxmemory")
+    if limit <= 0:
+        return
+    used = node.number("used_memory") - max(node.number("mem_not_counted_for_evict"), 0)
+    empty = node.number("used_memory_startup")
+    if not node.keys:
+        empty = max(empty, used)
+    evicts = node.info.get("maxmemory_policy") != "noeviction"
+    evicts |= bool(node.config.get("limits.maxmemory_policy_by_db"))
+    if limit <= empty:
+        yield trouble(
+            "memory",
+            f"{node.id} has a maxmemory of {size(limit)}, but needs {size(empty)} without any key, so it "
+            "can store nothing while it leads. Add that much to maxmemory with CONFIG SET, and in its "
+            "settings",
+        )
+    elif used > NEAR * limit and not evicts and node.info.get("ironkv_writes_refused", "no") == "no":
+        yield warning(
+            "memory",
+            f"{node.id} uses {size(used)}, and as leader refuses writes from {size(limit)} on. Delete keys, "
+            "or raise maxmemory on all nodes",
+        )
+
+
+def _storage(node: NodeStatus) -> Iterator[Finding]:
+    if node.info.get("host_data_dir_exists") == "0":
+        yield trouble(
+            "disk",
+            f"the data directory of {node.id} was deleted or moved while the node runs, so a restart loses "
+            "its data. Put the directory back. If it is gone, run `ironkv backup FILE`, and then restart "
+            "the node: it copies the data from the other nodes, and a single node needs that backup",
+        )
+    if node.info.get("rdb_last_bgsave_status") == "err":
+        yield trouble(
+            "snapshots",
+            f"{node.id}: the last snapshot failed, so its journal keeps growing. Its log says why. BGSAVE "
+            "tries again",
+        )
+    used = node.number("aof_current_size") - max(node.number("ironkv_journal_bytes_free"), 0)
+    limit = node.number("ironkv_journal_bytes_mapped")
+    if 0 < JOURNAL_FULL * limit < used:
+        yield warning(
+            "journal",
+            f"the journal of {node.id} has {size(used)} of at most {size(limit)}. Raise journal.map_size, "
+            "or lower snapshot.after_journal_bytes",
+        )
+
+
+def _progress(node: NodeStatus) -> Iterator[Finding]:
+    if node.role != LEADER:
+        return
+    if (waited_s := node.number("raft_unapplied_seconds")) >= STUCK_S:
+        yield trouble(
+            "writes",
+            f"writes have waited at {node.id} for {duration(waited_s)}. Check the disks of all nodes",
+        )
+    slowest_us = node.number("recent_commit_p99_usec")
+    if slowest_us > SLOW_COMMIT_US and node.number("recent_commits") >= COMMITS_MIN:
+        yield warning(
+            "commits",
+            f"1 % of the writes at {node.id} took {slowest_us / 1000:,.0f} ms or more {RECENTLY}. If the "
+            "disks are fast, check the network between the nodes",
+        )
+
+
+def _followers(node: NodeStatus) -> Iterator[Finding]:
+    """Find followers that answer the leader, but do not store what it sends."""
+    behind = fields(node.info.get("raft_behind_seconds", ""))
+    for member in node.members:
+        name = member["id"]
+        behind_s = int(behind.get(name, 0))
+        if behind_s < BEHIND_S or not member["online"] or member.get("vote") == "standby":
+            continue
+        report = warning if member.get("vote") == "learner" else trouble
+        yield report(
+            "followers",
+            f"{name} lacks the writes of the last {duration(behind_s)}, and counts for no majority until it "
+            "has caught up. If this figure grows, check its disk, its processor and its network",
+        ).about(name)
+
+
+def _standby(node: NodeStatus) -> Iterator[Finding]:
+    lag_s = node.number("raft_standby_lag_ms") / 1000
+    if lag_s > STANDBY_LAG_S:
+        yield warning(
+            "standby",
+            f"{node.id} may lack the writes of the last {lag_s:,.0f} s. Check its link to the leader",
+        )
+    elif lag_s >= 0:
+        yield fine("standby", f"{node.id} is at most {lag_s:.1f} s behind")
+
+
+def _held_clients(node: NodeStatus) -> Iterator[Finding]:
+    if (ran_ms := node.number("busy_script_milliseconds")) >= 0:
+        yield trouble(
+            "scripts",
+            f"{node.id} has run one script for {duration(ran_ms / 1000)}, and its clients get BUSY. Send it "
+            "SCRIPT KILL or FUNCTION KILL. If the script has written, use `RAFT TRANSFER id FORCE`, or "
+            "restart the node: nothing of the script takes effect",
+        )
+    if (left_ms := node.number("paused_all_milliseconds")) > 0:
+        yield trouble(
+            "clients", f"CLIENT PAUSE holds all requests at {node.id} for another {duration(left_ms / 1000)}"
+        )
+    elif (left_ms := node.number("paused_writes_milliseconds")) > 0:
+        yield trouble(
+            "clients",
+            f"CLIENT PAUSE holds the writes at {node.id} for another {duration(left_ms / 1000)}. Send it "
+            "CLIENT UNPAUSE",
+        )
+
+
+def _clients(node: NodeStatus) -> Iterator[Finding]:
+    connected = node.number("connected_clients")
+    maximum = node.number("maxclients")
+    advice = "Look for a leaking connection pool, or raise maxclients"
+    if 0 < maximum <= connected:
+        yield trouble("clients", f"{node.id} has all its {maximum:,} clients, and rejects more. {advice}")
+    elif maximum > 0 and connected > NEAR * maximum:
+        yield warning(
+            "clients",
+            f"{node.id} has {connected:,} of {maximum:,} clients and will soon reject new ones. {advice}",
+        )
+    elif (count := node.number("recent_rejected_connections")) > 0:
+        yield warning(
+            "clients",
+            f"{node.id} has rejected connections {RECENTLY}: {count:,}. The cause is maxclients or "
+            "protected-mode",
+        )
+
+
+def _obstacles(node: NodeStatus) -> Iterator[Finding]:
+    if failed := node.info.get("ironkv_obstacles"):
+        advice = "Please report the traceback in its log"
+        if "MemoryError" in failed:
+            advice = "Give the node more memory, or lower maxmemory"
+        yield warning("state", f"{node.id} runs, but some work failed in the last minute: {failed}. {advice}")
+
+
+def _starts(node: NodeStatus) -> Iterator[Finding]:
+    if (count := node.number("recent_starts")) > STARTS_MAX:
+        yield warning(
+            "restarts",
+            f"{node.id} has started {count} times {RECENTLY}. Its log says why it stopped. If the log just "
+            "ends, the node was killed, for example for lack of memory",
+        )

@@ -1,0 +1,106 @@
+"""Checks of the proxies, from what they have reported to the nodes (`features.health.proxies`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
+from ironkv.system.units import duration
+
+SILENT_S: Final = 3.0
+"""Seconds without a poll at any node after which a proxy counts as gone. It polls ten times a second."""
+LEADERLESS_S: Final = 3.0
+"""Seconds for which a proxy may lack a leader that the nodes have."""
+NEAR: Final = 0.9
+
+
+class ProxyStatus(NamedTuple):
+    """State of one proxy process, from its newest report."""
+
+    name: str
+    """Host name of the proxy's machine, with its port or its Unix socket."""
+    ip: str
+    """Address from which the proxy connects to the nodes."""
+    version: str
+    clients: int
+    maxclients: int
+    uptime_s: int
+    leaderless_s: float
+    """Seconds since a leader last answered the proxy."""
+    silent_s: float
+    """Seconds since any node last heard from the proxy."""
+
+    @property
+    def state(self) -> str:
+        """`up`, `silent` or `no leader`."""
+        if self.silent_s >= SILENT_S:
+            return "silent"
+        return "no leader" if self.leaderless_s >= LEADERLESS_S else "up"
+
+
+def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
+    """Return the proxies by name, without those that were stopped on purpose or have been restarted."""
+    reports = [
+        fields(text)
+        for node in nodes
+        for name, text in node.info.items()
+        if name.removeprefix("proxy").isdigit()
+    ]
+    # A node that was cut off when a proxy stopped has only its earlier reports.
+    stopped = {each["id"] for each in reports if each["stopping"] == "1"}
+    newest: dict[str, ProxyStatus] = {}
+    for each in sorted(reports, key=lambda each: -float(each["silent_seconds"])):
+        newest[each["id"]] = ProxyStatus(
+            each["name"],
+            each["ip"],
+            each["version"],
+            int(each["clients"]),
+            int(each["maxclients"]),
+            int(each["uptime"]),
+            float(each["leaderless"]),
+            float(each["silent_seconds"]),
+        )
+
+    def has_successor(proxy: ProxyStatus) -> bool:
+        later = (each for each in newest.values() if each.silent_s < proxy.silent_s)
+        return proxy.state == "silent" and any(each.name == proxy.name for each in later)
+
+    return sorted(each for id_, each in newest.items() if id_ not in stopped and not has_successor(each))
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    leader = leader_of(nodes)
+    versions = {node.info.get("ironkv_version") for node in nodes}
+    for proxy in proxies_of(nodes):
+        name = proxy.name
+        if proxy.state == "silent":
+            yield warning(
+                "proxies",
+                f"the proxy {name} ({proxy.ip}) has been silent for {duration(proxy.silent_s)}: it was "
+                "killed, hangs, or is cut off. Start it again. The nodes forget it after ten minutes",
+            )
+        elif proxy.state == "no leader" and leader is not None:
+            yield trouble(
+                "proxies",
+                f"the proxy {name} ({proxy.ip}) has not reached the leader for "
+                f"{duration(proxy.leaderless_s)}, so its clients are not served. Its log says why. It must "
+                f"reach {leader.id} at {leader.host}:{leader.port}",
+            )
+        elif proxy.clients > NEAR * proxy.maxclients:
+            report = trouble if proxy.clients >= proxy.maxclients else warning
+            yield report(
+                "proxies",
+                f"the proxy {name} has {proxy.clients:,} of {proxy.maxclients:,} clients, and rejects any "
+                "beyond that. Look for a leaking connection pool, or raise its --maxclients",
+            )
+        elif proxy.version not in versions:
+            yield warning(
+                "proxies",
+                f"the proxy {name} has version {proxy.version}, which no node has. This is normal only "
+                "during an upgrade: finish it",
+            )
+        else:
+            clients = "1 client" if proxy.clients == 1 else f"{proxy.clients:,} clients"
+            yield fine("proxies", f"{name} has version {proxy.version} and {clients}")

@@ -1,0 +1,78 @@
+"""Checks of settings that differ between nodes or between shards.
+
+Every parameter of CONFIG GET is compared, unless it is listed here. So a new setting cannot be forgotten: if
+it may differ, the first cluster that uses it says so.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from fnmatch import fnmatchcase
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+from ironkv.admin.diagnosis.findings import Finding, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus, by_value
+from ironkv.config.parameters import ALIASES
+from ironkv.system.units import size
+
+if TYPE_CHECKING:
+    from ironkv.admin.diagnosis.shard_checks import AllShards
+
+OF_ONE_NODE: Final = (
+    # Addresses, files and the role of the node.
+    "bind", "port", "tls-port", "unixsocket*", "dir", "*file", "node.*", "http.*", "raft.priority",
+    "cluster.name", "cluster.port", "cluster.join", "cluster.standby", "*announce*",
+    # Tuning and records that no client notices.
+    "disk.*", "journal.*", "snapshot.*", "audit.*", "log*", "slowlog-*", "commandlog-*", "acllog-*",
+    "latency-*", "raft.heartbeat_ms", "tcp-keepalive",
+    # These have checks of their own, or follow from another setting. Secrets must not be shown.
+    "raft.election_timeout_ms", "cluster.secret", "cluster.allow_insecure", "requirepass", "cluster-enabled",
+    "databases",
+)  # fmt: skip
+"""Patterns of the parameters that are not compared."""
+OF_ONE_SHARD: Final = ("maxmemory", "cluster.*", "server.on_follower_write")
+"""Patterns of further parameters that are not compared between shards."""
+
+USUAL_RESULT: Final = "Clients are served differently, depending on the node and on the leader"
+RESULTS: Final = {
+    "cluster.compare_every_s": "Replicas cannot compare their data",
+    "maxmemory": "The leader's value applies, so a new leader may reject writes",
+    "maxmemory-policy": "The leader's value applies",
+}
+"""What follows from a difference, if that is not `USUAL_RESULT`."""
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for name, shown in _differences({node.id: node for node in nodes}, OF_ONE_NODE):
+        result = RESULTS.get(name, USUAL_RESULT)
+        yield warning("settings", f"{name} differs: {shown}. {result}. Set the same value on all nodes")
+
+
+def judge_shards(cluster: AllShards) -> Iterator[Finding]:
+    """Compare the leaders of the shards. `judge` compares each of them with its followers."""
+    for name, shown in _differences(cluster.leaders, OF_ONE_NODE + OF_ONE_SHARD):
+        yield warning(
+            "settings",
+            f"{name} differs between the shards: {shown}. Clients are served differently, depending on the "
+            "key. Set the same value on all nodes",
+        )
+
+
+def _differences(nodes: Mapping[str, NodeStatus], skipped: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    """Yield each parameter that differs, with its values. A node of an older version may lack some."""
+    for name in sorted({name for node in nodes.values() for name in node.config}):
+        values = {label: node.config[name] for label, node in nodes.items() if name in node.config}
+        if len({*values.values()}) > 1 and _is_compared(name, skipped):
+            yield name, by_value({label: _shown(name, value) for label, value in values.items()})
+
+
+@cache
+def _is_compared(name: str, skipped: tuple[str, ...]) -> bool:
+    return name not in ALIASES and not any(fnmatchcase(name, pattern) for pattern in skipped)
+
+
+def _shown(name: str, value: str) -> str:
+    if name == "maxmemory":
+        return "none" if value == "0" else size(int(value))
+    return value or '""'

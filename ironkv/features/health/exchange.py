@@ -1,0 +1,221 @@
+"""Exchange of facts: a node asks all nodes of all shards for their INFO fields, settings and members.
+
+The doctor asks each node at its client port. A node cannot do that, because it has no password, and the HTTP
+ports are usually closed to other machines. So the questions travel on the cluster ports. They are sent only
+when the HTTP port needs a verdict, and no decision of the cluster depends on the answers.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+from ironkv.features.admin.info import SECTIONS, Info
+from ironkv.features.cluster.status import raft_status
+from ironkv.features.shards.messages import FactsReply, FactsRequest
+from ironkv.replication import messages
+from ironkv.replication.messages import Message
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.state.tables.feature_level import FACTS
+
+if TYPE_CHECKING:
+    from ironkv.features.admin.config import ConfigCommands
+    from ironkv.features.shards.shards import ShardNode, Shards
+    from ironkv.features.shards.status import ShardStatus
+
+ANSWER_S: Final = 2.0
+"""Seconds for which a node waits for the answers. A scrape takes this long while another node hangs."""
+REUSE_MS: Final = 500.0
+"""Time for which a node reuses its own facts. In a large cluster, every node asks for them."""
+BY_COMMAND: Final = ("commandstats", "latencystats")
+"""Sections of INFO that are left out, because they are long."""
+
+
+@dataclass(slots=True)
+class FactsOfNode:
+    """Answer of one node, or the reason why there is none."""
+
+    id: str
+    host: str
+    port: int
+    facts: bytes = b""
+    """JSON with the keys `info`, `config` and `members`; empty without an answer."""
+    why: str = ""
+    is_old: bool = False
+    """Whether the node is connected, but its version cannot answer."""
+    asked_us: int = 0
+    """Time of the question by this node's clock, in microseconds since the epoch."""
+    answered_us: int = 0
+
+
+@dataclass(slots=True)
+class GatheredFacts:
+    """Answers of all nodes to one round of questions."""
+
+    own: FactsOfNode
+    peers: list[FactsOfNode] = field(default_factory=list)
+    """The other members of this node's shard."""
+    other_shards: dict[str, list[FactsOfNode]] = field(default_factory=dict)
+    """Members of each other shard that could be asked, by its name."""
+    sharding: dict[str, Any] | None = None
+    """`ShardStatus.stats`; None without shards."""
+
+
+class _Gathering:
+    """One round of questions. It ends with the last answer, or when its time is up."""
+
+    def __init__(self, gathered: GatheredFacts, done: Callable[[GatheredFacts], None]) -> None:
+        self.gathered = gathered
+        self.done = done
+        self.waiting: dict[int, FactsOfNode] = {}
+        """Nodes that have not answered yet, by the number of their question."""
+
+
+class FactsExchange(Feature):
+    """Both sides of the exchange: gathers the facts of other nodes, and answers their questions."""
+
+    def __init__(
+        self, server: Server, info: Info, config: ConfigCommands, shards: Shards, status: ShardStatus
+    ) -> None:
+        super().__init__(server)
+        self._info = info
+        self._config = config
+        self._shards = shards
+        self._shard_status = status
+        self._gatherings: list[_Gathering] = []
+        # A late answer to an earlier process of this node must not pass for that to a new question.
+        self._numbers = count(secrets.randbits(48))
+        self._own: dict[str, Any] = {}
+        self._own_ms = -inf
+        """Steady time at which `_own` was collected."""
+        self.group.channel.on((messages.ASK_FACTS,), self._on_question)
+        self.group.channel.on((messages.FACTS,), lambda peer, message: self._on_answer(*message[1:]))
+        shards.began.subscribe(self._listen_to_shards)
+
+    # -- answering
+
+    def _facts(self) -> bytes:
+        """Return the facts about this node, as in `FactsOfNode.facts`."""
+        now_ms = self.group.scheduler.steady_ms()
+        if now_ms - self._own_ms >= REUSE_MS:
+            sections = (each for each in SECTIONS if each not in BY_COMMAND)
+            self._own = {
+                "info": {name: str(value) for each in sections for name, value in self._info.fields(each)},
+                "config": self._config.without_secrets(),
+                "members": [member._asdict() for member in raft_status(self.group).nodes],
+            }
+            self._own_ms = now_ms
+        self._own["info"]["host_clock_usec"] = str(_now_us())  # an old reading would look like a slow clock
+        return json.dumps(self._own).encode()
+
+    def _on_question(self, peer: str, message: Message) -> None:
+        _, number = message
+        # An exception here would count as a malformed message, and cost the connection that Raft needs.
+        self.group.scheduler.contain(self._answer, peer, number)
+
+    def _answer(self, peer: str, number: int) -> None:
+        self.group.channel.send(peer, [messages.FACTS, number, self._facts()])
+
+    def _listen_to_shards(self, node: ShardNode) -> None:
+        directory = node.directory
+        directory.on(
+            FactsRequest,
+            lambda envelope, request: directory.send(
+                [envelope.node], FactsReply(request.number, self._facts())
+            ),
+        )
+        directory.on(FactsReply, lambda envelope, reply: self._on_answer(reply.number, reply.facts))
+
+    # -- asking
+
+    def gather(self, done: Callable[[GatheredFacts], None]) -> None:
+        """Ask all nodes, and call `done` once, within `ANSWER_S`. A node that is loading asks nobody."""
+        me = self.settings.node.id
+        address = self.group.address_book.clients.get(
+            me, (self.settings.server.host, self.settings.server.port)
+        )
+        own = FactsOfNode(me, *address, asked_us=_now_us())
+        own.facts = self._facts()
+        own.answered_us = _now_us()
+        gathering = _Gathering(GatheredFacts(own), done)
+        self._gatherings.append(gathering)
+        self.group.scheduler.call_later(ANSWER_S, partial(self._end, gathering))
+        if self.group.is_serving:
+            self._ask_peers(gathering)
+            if self._shards.node is not None:
+                self._ask_shards(gathering, self._shards.node)
+        if not gathering.waiting:
+            self._end(gathering)
+
+    def _ask_peers(self, gathering: _Gathering) -> None:
+        group = self.group
+        me = self.settings.node.id
+        for member in raft_status(group).nodes:
+            if member.id == me:
+                continue
+            peer = FactsOfNode(member.id, member.host, member.port)
+            gathering.gathered.peers.append(peer)
+            if not member.online:
+                peer.why = f"{me} has no connection to it"
+            elif group.links.feature_levels.get(member.id, 0) < FACTS:
+                peer.is_old = True
+            else:
+                group.channel.send(member.id, [messages.ASK_FACTS, self._expect(gathering, peer)])
+
+    def _ask_shards(self, gathering: _Gathering, node: ShardNode) -> None:
+        gathered = gathering.gathered
+        gathered.sharding = self._shard_status.stats()
+        sharding = node.own.sharding
+        directory = node.directory
+        if self.keyspace.feature_level < FACTS or node.history_check.reason:  # a stopped node hears nothing
+            return
+        for shard in sharding.map.shards:
+            heard = directory.heard.get(shard.name)
+            # An older node closes the connection at a message that it does not know.
+            if shard is sharding.own or heard is None or heard.heartbeat.level < FACTS:
+                continue
+            offline = heard.heartbeat.offline if directory.fresh(shard.name) else ()
+            nodes = gathered.other_shards[shard.name] = []
+            for member in directory.members(shard):
+                other = FactsOfNode(member.id, member.host, member.port)
+                nodes.append(other)
+                if member.id in offline:
+                    other.why = "its leader has no connection to it"
+                else:
+                    directory.send([member], FactsRequest(self._expect(gathering, other)))
+
+    def _expect(self, gathering: _Gathering, node: FactsOfNode) -> int:
+        """Note that a node is about to be asked, and return the number of the question."""
+        number = next(self._numbers)
+        gathering.waiting[number] = node
+        node.asked_us = _now_us()
+        node.why = f"{self.settings.node.id} has waited {ANSWER_S:g} s at its cluster port"
+        return number
+
+    def _on_answer(self, number: int, facts: bytes) -> None:
+        if type(facts) is not bytes:
+            raise TypeError("facts must be a string of bytes")
+        for gathering in self._gatherings:
+            if (node := gathering.waiting.pop(number, None)) is not None:
+                node.facts = facts
+                node.answered_us = _now_us()
+                if not gathering.waiting:
+                    self._end(gathering)
+                return
+
+    def _end(self, gathering: _Gathering) -> None:
+        if gathering in self._gatherings:
+            self._gatherings.remove(gathering)
+            gathering.done(gathering.gathered)
+
+
+def _now_us() -> int:
+    return time.time_ns() // 1000

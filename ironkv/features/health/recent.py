@@ -1,0 +1,181 @@
+"""Recent past: what has happened on this node in the last ten minutes, for `INFO health` and `INFO host`.
+
+A check sees the facts of one moment, and cannot compute a rate as Prometheus does. Figures since the start of
+the node would not do: a disk that has become slow disappears behind a month of fast writes, and one that has
+recovered looks slow for days. So the node keeps samples of its counters, and reports the differences.
+
+Starts and elections are also kept in a file. When one leader after another crashes, every node has only just
+started, and none of them would remember the earlier elections.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+import msgspec
+
+from ironkv.histogram import Histogram
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+
+if TYPE_CHECKING:
+    from ironkv.replication.comparison import ReplicaComparison
+
+log = logging.getLogger(__name__)
+
+RECENT_S: Final = 600
+SAMPLE_EVERY_S: Final = 30
+STALL_US: Final = 500_000
+"""Delay of the event loop that counts as a stall."""
+EVENTS_MAX: Final = 100
+FILE: Final = "recent"
+
+
+class _RecentEvent(NamedTuple):
+    """A start of this node, or a new leader that it has seen."""
+
+    at_s: float
+    """Unix time."""
+    kind: Literal["start", "election", "transfer"]
+    term: int = 0
+
+
+class _CounterSample(NamedTuple):
+    """Counters at one moment."""
+
+    counts: dict[str, int]
+    journal_us: Histogram
+    commit_us: Histogram
+    loop_late_us: Histogram
+
+
+class RecentPast(Feature):
+    """Recent events and samples of this node. No decision of the cluster depends on them."""
+
+    def __init__(self, server: Server, comparison: ReplicaComparison) -> None:
+        super().__init__(server)
+        self._comparison = comparison
+        self._file = Path(self.settings.node.data_dir) / FILE
+        self._events = deque(_load(self._file), maxlen=EVENTS_MAX)
+        self._is_saved = False
+        self._add_event("start")
+        self._samples = deque([self._sample()], maxlen=RECENT_S // SAMPLE_EVERY_S)
+        self._last_indexes: deque[tuple[float, int]] = deque(maxlen=RECENT_S)
+        """(Steady time in ms, last index of the log), for each second in which the log has grown."""
+        self.group.events.role_changed.subscribe(self._on_role)
+        self.group.cron.every(1.0, self._note_last_index)
+        self.group.cron.every(0.0, self._save)
+        self.group.cron.every(SAMPLE_EVERY_S, lambda: self._samples.append(self._sample()))
+        server.statistics_reset.subscribe(self._forget_samples)
+
+    # -- starts and leaders
+
+    def _add_event(self, kind: Literal["start", "election", "transfer"], term: int = 0) -> None:
+        self._events.append(_RecentEvent(self.group.scheduler.wall_ms() / 1000, kind, term))
+        self._is_saved = False
+
+    def _on_role(self) -> None:
+        core = self.group.driver.core
+        if core.leader is None or any(each.term == core.term for each in self._events):
+            return
+        is_transfer = core.term - 1 in self.server.transferred_terms
+        self._add_event("transfer" if is_transfer else "election", core.term)
+
+    def _save(self) -> None:
+        """Write the events in the background, without a flush: their loss costs only a count."""
+        if self._is_saved:
+            return
+        self._is_saved = True
+        data = msgspec.json.encode([*self._events])
+
+        def write() -> None:
+            new = self._file.with_suffix(".new")
+            new.write_bytes(data)
+            new.replace(self._file)
+
+        def written(error: BaseException | None) -> None:
+            if error is not None:
+                log.debug("%s cannot be written: %s", self._file, error)
+
+        self.group.persistence.in_thread(write, written)
+
+    # -- counters
+
+    def _sample(self) -> _CounterSample:
+        statistics = self.server.statistics
+        counts = {
+            "rejected_connections": statistics.connections_rejected,
+            "refused_writes": statistics.errors["OOM"] + statistics.errors["MISCONF"],
+            "replica_differences": self._comparison.differences,
+        }
+        stats = self.group.stats
+        journal_us = self.group.persistence.writer.took
+        return _CounterSample(counts, journal_us.copy(), stats.commits.copy(), stats.loop_lag.copy())
+
+    def _forget_samples(self) -> None:
+        """Begin again after CONFIG RESETSTAT, which has lowered the counters."""
+        self._samples.clear()
+        self._samples.append(self._sample())
+
+    # -- the log
+
+    def _note_last_index(self) -> None:
+        last_index = self.group.driver.core.last_index
+        indexes = self._last_indexes
+        while indexes and indexes[-1][1] > last_index:  # a new leader has replaced these entries
+            indexes.pop()
+        if not indexes or indexes[-1][1] < last_index:
+            indexes.append((self.group.scheduler.steady_ms(), last_index))
+
+    def _age_s(self, index: int) -> int:
+        """Return the seconds, at least, for which this node's log has had entries beyond `index`."""
+        now_ms = self.group.scheduler.steady_ms()
+        since_ms = now_ms
+        for at_ms, last_index in reversed(self._last_indexes):
+            if last_index <= index:
+                break
+            since_ms = at_ms
+        return int((now_ms - since_ms) / 1000)
+
+    # -- reports
+
+    @reports("health")
+    def _health(self) -> Fields:
+        now_s = self.group.scheduler.wall_ms() / 1000
+        events = [each for each in self._events if abs(now_s - each.at_s) < RECENT_S]
+        yield "recent_starts", sum(each.kind == "start" for each in events)
+        yield "recent_leader_terms", ",".join(f"{each.term}={each.kind}" for each in events if each.term)
+        before = self._samples[0]
+        now = self._sample()
+        for name, count in now.counts.items():
+            yield f"recent_{name}", count - before.counts[name]
+        commit_us = now.commit_us.since(before.commit_us)
+        yield "recent_commits", commit_us.count
+        yield "recent_commit_p99_usec", commit_us.percentile(99)
+        late_us = now.loop_late_us.since(before.loop_late_us)
+        yield "recent_stalls", sum(count for largest, count in late_us.buckets() if largest > STALL_US)
+        if self.group.leading:
+            followers = self.group.driver.core.followers
+            behind = (f"{name}={self._age_s(each.match)}" for name, each in followers.items())
+            yield "raft_behind_seconds", ",".join(behind)
+            yield "raft_unapplied_seconds", self._age_s(self.group.machine.applied)
+
+    @reports("host")
+    def _host(self) -> Fields:
+        """Yield the recent latencies of journal writes, flushes included, and of the event loop."""
+        before = self._samples[0]
+        journal_us = self.group.persistence.writer.took.since(before.journal_us)
+        yield "host_journal_writes", journal_us.count
+        yield "host_journal_p50_usec", journal_us.percentile(50)
+        yield "host_journal_p99_usec", journal_us.percentile(99)
+        yield "host_loop_late_p99_usec", self.group.stats.loop_lag.since(before.loop_late_us).percentile(99)
+
+
+def _load(file: Path) -> list[_RecentEvent]:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=list[_RecentEvent])
+    except (OSError, msgspec.MsgspecError):  # there is none, or the power failed while it was written
+        return []

@@ -1,0 +1,1 @@
+"""Health: all observers of a real cluster must agree on each sick state."""

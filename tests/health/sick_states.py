@@ -1,0 +1,299 @@
+"""Table of sick states. `test_sick_states` causes each in a real cluster, and asks all observers.
+
+A row is a generator with the decorator `sick`. It starts what it needs, makes it sick, and yields the node at
+which the observers ask. Behind the `yield`, it may follow the advice and check that this helps.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+import signal
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import NamedTuple
+
+from ironkv.admin.client.connection import ErrorReply, Reply
+from ironkv.admin.local.cluster import Sections
+from ironkv.cli.__main__ import main
+from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
+from tests.cluster.conftest import CALM
+from tests.health.observers import Problem, console, texts_of, tool, wait_until_healthy
+from tests.node.http.conftest import TOKEN
+
+SETTINGS: Sections = {**CALM, "http": {"enabled": True, "token": TOKEN}}
+Cause = Callable[[Path], Iterator[Node]]
+
+
+class SickState(NamedTuple):
+    name: str
+    cause: Callable[[Path], AbstractContextManager[Node]]
+    problem: Problem
+    said: str
+    """Words that every observer must show."""
+    is_quick: bool
+    """Whether the suite runs it for each change. The nightly run has all rows."""
+
+
+STATES: list[SickState] = []
+
+
+def sick(
+    level: str, subject: str, said: str, *, shard: str = "", quick: bool = False
+) -> Callable[[Cause], None]:
+    def add(cause: Cause) -> None:
+        problem = Problem(level, subject, shard)
+        STATES.append(SickState(cause.__name__, contextlib.contextmanager(cause), problem, said, quick))
+
+    return add
+
+
+@contextlib.contextmanager
+def healthy(directory: Path, size: int = 3, **settings: dict[str, str | int | bool]) -> Iterator[Cluster]:
+    """Start a cluster, and wait until no observer reports an error."""
+    with Cluster(size, parent=directory, settings={**SETTINGS, **settings}) as cluster:
+        wait_until_healthy(cluster.nodes[0])
+        yield cluster
+
+
+def call(node: Node, *words: str | int) -> Reply:
+    with node.connect() as client:
+        return client.call(*words)
+
+
+# -- nodes and leaders
+
+
+@sick("error", "nodes", "move its data directory away and start it again")
+def damaged_journal(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        cluster.write("SET", "a", "1")
+        victim, other = cluster.followers()
+        victim.stop()
+        (victim.data_dir / "journal" / "wal").unlink()
+        victim.start()
+        assert victim.exit_status(60) == 70
+        yield other
+        victim.data_dir.rename(directory / "damaged")
+        victim.start()
+        wait_until_healthy(other)
+        assert call(victim, "GET", "a") == b"1"
+
+
+@sick("error", "nodes", "it hangs")
+def hanging_follower(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        victim, other = cluster.followers()
+        victim.pause()
+        yield other
+        victim.resume()
+        wait_until_healthy(other)
+
+
+@sick("error", "leader", "no node leads")
+def lost_majority(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        for node in cluster.nodes[1:]:
+            node.kill()
+        yield cluster.nodes[0]
+        assert "move its data directory away" not in str(console(cluster.nodes[0]))
+
+
+@sick("error", "majority", "no voter is up")
+def standby_without_voters(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1, cluster={"enabled": True}) as cluster:
+        cluster.write("SET", "a", "1")
+        voter = cluster.nodes[0]
+        standby = cluster.newcomer("far", voter, {"standby": True})
+        cluster.nodes.append(standby)
+        cluster.start()
+        voter.kill()
+        yield standby
+        text = texts_of(Problem("error", "majority"), tool("doctor", standby)[1])
+        (command,) = re.findall(r"`ironkv (recover .*?)`", text)
+        standby.stop()
+        with contextlib.chdir(standby.directory):
+            assert main([*command.split(), "--yes"]) == 0
+        file = standby.settings.config
+        settings = re.sub(r"^(join|standby) = .*\n", "", file.read_text(), flags=re.MULTILINE)
+        settings = settings.replace("ironkv-throwaway", "NEW_NAME").replace("data/far", "data/far-new")
+        ports = f"port = {standby.port}\ncluster_port = {standby.settings.cluster_port}"
+        file.write_text(f'{settings}\n[[cluster.nodes]]\nid = "far"\n{ports}\n')
+        standby.start()
+        wait_until_healthy(standby)
+        assert call(standby, "GET", "a") == b"1"
+
+
+@sick("error", "elections", "the leader has changed", quick=True)
+def nine_transfers(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        for _ in range(9):
+            leader = cluster.wait_for_leader()
+            call(leader, "RAFT", "TRANSFER")
+            cluster.wait_for_leader(other_than=leader)
+        yield cluster.nodes[0]
+
+
+@sick("error", "elections", "has lost its leader")
+def leaders_that_crash(directory: Path) -> Iterator[Node]:
+    """No process lives long enough to see all elections."""
+    with healthy(directory) as cluster:
+        for _ in range(5):
+            cluster.kill_leader()
+            cluster.start()
+        cluster.stop()
+        cluster.start()
+        yield cluster.nodes[0]
+
+
+@sick("error", "state", "is not a member")
+def removed_node(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        removed = cluster.followers()[0]
+        call(cluster.wait_for_leader(), "RAFT", "REMOVE", removed.id)
+        yield removed
+
+
+@sick("warning", "restarts", "has started")
+def restart_loop(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1) as cluster:
+        node = cluster.nodes[0]
+        for starts in range(1, 5):
+            file = node.data_dir / "recent"
+            wait_for(lambda: file.read_text().count("start") == starts, "the start is noted")  # noqa: B023
+            node.kill()
+            cluster.start()
+        yield node
+
+
+# -- writes and clients
+
+
+@sick("error", "memory", "without any key")
+def maxmemory_below_an_empty_follower(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        victim, other = cluster.followers()
+        call(victim, "CONFIG", "SET", "maxmemory", "10mb")
+        yield other
+
+
+@sick("error", "memory", "without any key", quick=True)
+def maxmemory_below_an_empty_cache(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1, limits={"maxmemory_policy": "allkeys-lru"}) as cluster:
+        node = cluster.nodes[0]
+        call(node, "CONFIG", "SET", "maxmemory", "10mb")
+        yield node
+        call(node, "CONFIG", "SET", "maxmemory", "200mb")
+        wait_until_healthy(node)
+
+
+@sick("error", "writes", "refuses commands that add data")
+def full_disk(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1, disk={"quota": "16mb"}) as cluster:
+        with contextlib.suppress(ErrorReply):
+            for number in range(1_000):
+                call(cluster.nodes[0], "SET", number, "x" * 200_000)
+        yield cluster.nodes[0]
+
+
+@sick("error", "disk", "was deleted or moved")
+def deleted_data_directory(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1) as cluster:
+        node = cluster.nodes[0]
+        shutil.move(node.data_dir, directory / "away")
+        yield node
+        shutil.move(directory / "away", node.data_dir)
+        wait_until_healthy(node)
+
+
+@sick("error", "clients", "CLIENT UNPAUSE")
+def paused_writes(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1) as cluster:
+        node = cluster.nodes[0]
+        call(node, "CLIENT", "PAUSE", 3_600_000, "WRITE")
+        yield node
+        call(node, "CLIENT", "UNPAUSE")
+        wait_until_healthy(node)
+
+
+@sick("error", "scripts", "SCRIPT KILL")
+def endless_script(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1, limits={"busy_reply_threshold": 100}) as cluster:
+        node = cluster.nodes[0]
+        with socket.create_connection((node.host, node.port)) as client:
+            client.sendall(b'EVAL "while true do end" 0\r\n')
+            yield node
+            call(node, "SCRIPT", "KILL")
+        wait_until_healthy(node)
+
+
+@sick("warning", "clients", "has rejected connections")
+def rejected_clients(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1) as cluster:
+        node = cluster.nodes[0]
+        with node.connect() as client:
+            client.call("CONFIG", "SET", "maxclients", 1)
+            with socket.create_connection((node.host, node.port)) as second:
+                assert b"max number of clients" in second.recv(100)
+            client.call("CONFIG", "SET", "maxclients", 100)
+        yield node
+
+
+@sick("warning", "settings", "timeout differs")
+def different_settings(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        call(cluster.nodes[1], "CONFIG", "SET", "timeout", 300)
+        yield cluster.nodes[0]
+
+
+# -- shards
+
+
+@sick("error", "nodes", "is down", shard="shard2", quick=True)
+def dead_node_in_another_shard(directory: Path) -> Iterator[Node]:
+    with ShardedCluster(2, 1, parent=directory, settings=SETTINGS) as cluster:
+        second = cluster.shards["shard2"]
+        victim = second.newcomer("far", second.nodes[0], {"standby": True, "name": "shard2"})
+        second.nodes.append(victim)
+        second.start()
+        wait_until_healthy(cluster.nodes[0])
+        victim.kill()
+        yield cluster.nodes[0]
+
+
+@sick("error", "nodes", "it hangs", shard="shard2")
+def hanging_follower_in_another_shard(directory: Path) -> Iterator[Node]:
+    with ShardedCluster(2, parent=directory, settings=SETTINGS) as cluster:
+        wait_until_healthy(cluster.nodes[0])
+        cluster.shards["shard2"].followers()[0].pause()
+        yield cluster.first.followers()[0]
+
+
+@sick("error", "shards", "shard2 has no leader")
+def dead_shard(directory: Path) -> Iterator[Node]:
+    with ShardedCluster(2, 1, parent=directory, settings=SETTINGS) as cluster:
+        cluster.shards["shard2"].kill_all()
+        yield cluster.nodes[0]
+
+
+@sick("warning", "settings", "differs between the shards")
+def different_settings_in_shards(directory: Path) -> Iterator[Node]:
+    with ShardedCluster(2, 1, parent=directory, settings=SETTINGS) as cluster:
+        call(cluster.nodes[1], "CONFIG", "SET", "proto-max-bulk-len", "2mb")
+        yield cluster.nodes[0]
+
+
+# -- proxies
+
+
+@sick("warning", "proxies", "has been silent")
+def hanging_proxy(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1) as cluster:
+        node = cluster.nodes[0]
+        proxy = cluster.proxy()
+        wait_for(lambda: console(node)["proxies"], "the console shows the proxy", pause=0.2)
+        proxy.child.send_signal(signal.SIGSTOP)
+        yield node
