@@ -163,7 +163,9 @@ def _serve(settings: Settings) -> int:
         # Imported late, to keep the crash reporter's process small: it is a fork of this one.
         from ironkv.node.http.node_adapter import open_http
         from ironkv.node.node import Node
+        from ironkv.state.types.json.text import check_library
 
+        check_library()
         with _free_ports(settings):
             node = Node(settings, script_activity, open_http)  # locks the data directory
             with _pidfile(settings.node.pidfile):

@@ -17,7 +17,7 @@ GENERIC_EVENTS: Final = {
 }
 """Events that keys of any type have, by class. `state.types.value_types.CLASS_OF` adds those of each type."""
 ALL: Final = "g$lshzxetda"
-"""Classes that `A` stands for. `d` and `a`, those of modules and arrays, have no events here."""
+"""Classes that `A` stands for. `d` is that of modules, such as JSON. `a`, that of arrays, has no events."""
 LETTERS: Final = f"A{ALL}nocKEm"
 """All letters of notify-keyspace-events, in the order in which Redis shows them."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator
 from random import Random
 from typing import Final
@@ -10,7 +11,7 @@ from ironkv.state.commands.table import Args, find
 from ironkv.state.keyspace.keyspace import DATABASES, Database, Keyspace
 from ironkv.state.slots import slot_of
 from ironkv.state.types.packing import PackedValue
-from ironkv.state.types.value_types import copied
+from ironkv.state.types.value_types import copied, type_of
 from ironkv.state.types.values import Value
 from tests.versions import OLD
 
@@ -33,6 +34,7 @@ KEYS: Final = {
     "hash": ["hash", "hash-packed", "hash-wide", "hash-floats", "hash-expiring"],
     "geo": ["geo", "geo", "sorted-set-wide"],
     "stream": ["stream", "stream", "stream-wide", "stream-groups", "stream-fields"],
+    "json": ["json", "json-small", "json-numbers", "json-names", "json-deep", "json-wide"],
 }
 """Keys by the group of commands that use them."""
 ALL_KEYS: Final = sorted({key for keys in KEYS.values() for key in keys})
@@ -84,12 +86,14 @@ def writes(size: int, siblings: int) -> Iterator[Args]:
     places = [(b"1.0" + number, b"1.0" + number[::-1], number) for number in many[: size // 5]]
     yield _words("GEOADD geo", *places)
     yield from _streams(size, wide)
+    yield from _documents(size, wide)
     for number in range(1, siblings + 1):
         yield _words(f"SET string:{number} {number}")
         yield _words(f"PFADD hyperloglog:{number} {number}")
         yield _words(f"RPUSH list:{number} 1 2 {number}")
         yield _words(f"SADD set:{number} 1 2 {number}")
         yield _words(f"ZADD sorted-set:{number} 1 1 2 {number}")
+        yield _words(f'JSON.SET json:{number} $ {{"a":[{number}]}}')
         yield _words(f"XADD stream:{number} 1 field 1")
         yield _words(f"XGROUP CREATE stream:{number} g 0")
 
@@ -108,6 +112,24 @@ def _streams(size: int, wide: list[bytes]) -> Iterator[Args]:
     for number in range(size // 20):
         yield _words(f"XGROUP CREATE stream-groups g{number} 0")
         yield _words(f"XGROUP CREATECONSUMER stream-groups g consumer{number}")
+
+
+def _documents(size: int, wide: list[bytes]) -> Iterator[Args]:
+    """Yield documents in which `a` is an array, and that have a value of each other kind."""
+    deep: object = [0]
+    for _ in range(60):
+        deep = [{"a": deep, "n": 1}]
+    arrays = {
+        "json": [{"n": number, "s": f"word {number}", "a": [1.5, True]} for number in range(size // 5)],
+        "json-small": [1, "s", True, {"n": 1}, []],
+        "json-numbers": [1] * (4 * size),
+        "json-names": [{str(number): 0 for number in range(size)}],
+        "json-deep": deep,
+        "json-wide": [word.decode() for word in wide],
+    }
+    for key, array in arrays.items():
+        document = {"n": 1.5, "s": "text", "b": True, "a": array}
+        yield _words(f"JSON.SET {key} $", json.dumps(document).encode())
 
 
 class Data:
@@ -168,7 +190,7 @@ class Data:
     def _install(self, key: bytes, original: Value) -> None:
         if type(original) is PackedValue:
             self.db.set(key, original.unpacked())
-        elif isinstance(original, bytes):
+        elif type_of(original).is_immutable:
             self.db.set(key, copied(original))
         else:
             self.db.set(key, original.copy())

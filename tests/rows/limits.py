@@ -25,6 +25,7 @@ from ironkv.state.commands.costs.model import (
 from ironkv.state.commands.patterns import _long_matcher, _short_matcher
 from ironkv.state.commands.table import SHORT_REQUEST, Args, Command
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.json.path_parser import _compile_cached
 from ironkv.state.types.packing import shared_copy
 from tests.rows.requests import shown
 
@@ -119,6 +120,7 @@ def forget_caches() -> None:
     _short_matcher.cache_clear()  # type: ignore[attr-defined]
     _long_matcher.cache_clear()  # type: ignore[attr-defined]
     shared_copy.cache_clear()
+    _compile_cached.cache_clear()  # type: ignore[attr-defined]
 
 
 @contextmanager

@@ -84,6 +84,25 @@ VALUES: Final[list[tuple[str, list[bytes]]]] = [
     ("", _split("1 1 2 3 99999 x")),
 ]  # fmt: skip
 """Parts of argument names, with values for such arguments. The first row that fits applies."""
+JSON_PATHS: Final = [
+    *_split("$.a $.a $ . a .n $.n $.s $.b $.new $.a[0] $.a[-1] $.a[0].7 $.a[*] $.a[*].n $.a[1:900:3] $.*"),
+    *_split("$..a $..n $..* ..a $..*..* $..a..a..a..n $.a[0].* $.a[?(@.n>5)] $..[?(@==$.a)] $..[?(@..n)]"),
+    b'$.a[?(@=~"(0+)+x$")]', b'$.a[?(@.s=~"^w.{1,9}$")]', b"$.a[?(@==$..*)]", b"$.a" + b"[0,0].a" * 40,
+    b"$.a[%b0]" % (b"0," * 900), b"$" + b".a[0]" * 60, b"$" + b".a" * 5_000, b"$[?" + b"(" * 2_000,
+    b"$.a[?(%b@)]" % (b"@.x==1||" * 300),
+]  # fmt: skip
+JSON_TEXTS: Final = [
+    *_split('1 "s" null 1e15 {"n":null,"new":{"a":[1]}} {"a":[]} ['), b"[" * 100 + b"]" * 100, b"[" * 2_000,
+    b"[%b[]]" % (b"[]," * 600), b"[%b1]" % (b"1e15," * 5_000), b"[%b1]" % (b"1" * 30 + b",1" * 5_000 + b","),
+    b'"%b"' % (b"\\n" * 10_000), b"{%b}" % b",".join(b'"%d":{}' % number for number in range(2_000)),
+]  # fmt: skip
+VALUES_IN_GROUPS: Final = {
+    ("json", "path"): JSON_PATHS,
+    ("json", "value"): JSON_TEXTS,
+    ("json", "string"): [b'"s"', *JSON_TEXTS],
+    ("json", "number"): _split("1 2 -3 0.1 1e308 9223372036854775807"),
+}
+"""Values that replace those of `VALUES`, by the group of the command and the name of the argument."""
 COUNTED: Final = {"numkeys": "key", "numfields": "field", "numids": "id"}
 KEY_NAMES: Final = frozenset({"key", "key1", "key2", "source", "destination", "destkey", "newkey"})
 
@@ -265,7 +284,7 @@ class Requests:
         if name in ("payload", "serialized-value"):
             self._data.restore([key := self._key or rng.choice(self._keys)])
             return payload.dump(readable(self._data.stored(key)))
-        values = _values_for(name)
+        values = VALUES_IN_GROUPS.get((self._group, name)) or _values_for(name)
         return rng.choice(values) if self._key is None else values[0]
 
     def _in_list(self, name: str, turn: int) -> bytes | None:
@@ -275,6 +294,8 @@ class Requests:
         number = turn if self._order == "present" else 1_000_000 + turn
         if name in KEY_NAMES:
             return b"%b:%d" % (self._group.encode() if self._group in KEYS else b"string", number)
+        if name == "path":
+            return b"$.a[%d]" % number
         if name in ("pattern", "rule", "parameter"):
             return b"%b%d" % (b"~" * (name == "rule"), number)
         if name == "id" or _values_for(name) is VALUES[-1][1]:

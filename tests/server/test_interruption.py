@@ -30,13 +30,14 @@ from ironkv.storage.snapshots.capture import Capture
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.server.long_reads import at_each_step, is_ended, signal
 
-KEYS = (b"string", b"counter", b"hash", b"expiring", b"list", b"set", b"numbers", b"zset", b"geo", b"stream")
+KEYS = tuple(b"string counter hash expiring list set numbers zset geo stream json".split())
 HEADS = ("", "KEY", "KEY KEY", "2 KEY KEY", "2 KEY other", "KEY other", "STREAMS KEY")
 TAILS = """
 ; 0; 9; *; 0 -1; 0 -1 WITHSCORES; 1 2; 1 2 3 MANY; MANY; WITHSCORES; - +; + -; -inf inf; inf -inf; GET u8 0
 0 COUNT 9999; 0 MATCH *1* COUNT 9999; -HUGE; -HUGE WITHVALUES; -HUGE WITHSCORES; HUGE WITHSCORES
 FIELDS 2 1 2; 1 RANK -1 COUNT 0; SAMPLES 0; ALPHA; BY hash->* GET #; IDX; g; g - + 9999; FULL COUNT 0
 1 1 999 km WITHCOORD ASC; 1 999 km WITHDIST; FROMMEMBER 1 BYBOX 999 999 km ASC; 1 1 0 0; 1 0 -1 BIT
+$..*; $.a[?(@.n>0)]; $.a 0; INDENT x $
 """
 """Arguments behind the keys. MANY stands for a long list, and HUGE for a large number."""
 LUA = ("FUNCTION", "SCRIPT")
@@ -63,6 +64,7 @@ def writes(count: int) -> list[Args]:
         [b"ZADD", b"zset", *pairs],
         [b"GEOADD", b"geo", *(word for name in names for word in (b"1", b"1.0" + name, name))],
         *([b"XADD", b"stream", name, b"field", name] for name in names),
+        [b"JSON.SET", b"json", b"$", b'{"a":[%b]}' % b",".join(b'{"n":%b,"s":"x"}' % name for name in names)],
         b"XGROUP CREATE stream g 0".split(),
         b"XREADGROUP GROUP g c STREAMS stream >".split(),
     ]

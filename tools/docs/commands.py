@@ -31,7 +31,7 @@ ABSENT: Final = {
     "AROP, ARRING, ARSCAN, ARSEEK, ARSET": "arrays, a type of Redis 8.8, are not supported",
     "VADD, VCARD, VDIM, VEMB, VGETATTR, VINFO, VISMEMBER, VLINKS, VRANDMEMBER, VRANGE, VREM, VSETATTR, VSIM":
         "vector sets are not supported",
-    "BF.*, CF.*, CMS.*, FT.*, JSON.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
+    "BF.*, CF.*, CMS.*, FT.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
     "BACKUP": "`ironkv backup` does this",
     "HOTKEYS, HOTKEYS GET, HOTKEYS HELP, HOTKEYS RESET, HOTKEYS START, HOTKEYS STOP": "the console shows the hottest keys",
     "CLUSTER MIGRATION, TRIMSLOTS": "slots do not move between nodes",
@@ -61,6 +61,12 @@ DIFFERING: Final = {
     "COMMAND DOCS": "summaries and names of arguments differ, and there is no `history`",
     "CONFIG GET": "only the parameters that IronKV has",
     "HGETALL, HKEYS, HVALS": "Redis lists the fields of a small hash with deadlines in another order",
+    "JSON.CLEAR, JSON.MERGE": "also work on an element of an array of numbers, where Redis 8.4 fails",
+    "JSON.DEBUG MEMORY": "an estimate of Python's memory",
+    "JSON.GET": "without FORMAT; the members for several paths are in the order of the request",
+    "JSON.MGET": "all keys count for ACL rules and slots; Redis declares only the first",
+    "JSON.NUMPOWBY": "a negative exponent gives a float",
+    "JSON.SET": "without FORMAT and FPHA; a document has at most 127 levels and 512 MB",
     "LSET": "an index beyond 32 bits is out of range; Redis truncates it",
     "SET": "for ACL rules, IFEQ and its kind also read the key",
     "HSETEX": "also accepts NX and XX of Valkey 9, which Redis rejects",
@@ -123,8 +129,8 @@ DIFFERING: Final = {
 HEAD: Final = """\
 # Commands
 
-All commands of Redis up to 8.10 and of Valkey up to 9.1, and their state in IronKV. The commands of modules, such as JSON,
-search and vector sets, are missing.
+All commands of Redis up to 8.10 and of Valkey up to 9.1, and their state in IronKV. Of Redis's modules, IronKV has
+[JSON](../guides/json.md) and search. Their commands are compared with recorded answers of Redis.
 
 - State *done*: replies, errors and events equal those of Redis 8.4, the version that IronKV reports, as far as tests beside a
   real Redis 8.8 show. One exception holds for all writes: an error in the arguments comes before an error about the key.

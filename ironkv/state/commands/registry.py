@@ -20,6 +20,7 @@ from ironkv.state.commands.acl import acl  # noqa: F401
 from ironkv.state.commands.admin import encoding_limits, follow, memory, modules  # noqa: F401
 from ironkv.state.commands.cluster import shards  # noqa: F401
 from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
+from ironkv.state.commands.json import arrays, reads, scalars, writes  # noqa: F401
 from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401
 from ironkv.state.commands.lists import list_elements, lists  # noqa: F401
 from ironkv.state.commands.scripting import eval, fcall, function_libraries, refused_scripts  # noqa: F401
@@ -40,7 +41,8 @@ from ironkv.state.commands.strings import (  # noqa: F401
 from ironkv.state.commands.table import TABLE, Handler, Route
 
 # isort: split
-from ironkv.state.commands.costs import estimates, local_estimates  # noqa: F401  (they add to the rows above)
+# These add to the rows above.
+from ironkv.state.commands.costs import estimates, json_estimates, local_estimates  # noqa: F401
 
 WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
     name: command.handler

@@ -31,6 +31,7 @@ from ironkv.resp.replies import Reply
 from ironkv.state import slots
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.traits import Traits
+from ironkv.state.tables.feature_level import SEARCH
 from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.types.definitions.value_type import ValueType
 from ironkv.state.types.value_types import VALUE_TYPES
@@ -127,9 +128,9 @@ _CORE_CATEGORIES: Final = (
     "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
     "scripting",
 )  # fmt: skip
-CATEGORIES: Final = tuple(
-    dict.fromkeys([*_CORE_CATEGORIES, *(each.category for each in VALUE_TYPES.values()), "search"])
-)
+CATEGORY_LEVELS: Final = {each.category: each.level for each in VALUE_TYPES.values()} | {"search": SEARCH}
+"""Feature level from which ACL rules may name a category and its commands. Others are always known."""
+CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS]))
 """ACL categories in the order of ACL CAT and COMMAND INFO. Those of Redis's modules come last."""
 
 NO_KEYS: Final = (0, 0, 0)

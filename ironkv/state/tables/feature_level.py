@@ -53,6 +53,8 @@ FACTS: Final = 4
 """Level from which nodes ask each other for the facts that show their health."""
 FAIR_SESSIONS: Final = 4
 """Level from which the user that holds most sessions or kept replies loses first (`tables.sessions`)."""
+JSON: Final = 4
+"""Level from which a key may hold a JSON document (`state.types.json`)."""
 SLOW_CLOCK: Final = 4
 """Level from which a cluster clock may run slowly. An older node would undo that when it is elected."""
 LEVEL = 4

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from ironkv.resp.keyspace_events import GENERIC_EVENTS
 from ironkv.state.types.definitions.hash_type import EXPIRING, HashType
+from ironkv.state.types.definitions.json_type import JsonType
 from ironkv.state.types.definitions.list_type import ListType
 from ironkv.state.types.definitions.set_type import SetType
 from ironkv.state.types.definitions.stream_type import StreamType
@@ -30,6 +31,7 @@ _ENTRIES: Final[tuple[ValueType, ...]] = (
     HashType(),
     SortedSetType(),
     StreamType(),
+    JsonType(),
 )
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.state.commands.table import Route, find
+from ironkv.state.commands.table import Route, every, find
 from ironkv.state.rdb.payload import load
 from ironkv.state.types.values import type_name
 from tests.state.commands import geo_answers, sorting_answers, stream_answers, zset_answers
@@ -24,8 +24,10 @@ Meaning = Callable[[Ask, list[bytes]], Any]
 # -- intended differences
 
 
-NOT_IN_REDIS = frozenset({"DELIFEQ", "LMOVEM", "SDIFFCARD", "SUNIONCARD"})
-"""Data commands of Valkey and of Redis 8.10."""
+OF_MODULES = frozenset(row.name for row in every() if row.name.startswith(("JSON.", "FT.")))
+"""Commands that Redis has in modules, which the Redis of the tests lacks."""
+NOT_IN_REDIS = frozenset({"DELIFEQ", "LMOVEM", "SDIFFCARD", "SUNIONCARD", *OF_MODULES})
+"""Data commands of Valkey, of Redis 8.10 and of modules."""
 
 
 class Difference(NamedTuple):

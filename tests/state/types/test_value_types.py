@@ -47,6 +47,10 @@ SAMPLES: dict[bytes, Callable[[list[bytes]], list[list[bytes]]]] = {
     b"hash": lambda words: [[b"HSET", KEY, word, b"value"] for word in words],
     b"zset": lambda words: [[b"ZADD", KEY, b"%d.5" % at, word] for at, word in enumerate(words)],
     b"stream": lambda words: [[b"XADD", KEY, b"*", b"field", word] for word in words],
+    b"ReJSON-RL": lambda words: [
+        [b"JSON.SET", KEY, b"$", b"[]", b"NX"],
+        [b"JSON.ARRAPPEND", KEY, b"$", *(b'"%b"' % word for word in words)],
+    ],
 }
 """By type: commands that create or change `KEY`, so that it holds these words of letters and digits."""
 

@@ -89,7 +89,7 @@ def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     keyspace = db.keyspace
     name = args[2]
     known = keyspace.tables.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
-    user = changed(known, args[3:])
+    user = changed(known, args[3:], keyspace.feature_level)
     if keyspace.feature_level >= SIZE_LIMITS:
         _check_size(keyspace.tables.users, user)
     with keyspace.tables.changing(Tables.users) as users:

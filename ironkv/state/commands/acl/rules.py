@@ -15,7 +15,7 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
-from ironkv.state.commands.table import CATEGORIES, TABLE, Command
+from ironkv.state.commands.table import CATEGORIES, CATEGORY_LEVELS, TABLE, Command
 from ironkv.state.tables.users import READ, WRITE, Selector, User
 
 UNKNOWN: Final = "Unknown command or category name in ACL"
@@ -95,17 +95,20 @@ def merged(words: list[bytes]) -> list[bytes]:
     return found
 
 
-def changed(user: User, words: Iterable[bytes]) -> User:
-    """Return a user with all rules applied. Raises CommandError, which names the first invalid rule."""
+def changed(user: User, words: Iterable[bytes], level: int) -> User:
+    """Return a user with all rules applied. Raises CommandError, which names the first invalid rule.
+
+    `level` is the cluster's feature level, on which the known commands and categories depend.
+    """
     for word in words:
         try:
-            user = _applied(user, word)
+            user = _applied(user, word, level)
         except InvalidRule as wrong:
             raise CommandError(f"ERR Error in ACL SETUSER modifier '{decode_text(word)}': {wrong}") from None
     return user
 
 
-def _applied(user: User, word: bytes) -> User:
+def _applied(user: User, word: bytes, level: int) -> User:
     match word.lower():
         case b"on":
             return replace(user, enabled=True)
@@ -132,9 +135,9 @@ def _applied(user: User, word: bytes) -> User:
             raise InvalidRule(SYNTAX)
         selector = Selector()
         for inner in split_words(word[1:-1]) or ():
-            selector = _selected(selector, inner)
+            selector = _selected(selector, inner, level)
         return replace(user, selectors=(*user.selectors, selector))
-    return replace(user, root=_selected(user.root, word))
+    return replace(user, root=_selected(user.root, word, level))
 
 
 def _with_password(user: User, password: bytes) -> User:
@@ -152,7 +155,7 @@ def _without_password(user: User, password: bytes) -> User:
     return replace(user, passwords=tuple(known for known in user.passwords if known != password))
 
 
-def _selected(selector: Selector, word: bytes) -> Selector:
+def _selected(selector: Selector, word: bytes, level: int) -> Selector:
     match word.lower():
         case b"allkeys" | b"~*":
             return replace(selector, all_keys=True, keys=())
@@ -171,6 +174,7 @@ def _selected(selector: Selector, word: bytes) -> Selector:
     if word[:1] == b"&":
         return _with_channel(selector, word[1:])
     if word[:1] in (b"+", b"-"):
+        _check_level(word.lower(), level)
         return replace(selector, commands=_with_command(selector.commands, word.lower()))
     raise InvalidRule(SYNTAX)
 
@@ -194,6 +198,22 @@ def _with_channel(selector: Selector, pattern: bytes) -> Selector:
     if _has_blank(pattern):
         raise InvalidRule(SYNTAX)
     return replace(selector, channels=tuple(dict.fromkeys((*selector.channels, pattern))))
+
+
+def _check_level(word: bytes, level: int) -> None:
+    """Refuse a rule that names a category above the feature level, or a command of such a category.
+
+    An older version refuses it as unknown. So must this one, or the replicas would have different users
+    during an upgrade, and so would a replay of the log that the older version has written.
+    """
+    if word[1:2] == b"@":
+        categories = frozenset([decode_text(word[2:])])
+    else:
+        command = TABLE.get(word[1:].partition(b"|")[0].upper())
+        rows = [] if command is None else [command, *command.subcommands.values()]
+        categories = frozenset().union(*(row.acl_categories for row in rows))
+    if any(CATEGORY_LEVELS.get(category, 0) > level for category in categories):
+        raise InvalidRule(UNKNOWN)
 
 
 def _with_command(commands: tuple[bytes, ...], word: bytes) -> tuple[bytes, ...]:

@@ -7,5 +7,5 @@ Reading order
     value_type        what an entry contains, and who uses each part
     string_type       the shortest definition, and that of an immutable type
     collection_type   what lists, sets, hashes and sorted sets have in common
-    list_type, set_type, hash_type, zset_type, stream_type (with `stream_rdb`)
+    list_type, set_type, hash_type, zset_type, stream_type (with `stream_rdb`), json_type
 """

@@ -28,7 +28,7 @@ import msgspec
 from msgspec import Raw, Struct
 
 from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.text import encode
+from ironkv.state.types.json.text import count_values, encode
 
 SPLIT_BYTES: Final = 16 << 10
 """Bytes above which a container is split. A new block has up to a quarter of that, and may grow to half."""
@@ -57,6 +57,8 @@ Member: TypeAlias = str | int
 """The name of an object's member, or the index of an array's element."""
 _Opened: TypeAlias = Any
 """Members of a container or a block: a list, or a dict by name. Each is a `Raw` or a `SplitContainer`."""
+_Contents: TypeAlias = Any
+"""What a block holds: the text of a container with its members, or the opened form of one large member."""
 
 _OPENERS: Final[dict[int, Callable[[bytes], _Opened]]] = {
     ARRAY: msgspec.json.Decoder(list[Raw]).decode,
@@ -67,8 +69,7 @@ _OPENERS: Final[dict[int, Callable[[bytes], _Opened]]] = {
 class Block(Struct, frozen=True, gc=False):
     """Consecutive members of a split container, at least one."""
 
-    contents: bytes | _Opened
-    """Text of a container with these members, or the opened form of one with a single large member."""
+    contents: _Contents
     count: int
     size: int
     """Bytes of the members in the text of the whole container, with the commas between them."""
@@ -84,7 +85,7 @@ class SplitContainer:
     def __init__(self, kind: int, blocks: list[Block]) -> None:
         self.kind = kind
         self.blocks = blocks
-        self.size = 1 + len(blocks) + sum(map(attrgetter("size"), blocks))
+        self.size: int = 1 + len(blocks) + sum(map(attrgetter("size"), blocks))
         self.starts = array("q", accumulate(map(attrgetter("count"), blocks), initial=0))
         """Position of each block's first member, and then the number of all members."""
 
@@ -129,6 +130,11 @@ def text_parts(node: Node) -> Iterator[bytes | memoryview]:
     yield b"]" if node.kind == ARRAY else b"}"
 
 
+def count_values_in(node: Node) -> int:
+    """Return an upper bound of the values and names in a node."""
+    return sum(count_values(bytes(part)) for part in text_parts(node))
+
+
 def footprint_of(node: Node) -> int:
     """Estimate the bytes of memory that a node takes, in constant time."""
     if isinstance(node, bytes):
@@ -170,7 +176,7 @@ def _joined(kind: int, blocks: list[Block]) -> Node:
 _encode_opened: Final = msgspec.json.Encoder(enc_hook=lambda container: Raw(text_of(container))).encode
 
 
-def _open(contents: bytes | _Opened) -> _Opened:
+def _open(contents: _Contents) -> _Opened:
     """Return the members in a container's text or in a block's contents. The caller may change the result."""
     if type(contents) is bytes:
         return _OPENERS[contents[0]](contents)
@@ -314,8 +320,9 @@ MemberChange: TypeAlias = Callable[[Any, Node | None], Node | None]
 def with_members(node: Node, members: Collection[Member], change: MemberChange) -> Node:
     """Return a container in which `change` has replaced these members.
 
-    All indexes refer to the array as it was before. A missing member of an object is added at its end, if
-    `change` returns a value for it. Other members that the node cannot have are ignored.
+    All indexes refer to the array as it was before. The members of an object are changed in the given order,
+    and a missing one is added at the end if `change` returns a value for it. Other members that the node
+    cannot have are ignored.
     """
     kind = kind_of(node)
     if kind not in CONTAINERS:
@@ -323,43 +330,102 @@ def with_members(node: Node, members: Collection[Member], change: MemberChange) 
     if isinstance(node, bytes):
         node = _split(node)
     if kind == OBJECT:
-        return _with_names(node, dict.fromkeys(name for name in members if isinstance(name, str)), change)
+        return _with_names(node, [name for name in members if isinstance(name, str)], change)
     indexes = sorted((index for index in members if isinstance(index, int)), reverse=True)
     return _with_indexes(node, indexes, change)
 
 
-def _with_names(node: Node, pending: dict[str, None], change: MemberChange) -> Node:
-    """Change an object. The names are removed from `pending` as they are found."""
-    if isinstance(node, bytes):
-        opened = _open(node)
-        _change_names(opened, pending, change)
-        return _encode_opened(opened)
-    positions: Iterable[int] = range(len(node.blocks))
-    if len(pending) <= FEW_NAMES:
-        positions = sorted({position for name in pending for position in _blocks_naming(node, name)})
-    rewritten: dict[int, list[Block]] = {}
-    for position in positions:
-        opened = _open(node.blocks[position].contents)
-        if present := [name for name in opened if name in pending]:
-            _change_names(opened, present, change)
-            rewritten[position] = _blocks_of(opened)
-            for name in present:
-                del pending[name]
-    blocks = _with_blocks(node, rewritten)
-    if pending:
-        opened = _open(blocks.pop().contents) if blocks else {}
-        _change_names(opened, pending, change)
-        blocks += _blocks_of(opened)
-    return _joined(OBJECT, blocks)
-
-
-def _change_names(opened: _Opened, names: Iterable[str], change: MemberChange) -> None:
+def _with_names(node: Node, names: list[str], change: MemberChange) -> Node:
+    edit = _ObjectEdit(node)
+    edit.open_blocks_naming(names)
     for name in names:
-        new = change(name, _as_node(opened[name]) if name in opened else None)
-        if new is None:
-            opened.pop(name, None)
+        old = edit.get(name)
+        new = change(name, old)
+        if new is not None:
+            edit.put(name, new)
+        elif old is not None:
+            edit.remove(name)
+    return edit.finish()
+
+
+class _ObjectEdit:
+    """An object during a change. Only the blocks that the change needs are opened, and later rewritten."""
+
+    __slots__ = ("_count", "_members", "_names", "_node", "_opened", "_positions", "_starts")
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._opened: set[int] = set()
+        """Positions of the opened blocks. A container that is not split counts as one block."""
+        self._members: _Opened = {}
+        self._names: dict[int, str] = {}
+        self._positions: dict[str, int] = {}
+        """For the members of opened blocks: the values by name, and each name's position in the object."""
+        if isinstance(node, bytes):
+            self._add_block(0, 0, node)
+            self._starts: Sequence[int] = (0, len(self._members))
         else:
-            opened[name] = _as_member(new)
+            self._starts = node.starts
+        self._count = self._starts[-1]
+
+    def open_blocks_naming(self, names: list[str]) -> None:
+        """Open all blocks that may have these members. This must precede the other methods."""
+        node = self._node
+        if isinstance(node, bytes):
+            return
+        blocks: Iterable[int] = range(len(node.blocks))
+        if len(names) <= FEW_NAMES:
+            blocks = [block for name in names for block in _blocks_naming(node, name)]
+        for block in blocks:
+            self._open_block_at(node.starts[block])
+
+    def _open_block_at(self, position: int) -> None:
+        """Open the block of the member at a position. Added members belong to the last block."""
+        block = min(bisect_right(self._starts, position), len(self._starts) - 1) - 1
+        if block not in self._opened and isinstance(self._node, SplitContainer):
+            self._add_block(block, self._starts[block], self._node.blocks[block].contents)
+
+    def _add_block(self, block: int, first: int, contents: _Contents) -> None:
+        members = _open(contents)
+        self._opened.add(block)
+        self._members.update(members)
+        self._names.update(enumerate(members, first))
+        self._positions.update(zip(members, range(first, first + len(members)), strict=True))
+
+    def get(self, name: str) -> Node | None:
+        return _as_node(self._members[name]) if name in self._members else None
+
+    def put(self, name: str, value: Node) -> None:
+        if name not in self._members:
+            self._open_block_at(self._count)
+            self._place(name, self._count)
+            self._count += 1
+        self._members[name] = _as_member(value)
+
+    def remove(self, name: str) -> None:
+        """Remove a member. As in Redis, the last member takes its position."""
+        self._count -= 1
+        self._open_block_at(self._count)
+        self._place(self._names[self._count], self._positions[name])
+        del self._members[name]
+
+    def _place(self, name: str, position: int) -> None:
+        self._names[position] = name
+        self._positions[name] = position
+
+    def finish(self) -> Node:
+        """Return the changed object."""
+        if isinstance(self._node, bytes):
+            return _encode_opened(self._between(0, self._count))
+        rewritten = {}
+        for block in self._opened:
+            is_last = block == len(self._node.blocks) - 1
+            stop = self._count if is_last else min(self._starts[block + 1], self._count)
+            rewritten[block] = _blocks_of(self._between(self._starts[block], stop))
+        return _joined(OBJECT, _with_blocks(self._node, rewritten))
+
+    def _between(self, start: int, stop: int) -> _Opened:
+        return {name: self._members[name] for name in map(self._names.__getitem__, range(start, stop))}
 
 
 def _with_indexes(node: Node, indexes: list[int], change: MemberChange) -> Node:

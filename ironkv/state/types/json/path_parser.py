@@ -79,15 +79,10 @@ def _compile(text: bytes) -> JsonPath:
         if not isinstance(selector, Named) or len(selector.members) > 1:
             break
         steps.append(selector.members[0])
-    return JsonPath(tuple(steps), selectors[len(steps) :], is_legacy, _passes(selectors))
+    return JsonPath(tuple(steps), selectors[len(steps) :], is_legacy)
 
 
 _compile_cached: Final = recent(1_024)(_compile)
-
-
-def quoted_name(name: str) -> bytes:
-    """Return the part of a path that selects the member with this name."""
-    return b'["%b"]' % name.replace("\\", "\\\\").replace('"', '\\"').encode()
 
 
 class _PathParser:
@@ -234,17 +229,3 @@ class _PathParser:
             if self._take(word):
                 return FilterOperand("", constant=constant)
         raise self._error("'@', '$', '(' or a constant")
-
-
-def _passes(selectors: tuple[Selector, ...]) -> int:
-    """Return `JsonPath.passes`. It is 0 for any path that might reach a value on more than one way."""
-    if sum(isinstance(selector, Descent) for selector in selectors) > 1:
-        return 0
-    passes = 1
-    for selector in selectors:
-        if isinstance(selector, PathFilter):
-            return 0
-        if isinstance(selector, Named) and len(selector.members) > 1:
-            return 0
-        passes += 1
-    return passes

@@ -29,8 +29,6 @@ class JsonPath(Struct, frozen=True):
     """The rest. A path without it is *definite*: it has at most one match."""
     is_legacy: bool
     """Whether it is written without `$`. A command then replies with one value instead of all matches."""
-    passes: int
-    """Upper bound of how often the path handles each value of a document, or 0 if only a run can tell."""
 
     @property
     def is_root(self) -> bool:

@@ -1,0 +1,186 @@
+"""What the JSON commands share: finding a document and its matches, and storing the changed document."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables import feature_level
+from ironkv.state.types.json.document import JsonDocument, Location
+from ironkv.state.types.json.editing import DOCUMENT_BYTES_MAX, edited
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.nodes import Node, kind_of
+from ironkv.state.types.json.path_parser import compile_path
+from ironkv.state.types.json.paths import JsonPath, PathMatch
+from ironkv.state.types.json.text import check_depth, check_syntax
+
+CHECKED_BYTES_MAX: Final = 128 << 10
+"""Bytes of paths and values up to which a write is parsed before it is logged.
+
+A check runs before the estimate, so nothing else would bound its time. The handler finds the same mistakes.
+"""
+
+NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"
+NO_PATH: Final = "ERR Path does not exist"
+
+ValueChange: TypeAlias = Callable[[Node], tuple[Node, Reply]]
+"""Returns the new value of a match, or the same object if it stays, and the reply for that match."""
+
+
+def no_path_or(problem: str) -> CommandError:
+    return CommandError(f"{NO_PATH} or {problem}")
+
+
+def wrong_kind(expected: str) -> CommandError:
+    return CommandError(f"WRONGTYPE wrong type of path value - expected {expected}")
+
+
+# -- rows
+
+
+def json_read(name: str, arity: int) -> Callable[[F], F]:
+    """Add the row of a read whose first argument is its key."""
+    return command(name, arity, Route.READ, "readonly @json", keys=ONE_KEY)
+
+
+def json_write(
+    name: str, arity: int, check: Check, flags: str = "", *, keys: tuple[int, int, int] = ONE_KEY
+) -> Callable[[F], F]:
+    """Add the row of a write.
+
+    No JSON write has the trait `deletes`, which would exempt it from the limit on work. The cost of JSON.DEL
+    lies in its path, and not in what it removes.
+    """
+    flags = f"write @json +counts_changes {flags}"
+    return command(name, arity, Route.WRITE, flags, keys=keys, check=check, level=feature_level.JSON)
+
+
+def check_texts(paths: Sequence[bytes], values: Sequence[bytes] = ()) -> None:
+    """Raise CommandError for a malformed path or value of a write, unless they are too long for a check."""
+    if sum(map(len, paths)) + sum(map(len, values)) <= CHECKED_BYTES_MAX:
+        for path in paths:
+            compile_path(path)
+        for value in values:
+            check_syntax(value)
+
+
+def check_maximum(args: Args, maximum: int) -> None:
+    """Raise CommandError if a request has more than `maximum` arguments, including its name."""
+    if len(args) > maximum:
+        raise CommandError(f"ERR wrong number of arguments for '{args[0].decode().lower()}' command")
+
+
+def optional_path(args: Args) -> JsonPath:
+    """Return the path of a request `NAME key [path]`. The default is the legacy root. Raises CommandError."""
+    check_maximum(args, 3)
+    return compile_path(args[2] if len(args) == 3 else b".")
+
+
+# -- reading
+
+
+def find_document(db: Database, key: bytes) -> JsonDocument | None:
+    """Return the live document at a key, or None. Raises CommandError for another type, ExpiryNotLogged."""
+    value = db.find(key, True)
+    if value is None or type(value) is JsonDocument:
+        return value
+    raise CommandError("Existing key has wrong Redis type")
+
+
+def existing_document(db: Database, key: bytes) -> JsonDocument:
+    """Do the same, but raise CommandError if the key is missing."""
+    document = find_document(db, key)
+    if document is None:
+        raise CommandError(NO_KEY)
+    return document
+
+
+def read_matches(document: JsonDocument, path: JsonPath, effort: Effort | None = None) -> list[Node]:
+    """Return the values that a read's path matches. Raises CommandError if that needs too much effort."""
+    return [node for _, node in path.find(document, effort or Effort.limited(document.size))]
+
+
+def reply_for_each(nodes: list[Node], kind: int, answer: Callable[[Node], Reply]) -> list[Reply]:
+    """Return the answer for each value of this kind, and null for each other one."""
+    return [answer(node) if kind_of(node) == kind else None for node in nodes]
+
+
+# -- writing
+
+
+def write_matches(document: JsonDocument, path: JsonPath) -> list[PathMatch]:
+    """Return the matches of a write's path. There is no limit here, because the leader has estimated it."""
+    return path.find(document, Effort())
+
+
+def check_growth(document: JsonDocument, locations: Sequence[Location], values: Sequence[bytes]) -> None:
+    """Raise CommandError if a document would be too large or too deep with these values at each location."""
+    if document.size + len(locations) * sum(map(len, values)) > DOCUMENT_BYTES_MAX:
+        raise CommandError(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
+    if enclosing := max(map(len, locations), default=0):
+        for value in values:
+            check_depth(value, enclosing)
+
+
+def store(db: Database, key: bytes, root: Node | None, event: bytes) -> None:
+    """Store a document and keep the key's deadline, or delete the key if there is no root."""
+    if root is None:
+        db.remove(key)
+    else:
+        db.update(key, JsonDocument(root))
+    db.notify(event, key)
+
+
+def change_matches(
+    db: Database,
+    key: bytes,
+    path: JsonPath,
+    kinds: bytes,
+    change: ValueChange,
+    event: bytes,
+    *,
+    elements: Sequence[bytes] = (),
+    suffix: bytes = b"",
+) -> tuple[list[Reply], dict[int, Location]]:
+    """Change each match that is of one of these kinds. Raises CommandError, and then changes nothing.
+
+    `elements` or `suffix` is what the change adds to each match. Return the reply for each match, which is
+    null for one of another kind, and the locations of the others by their positions among the replies.
+    """
+    document = existing_document(db, key)
+    matches = write_matches(document, path)
+    suitable = {at: location for at, (location, node) in enumerate(matches) if kind_of(node) in kinds}
+    positions = list(suitable)
+    locations = list(suitable.values())
+    if elements:
+        check_growth(document, [(*location, 0) for location in locations], elements)
+    if suffix:
+        check_growth(document, locations, [suffix])
+    replies: list[Reply] = [None] * len(matches)
+    has_changed = False
+
+    def change_one(number: int, node: Node | None) -> Node:
+        nonlocal has_changed
+        assert node is not None
+        new, replies[positions[number]] = change(node)
+        has_changed = has_changed or new is not node
+        return new
+
+    root = edited(document.root, locations, change_one)
+    if has_changed:
+        store(db, key, root, event)
+    return replies, suitable
+
+
+def all_or_last(path: JsonPath, changed: tuple[list[Reply], dict[int, Location]], problem: str) -> Reply:
+    """Return the reply for the result of `change_matches`. A legacy path without a change fails."""
+    replies, suitable = changed
+    if not path.is_legacy:
+        return replies
+    if not suitable:
+        raise no_path_or(problem)
+    return replies[max(suitable)]

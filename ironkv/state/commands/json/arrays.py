@@ -1,0 +1,216 @@
+"""Commands for arrays: JSON.ARRAPPEND, ARRINSERT, ARRPOP, ARRTRIM, ARRLEN and ARRINDEX."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.json.access import (
+    NO_KEY,
+    NO_PATH,
+    all_or_last,
+    change_matches,
+    check_maximum,
+    check_texts,
+    find_document,
+    json_read,
+    json_write,
+    no_path_or,
+    optional_path,
+    read_matches,
+    reply_for_each,
+    wrong_kind,
+)
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.json.document import Location
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.nodes import (
+    ARRAY,
+    Node,
+    absolute_index,
+    count_members,
+    find_member,
+    kind_of,
+    members_of,
+    spliced,
+    text_of,
+)
+from ironkv.state.types.json.path_parser import compile_path
+from ironkv.state.types.json.paths import JsonPath
+from ironkv.state.types.json.text import canonical, decode
+
+NO_ARRAY: Final = "not an array"
+ARRAYS: Final = b"["
+_encode_sorted: Final = msgspec.json.Encoder(order="sorted").encode
+
+
+def _nearest_index(index: int, count: int) -> int:
+    """Return the position of the element that is nearest to an index. An empty array gives 0."""
+    return max(0, min(absolute_index(index, count), count - 1))
+
+
+def _all_or_outermost(path: JsonPath, changed: tuple[list[Reply], dict[int, Location]]) -> Reply:
+    """Do what `all_or_last` does, for a command that moves elements.
+
+    Redis then changes inner arrays before outer ones, and otherwise goes by ascending names and by descending
+    indexes. A legacy path reports the last array in that order.
+    """
+    replies, suitable = changed
+
+    def rank(position: int) -> list[tuple[int | str, ...]]:
+        steps = [(0, -member if isinstance(member, int) else member) for member in suitable[position]]
+        return [*steps, (1, position)]
+
+    if path.is_legacy and suitable:
+        return replies[max(suitable, key=rank)]
+    return all_or_last(path, changed, NO_ARRAY)
+
+
+# -- adding elements
+
+
+@json_write("JSON.ARRAPPEND", -4, lambda args: check_texts(args[2:3], args[3:]), "denyoom")
+def json_arrappend(db: Database, args: Args, now_ms: int) -> Reply:
+    """Append values to arrays, and return their lengths: JSON.ARRAPPEND key path value [value ...]."""
+    path = compile_path(args[2])
+    values = [canonical(text) for text in args[3:]]
+
+    def append(array: Node) -> tuple[Node, Reply]:
+        count = count_members(array)
+        return spliced(array, count, count, values), count + len(values)
+
+    changed = change_matches(db, args[1], path, ARRAYS, append, b"json.arrappend", elements=values)
+    return all_or_last(path, changed, NO_ARRAY)
+
+
+def _check_arrinsert(args: Args) -> None:
+    integer(args[3])
+    check_texts(args[2:3], args[4:])
+
+
+@json_write("JSON.ARRINSERT", -5, _check_arrinsert, "denyoom")
+def json_arrinsert(db: Database, args: Args, now_ms: int) -> Reply:
+    """Insert values in front of an index: JSON.ARRINSERT key path index value [value ...]."""
+    path = compile_path(args[2])
+    index = integer(args[3])
+    values = [canonical(text) for text in args[4:]]
+
+    def insert(array: Node) -> tuple[Node, Reply]:
+        count = count_members(array)
+        if not -count <= index <= count:
+            raise CommandError("ERR index out of bounds")
+        position = absolute_index(index, count)
+        return spliced(array, position, position, values), count + len(values)
+
+    changed = change_matches(db, args[1], path, ARRAYS, insert, b"json.arrinsert", elements=values)
+    return _all_or_outermost(path, changed)
+
+
+# -- removing elements
+
+
+def _parse_arrpop(args: Args) -> tuple[JsonPath, int]:
+    check_maximum(args, 4)
+    return optional_path(args[:3]), integer(args[3]) if len(args) == 4 else -1
+
+
+@json_write("JSON.ARRPOP", -2, _parse_arrpop)
+def json_arrpop(db: Database, args: Args, now_ms: int) -> Reply:
+    """Remove an element, by default the last, and return its text: JSON.ARRPOP key [path [index]]."""
+    path, index = _parse_arrpop(args)
+
+    def pop(array: Node) -> tuple[Node, Reply]:
+        position = _nearest_index(index, count_members(array))
+        found = find_member(array, position, Effort())
+        if found is None:
+            return array, None
+        return spliced(array, position, position + 1), text_of(found[1])
+
+    return _all_or_outermost(path, change_matches(db, args[1], path, ARRAYS, pop, b"json.arrpop"))
+
+
+def _parse_arrtrim(args: Args) -> tuple[JsonPath, int, int]:
+    return compile_path(args[2]), integer(args[3]), integer(args[4])
+
+
+@json_write("JSON.ARRTRIM", 5, _parse_arrtrim)
+def json_arrtrim(db: Database, args: Args, now_ms: int) -> Reply:
+    """Keep only the elements in a range that includes both ends: JSON.ARRTRIM key path start stop."""
+    path, start, stop = _parse_arrtrim(args)
+
+    def trim(array: Node) -> tuple[Node, Reply]:
+        count = count_members(array)
+        first = absolute_index(start, count)
+        end = min(_nearest_index(stop, count) + 1, count)
+        if first >= end:
+            return b"[]", 0
+        return spliced(spliced(array, end, count), 0, first), end - first
+
+    return _all_or_outermost(path, change_matches(db, args[1], path, ARRAYS, trim, b"json.arrtrim"))
+
+
+# -- reading
+
+
+@json_read("JSON.ARRLEN", -2)
+def json_arrlen(db: Database, args: Args, now_ms: int) -> Reply:
+    """JSON.ARRLEN key [path]."""
+    path = optional_path(args)
+    document = find_document(db, args[1])
+    if document is None:
+        if path.is_legacy:
+            return None
+        raise CommandError(NO_KEY)
+    nodes = read_matches(document, path)
+    if not path.is_legacy:
+        return reply_for_each(nodes, ARRAY, count_members)
+    if not nodes:
+        raise CommandError(NO_PATH)
+    if kind_of(nodes[0]) != ARRAY:
+        raise no_path_or(NO_ARRAY)
+    return count_members(nodes[0])
+
+
+@json_read("JSON.ARRINDEX", -4)
+def json_arrindex(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the first index of a value, or -1: JSON.ARRINDEX key path value [start [stop]].
+
+    The range excludes `stop`, and 0 stands for the end. Unlike in a filter, 1 and 1.0 differ here.
+    """
+    check_maximum(args, 6)
+    path = compile_path(args[2])
+    start = integer(args[4]) if len(args) > 4 else 0
+    stop = integer(args[5]) if len(args) > 5 else 0
+    document = find_document(db, args[1])
+    wanted = canonical(args[3])
+    if document is None:
+        raise CommandError(NO_PATH)
+    # The members of an object have no order here, so a value that contains one may have several texts.
+    wanted_sorted = _encode_sorted(decode(wanted)) if b"{" in wanted else None
+
+    def search(array: Node) -> int:
+        count = count_members(array)
+        first = _nearest_index(start, count)
+        end = min(absolute_index(stop, count), count) if stop else count
+        for index, (_, element) in enumerate(islice(members_of(array), first, end), first):
+            if len(element) != len(wanted):
+                continue
+            text = text_of(element)
+            if text == wanted or (wanted_sorted and _encode_sorted(decode(text)) == wanted_sorted):
+                return index
+        return -1
+
+    nodes = read_matches(document, path)
+    if not path.is_legacy:
+        return reply_for_each(nodes, ARRAY, search)
+    if not nodes:
+        raise CommandError(NO_PATH)
+    if kind_of(nodes[0]) != ARRAY:
+        raise wrong_kind("array")
+    return search(nodes[0])

@@ -1,0 +1,224 @@
+"""Writes of values of any kind: JSON.SET, JSON.MSET, JSON.MERGE, JSON.DEL and JSON.CLEAR."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.json.access import (
+    check_growth,
+    check_texts,
+    existing_document,
+    find_document,
+    json_write,
+    optional_path,
+    store,
+    write_matches,
+)
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.json.document import JsonDocument, Location
+from ironkv.state.types.json.editing import edited, merged, outermost
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.nodes import ARRAY, NUMBERS, OBJECT, Node, kind_of
+from ironkv.state.types.json.path_parser import compile_path
+from ironkv.state.types.json.paths import JsonPath
+from ironkv.state.types.json.text import canonical, decode
+
+NOT_AT_ROOT: Final = "ERR new objects must be created at the root"
+_EMPTY_CONTAINERS: Final = (b"[]", b"{}")
+_CLEARED: Final = {ARRAY: b"[]", OBJECT: b"{}", **dict.fromkeys(NUMBERS, b"0")}
+"""What JSON.CLEAR makes of a value, by its kind."""
+_ALREADY_CLEAR: Final = (*_EMPTY_CONTAINERS, b"0", b"0.0", b"-0.0")
+
+
+class _Targets(NamedTuple):
+    """The places at which a value is to be set."""
+
+    locations: list[Location]
+    is_new: bool = False
+    """Whether the one location is that of a member which its object does not have yet."""
+
+
+def _find_targets(document: JsonDocument, path: JsonPath, condition: bytes = b"") -> _Targets:
+    """Return the matches of a path, or else the member that it can add. `condition` is NX, XX or empty.
+
+    Only a definite path that ends with a name can add something. Raises CommandError for other paths.
+    """
+    locations = [location for location, _ in write_matches(document, path)]
+    if condition == b"XX" or (locations and condition != b"NX"):
+        return _Targets(locations)
+    if path.selectors:
+        raise CommandError("Err wrong static path")
+    if locations:
+        return _Targets([])
+    *steps, name = path.steps
+    if isinstance(name, int):
+        raise CommandError("ERR array index out of range")
+    parent = document.descend(steps, Effort())
+    if parent is None or kind_of(parent[1]) != OBJECT:
+        return _Targets([])
+    return _Targets([(*parent[0], name)], is_new=True)
+
+
+def _with_value(document: JsonDocument, targets: _Targets, value: bytes) -> Node | None:
+    """Return the root of a document that has a value at these targets. Raises CommandError."""
+    locations = outermost(targets.locations)
+    check_growth(document, locations, [value])
+    return edited(
+        document.root, locations, lambda _, old: value if old is not None or targets.is_new else None
+    )
+
+
+# -- JSON.SET, JSON.MSET, JSON.MERGE
+
+
+def _parse_condition(args: Args) -> bytes:
+    """Return the option NX or XX of a JSON.SET, or an empty string. Raises CommandError."""
+    if len(args) == 4:
+        return b""
+    for option in args[4:6]:
+        if option.upper() in (b"FORMAT", b"FPHA"):
+            raise CommandError(f"ERR the option {option.upper().decode()} of JSON.SET is not supported")
+    if len(args) > 5 or args[4].upper() not in (b"NX", b"XX"):
+        raise SyntaxFault
+    return args[4].upper()
+
+
+def _check_set(args: Args) -> None:
+    _parse_condition(args)
+    check_texts(args[2:3], args[3:4])
+
+
+@json_write("JSON.SET", -4, _check_set, "denyoom")
+def json_set(db: Database, args: Args, now_ms: int) -> Reply:
+    """Create a document, or set the values at a path: JSON.SET key path value [NX | XX]."""
+    condition = _parse_condition(args)
+    path = compile_path(args[2])
+    document = find_document(db, args[1])
+    value = canonical(args[3])
+    if condition == b"XX" and document is None:
+        return None
+    if path.is_root:
+        if condition == b"NX" and document is not None:
+            return None
+        store(db, args[1], value, b"json.set")
+        return OK
+    if document is None:
+        raise CommandError(NOT_AT_ROOT)
+    targets = _find_targets(document, path, condition)
+    if not targets.locations:
+        return None
+    store(db, args[1], _with_value(document, targets, value), b"json.set")
+    return OK
+
+
+def _check_mset(args: Args) -> None:
+    if len(args) % 3 != 1:
+        raise CommandError("ERR wrong number of arguments for 'json.mset' command")
+    check_texts(args[2::3], args[3::3])
+
+
+@json_write("JSON.MSET", -4, _check_mset, "denyoom", keys=(1, -1, 3))
+def json_mset(db: Database, args: Args, now_ms: int) -> Reply:
+    """Set values in several documents, or none: JSON.MSET key path value [key path value ...].
+
+    As in Redis, each path is evaluated on the document as it was before the command.
+    """
+    changed: dict[bytes, JsonDocument] = {}
+    changed_keys = []
+    for key, path_text, text in zip(args[1::3], args[2::3], args[3::3], strict=True):
+        path = compile_path(path_text)
+        original = find_document(db, key)
+        value = canonical(text)
+        root: Node | None = value
+        if not path.is_root:
+            if original is None:
+                raise CommandError(NOT_AT_ROOT)
+            targets = _find_targets(original, path)
+            if not targets.locations:
+                continue
+            root = _with_value(changed.get(key, original), targets, value)
+        assert root is not None
+        changed[key] = JsonDocument(root)
+        changed_keys.append(key)
+    for key in changed_keys:
+        store(db, key, changed[key].root, b"json.mset")
+    return OK
+
+
+@json_write("JSON.MERGE", 4, lambda args: check_texts(args[2:3], args[3:]), "denyoom")
+def json_merge(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply a merge patch to the values at a path: JSON.MERGE key path value.
+
+    As in Redis, a patch that creates a key or a member is stored as it is, including its nulls.
+    """
+    path = compile_path(args[2])
+    document = find_document(db, args[1])
+    text = canonical(args[3])
+    root: Node | None = text
+    if document is not None:
+        targets = _find_targets(document, path)
+        if not targets.locations:
+            return None
+        if targets.is_new:
+            root = _with_value(document, targets, text)
+        else:
+            check_growth(document, targets.locations, [text])
+            patch = decode(text)
+            root = edited(
+                document.root,
+                targets.locations,
+                lambda _, old: None if old is None else merged(old, patch),
+                outer_first=True,
+            )
+    elif not path.is_root:
+        raise CommandError(NOT_AT_ROOT)
+    store(db, args[1], root, b"json.merge")
+    return OK
+
+
+# -- JSON.DEL, JSON.CLEAR
+
+
+@json_write("JSON.FORGET", -2, optional_path)
+@json_write("JSON.DEL", -2, optional_path)
+def json_del(db: Database, args: Args, now_ms: int) -> Reply:
+    """Delete the values at a path, and return their number: JSON.DEL key [path].
+
+    As in Redis, deleting the last member of the root deletes the key.
+    """
+    path = optional_path(args)
+    document = find_document(db, args[1])
+    if document is None:
+        return 0
+    if path.is_root:
+        store(db, args[1], None, b"json.del")
+        return 1
+    locations = outermost(location for location, _ in write_matches(document, path))
+    if locations:
+        root = edited(document.root, locations, lambda _, old: None)
+        store(db, args[1], None if root in _EMPTY_CONTAINERS else root, b"json.del")
+    return len(locations)
+
+
+@json_write("JSON.CLEAR", -2, optional_path)
+def json_clear(db: Database, args: Args, now_ms: int) -> Reply:
+    """Empty arrays and objects, set numbers to 0, and return how many changed: JSON.CLEAR key [path]."""
+    path = optional_path(args)
+    document = existing_document(db, args[1])
+    locations = [
+        location
+        for location, node in write_matches(document, path)
+        if kind_of(node) in _CLEARED and node not in _ALREADY_CLEAR
+    ]
+    if locations:
+        root = edited(document.root, outermost(locations), _cleared)
+        store(db, args[1], root, b"json.clear")
+    return len(locations)
+
+
+def _cleared(position: int, node: Node | None) -> Node:
+    assert node is not None
+    return _CLEARED[kind_of(node)]

@@ -1,0 +1,114 @@
+"""Definition of JSON documents, which Redis has in the module ReJSON."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from sys import getsizeof
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.state.rdb.formats import modules
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.modules import ModuleId
+from ironkv.state.rdb.formats.numbers import MODULE_2
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.formats.writer import length, string, typed
+from ironkv.state.tables import feature_level
+from ironkv.state.types.definitions.value_type import (
+    MOVED_ITEM_BYTES,
+    Commands,
+    ConsoleForm,
+    Paging,
+    RdbDecoder,
+    ValueType,
+)
+from ironkv.state.types.json import cbor
+from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.json.text import canonical, count_values, encode
+
+AS_TEXT: Final = ModuleId("ReJSON-RL", 3)
+"""The encoding of Redis up to 8.6, which is one string of JSON text. Later versions read it, too."""
+AS_CBOR: Final = ModuleId("ReJSON-RL", 4)
+"""The encoding of Redis 8.8 and later, which is one string of CBOR."""
+VALUES_PER_ELEMENT: Final = 4
+"""Values in a text that take about as much work and memory to load as one element of a collection."""
+_EMPTY_BYTES: Final = getsizeof(b"")
+
+
+def _read_string(source: ByteSource) -> bytes:
+    """Read the data of a module's value that consists of one string."""
+    if source.length() != modules.STRING:
+        raise Corrupt("a JSON document does not begin with a string")
+    data = source.string()
+    if source.length() != modules.END:
+        raise Corrupt("a JSON document has more than one string")
+    return data
+
+
+def _read_text(source: ByteSource) -> JsonDocument:
+    try:
+        return JsonDocument(canonical(_read_string(source)))
+    except CommandError as error:
+        raise Corrupt(f"a JSON document is invalid: {str(error).removeprefix('ERR ')}") from None
+
+
+def _read_cbor(source: ByteSource) -> JsonDocument:
+    return JsonDocument(encode(cbor.read_document(_read_string(source))))
+
+
+def _count_in_text(source: ByteSource, size: int) -> int:
+    """Count the values of uncompressed text. In compressed text, every second byte may be one."""
+    stored = source.take(source.buffered)
+    is_compressed = stored[1:2] == b"\xc3"
+    values = size // 2 if is_compressed else count_values(stored)
+    return 1 + values // VALUES_PER_ELEMENT + size // 128
+
+
+class JsonType(ValueType):
+    """JSON documents."""
+
+    name = JsonDocument.type_name
+    structures = {name: JsonDocument}
+    level = feature_level.JSON
+    category = "json"
+    event_class = "d"
+    events = (
+        "json.set json.mset json.merge json.del json.clear json.toggle json.numincrby json.nummultby "
+        "json.numpowby json.strappend json.arrappend json.arrinsert json.arrpop json.arrtrim"
+    )
+    is_immutable = True
+    key_bytes = 300
+    rdb_decoders = {
+        AS_TEXT: RdbDecoder(_read_text, _count_in_text),
+        AS_CBOR: RdbDecoder(_read_cbor, lambda source, size: size),
+    }
+    console = ConsoleForm(Paging.NONE, read=b"JSON.GET", length=None)
+    length_unit = "bytes"
+
+    def footprint(self, value: JsonDocument, samples: int) -> int:
+        return getsizeof(value) + _EMPTY_BYTES + value.footprint()
+
+    def weight(self, value: JsonDocument) -> int:
+        return value.size
+
+    def length(self, value: JsonDocument) -> int:
+        return value.size
+
+    def copied(self, value: JsonDocument) -> JsonDocument:
+        return JsonDocument(bytes(memoryview(value.text())))
+
+    def extended(self, value: JsonDocument, items: list[bytes]) -> JsonDocument:
+        return value.extended(items)
+
+    def move_sizes(self, value: JsonDocument, maximum: int) -> Iterator[int]:
+        yield value.size + MOVED_ITEM_BYTES * len(value)
+
+    def rdb_encode(self, value: JsonDocument, version: int) -> bytes:
+        head = length(AS_TEXT.number()) + length(modules.STRING)
+        return typed(MODULE_2, head, string(value.text()), length(modules.END))
+
+    def listed(self, value: JsonDocument) -> bytes:
+        return value.text()
+
+    def export_commands(self, key: bytes, value: JsonDocument) -> Commands:
+        yield [b"JSON.SET", key, b"$", value.text()]

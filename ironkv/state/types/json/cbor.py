@@ -1,0 +1,128 @@
+"""Reader for documents in CBOR (RFC 8949), which is how Redis 8.8 and later store them in RDB.
+
+Redis writes only a small part of CBOR: the values of JSON with definite lengths, and arrays of numbers as the
+little-endian typed arrays of RFC 8746. This reads that part and refuses the rest. A general library would
+also run its decoders for other tags on a client's RESTORE, on every replica, with results that depend on its
+version.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+from typing import Final
+
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.types.json.text import DEPTH_MAX, INTEGER_MIN, Decoded
+
+_UNSIGNED, _NEGATIVE, _BYTES, _TEXT, _ARRAY, _MAP, _TAG, _SIMPLE = range(8)
+"""Major types, which are the three high bits of an item's first byte."""
+_ARGUMENT_BYTES: Final = {24: 1, 25: 2, 26: 4, 27: 8}
+"""Bytes of the number that follows, by the five low bits. A smaller value is that number itself."""
+_CONSTANTS: Final = {0xF4: False, 0xF5: True, 0xF6: None}
+_FLOATS: Final = {0xF9: ">e", 0xFA: ">f", 0xFB: ">d"}
+_TYPED_ARRAYS: Final = {
+    64: "B", 69: "H", 70: "I", 71: "Q", 72: "b", 77: "h", 78: "i", 79: "q", 84: "e", 85: "f", 86: "d",
+}  # fmt: skip
+"""Format of an element for `struct`, by tag."""
+_BFLOAT16: Final = 0x10000
+"""Redis's own tag for an array of the upper halves of 32-bit floats."""
+
+
+def read_document(data: bytes) -> Decoded:
+    """Return the value that some CBOR data holds. Raises Corrupt."""
+    source = ByteSource(data)
+    value = _read_item(source, 0)
+    if not source.is_at_end():
+        raise Corrupt("a JSON document is followed by further bytes")
+    return value
+
+
+def _read_item(source: ByteSource, enclosing: int) -> Decoded:
+    first = source.byte()
+    if first in _CONSTANTS:
+        return _CONSTANTS[first]
+    if first in _FLOATS:
+        (number,) = struct.unpack(_FLOATS[first], source.take(struct.calcsize(_FLOATS[first])))
+        return number if math.isfinite(number) else None
+    major = first >> 5
+    argument = _read_argument(source, first)
+    if major == _UNSIGNED:
+        return argument
+    if major == _NEGATIVE and -1 - argument >= INTEGER_MIN:
+        return -1 - argument
+    if major == _TEXT:
+        try:
+            return source.take(argument).decode()
+        except UnicodeDecodeError:
+            raise Corrupt("a string of a JSON document is not valid UTF-8") from None
+    if major not in (_ARRAY, _MAP, _TAG):
+        raise Corrupt(f"a JSON document has a CBOR item that begins with {first:#x}")
+    if enclosing >= DEPTH_MAX:
+        raise Corrupt(f"a JSON document has more than {DEPTH_MAX} levels")
+    if major == _TAG:
+        return _read_typed_array(source, argument)
+    if major == _ARRAY:
+        return [_read_item(source, enclosing + 1) for _ in range(argument)]
+    members = {}
+    for _ in range(argument):
+        name = _read_item(source, enclosing + 1)
+        if type(name) is not str:
+            raise Corrupt("a name in a JSON document is not a string")
+        members[name] = _read_item(source, enclosing + 1)
+    return members
+
+
+def _read_argument(source: ByteSource, first: int) -> int:
+    low_bits = first & 0x1F
+    if low_bits in _ARGUMENT_BYTES:
+        return int.from_bytes(source.take(_ARGUMENT_BYTES[low_bits]))
+    if low_bits > max(_ARGUMENT_BYTES):
+        raise Corrupt("a JSON document has a CBOR item without a definite length")
+    return low_bits
+
+
+def _read_typed_array(source: ByteSource, tag: int) -> list[Decoded]:
+    first = source.byte()
+    if first >> 5 != _BYTES or (tag not in _TYPED_ARRAYS and tag != _BFLOAT16):
+        raise Corrupt(f"a JSON document has the CBOR tag {tag}, which is not that of a typed array")
+    data = source.take(_read_argument(source, first))
+    code = _TYPED_ARRAYS.get(tag, "H")
+    count, rest = divmod(len(data), struct.calcsize(f"<{code}"))
+    if rest:
+        raise Corrupt("a typed array of a JSON document ends within an element")
+    numbers = struct.unpack(f"<{count}{code}", data)
+    if tag == _BFLOAT16:
+        numbers = struct.unpack(f"<{count}f", struct.pack(f"<{count}I", *[bits << 16 for bits in numbers]))
+    if code in "ef" or tag == _BFLOAT16:
+        return [_shortest(number, tag) for number in numbers]
+    return [number if math.isfinite(number) else None for number in numbers]
+
+
+def _shortest(number: float, tag: int) -> float | None:
+    """Return the shortest decimal that stands for a narrow float, as JSON.GET of Redis shows it.
+
+    Otherwise the 0.3 that a client has stored would arrive as 0.30000001192092896.
+    """
+    if not math.isfinite(number):
+        return None
+    if number.is_integer() and _TYPED_ARRAYS.get(tag) != "f":
+        return number
+    bits = _narrowed(number, tag)
+    for digits in range(1, 10):
+        candidate = float(f"{number:.{digits}g}")
+        if _narrowed(candidate, tag) == bits:
+            return candidate
+    return number
+
+
+def _narrowed(number: float, tag: int) -> int | None:
+    """Return the bits of the nearest element of a typed array, or None if the number is too large."""
+    try:
+        bits = int.from_bytes(struct.pack(f">{_TYPED_ARRAYS.get(tag, 'f')}", number))
+    except OverflowError:
+        return None
+    if tag == _BFLOAT16:
+        return (bits + 0x7FFF + (bits >> 16 & 1)) >> 16  # to the nearest, and to even on a tie
+    return bits
