@@ -299,9 +299,14 @@ class List:
             self._size += entry_size(item)
         self._has_shrunk((old,))
 
-    def expect(self, item: bytes) -> None:
-        """Convert as if the element were added, although it will not be: Redis converts the list first."""
+    def expect(self, item: bytes) -> bool:
+        """Convert the list as if the element were added, and return whether the encoding has changed.
+
+        Redis does this first, even if it then finds no place for the element.
+        """
+        was_quicklist = self._is_quicklist
         self._prepare_for((item,))
+        return self._is_quicklist != was_quicklist
 
     def _split(self, number: int) -> None:
         block = self._blocks[number]

@@ -162,13 +162,14 @@ class Set:
         if len(self._positions) >= limits.set_entries or longest > limits.set_value:
             self._index()
 
-    def expect(self, count: int) -> None:
-        """Choose the encoding before the first of many members is added, as Redis does."""
+    def expect(self, count: int) -> bool:
+        """Choose the encoding before many members are added, as Redis does. Return whether it has changed."""
         limits = encoding_limits.active
-        if self._names is None and count > (
-            limits.set_integers if self._encoding == INTSET else limits.set_entries
-        ):
-            self._index()
+        limit = limits.set_integers if self._encoding == INTSET else limits.set_entries
+        if self._names is not None or count <= limit:
+            return False
+        self._index()
+        return True
 
     def remove(self, member: bytes) -> bool:
         """Remove a member and return whether it existed."""

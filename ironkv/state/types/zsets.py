@@ -333,10 +333,12 @@ class SortedSet:
             self._link(score, member)
         return old
 
-    def expect(self, count: int) -> None:
-        """Choose the encoding before the first of many members is added, as Redis 7.2 does."""
-        if count > encoding_limits.active.zset_entries:
-            self._is_skiplist = True
+    def expect(self, count: int) -> bool:
+        """Choose the encoding before many members are added, as Redis does. Return whether it has changed."""
+        if self._is_skiplist or count <= encoding_limits.active.zset_entries:
+            return False
+        self._is_skiplist = True
+        return True
 
     def _kept(self, score: float) -> float:
         """Return a score as it is stored. A listpack stores whole numbers as integers, which have no -0."""

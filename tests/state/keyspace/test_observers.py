@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from inspect import isdatadescriptor
 
+import pytest
+
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.shard_map import Shard, ShardMap
 from ironkv.state.tables.sharding import Sharding
@@ -27,6 +29,27 @@ def test_changes_without_a_notification_in_redis_are_reported() -> None:
     ):  # fmt: skip
         local.do(line)
         mirror.check(line)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("SADD k 1", "SADD k" + " 1" * 600),
+        ("ZADD k 1 a", "ZADD k" + " 1 a" * 600),
+        ("RPUSH k a", "LSET k 5 " + "x" * 9000),
+        ("RPUSH k a", "LINSERT k BEFORE missing " + "x" * 9000),
+    ],
+    ids=["SADD", "ZADD", "LSET", "LINSERT"],
+)
+def test_a_write_that_changes_only_the_encoding_is_reported(first: str, second: str) -> None:
+    """Redis converts a value before it knows whether the write changes anything."""
+    local = Local(now_ms=1_000)
+    local.do(first)
+    encoding = local.do("OBJECT ENCODING k")
+    mirror = Mirror(local.keyspace)
+    local.do(second)
+    assert local.do("OBJECT ENCODING k") != encoding
+    mirror.check(second[:20])
 
 
 def test_slots_that_leave_and_arrive_are_reported() -> None:

@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer, signed_count
 from ironkv.state.commands.deletion import remove_empty
@@ -135,7 +136,8 @@ def lset(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError("ERR no such key")
     index = _from_start(integer(args[2]), len(items))
     if index is None:
-        items.expect(args[3])
+        if items.expect(args[3]):
+            db.publish_event(UNANNOUNCED, args[1])
         raise CommandError("ERR index out of range")
     items.replace(index, args[3])
     db.notify(b"lset", args[1])
@@ -165,6 +167,8 @@ def linsert(db: Database, args: Args, now_ms: int) -> Reply:
     items = list_at(db, args[1])
     if items is None:
         return 0
+    if items.expect(args[4]):
+        db.publish_event(UNANNOUNCED, args[1])  # the pivot may be missing
     if not items.insert(args[3], args[4], after=after):
         return -1
     db.notify(b"linsert", args[1])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ironkv.errors import SyntaxFault, WrongType
+from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.arguments import (
     INT64_MAX,
@@ -40,7 +41,8 @@ def sadd(db: Database, args: Args, now_ms: int) -> Reply:
     if len(args) == 3:
         added = 1 if set_.add(args[2]) else 0
     else:
-        set_.expect(len(args) - 2)
+        if set_.expect(len(args) - 2):
+            db.publish_event(UNANNOUNCED, args[1])  # all members may exist already
         added = sum(map(set_.add, args[2:]))
     if added:
         if db.keyspace.observers.want_keys:

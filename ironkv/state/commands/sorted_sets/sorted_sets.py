@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, SyntaxFault, WrongType
 from ironkv.resp.doubles import format_float
+from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import NULL_ARRAY, Pairs, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, check_random_count, cursor, real, signed_count
@@ -112,7 +113,8 @@ def zadd(db: Database, args: Args, now_ms: int) -> Reply:
     zset = find_or_make_zset(db, args[1])
     if increment:
         return _increment(db, args[1], zset, *scored[0], only)
-    zset.expect(len(scored))
+    if zset.expect(len(scored)):
+        db.publish_event(UNANNOUNCED, args[1])  # all members may exist already
     before = len(zset)
     updated = 0
     for score, member in scored:
