@@ -24,6 +24,7 @@ from bench import (
     overload,
     restart,
     scripts,
+    search,
     summary,
     throughput,
     workloads,
@@ -34,7 +35,7 @@ from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
     "workloads", "durable", "memory", "commands", "throughput", "cost", "scripts", "state", "failover",
-    "replay", "connections", "collections", "limits", "busy",
+    "replay", "connections", "collections", "search", "limits", "busy",
 )  # fmt: skip
 
 
@@ -107,6 +108,8 @@ def _measure(section: str, report: Report, parent: Path, only: str, log: Callabl
         case "collections":
             size = 100_000 if quick else 1_000_000
             report.collections = collections.measure(parent, size, report.rounds, quick, log)
+        case "search":
+            report.search = search.measure(parent, 10_000 if quick else 100_000, is_wanted, log)
         case "limits":
             report.limits = overload.measure(parent, report.rounds, quick, log)
         case "busy":

@@ -19,6 +19,7 @@ from bench.large_state import LargeState
 from bench.machine import Machine
 from bench.overload import Limits
 from bench.restart import Replay
+from bench.search import SearchFigures
 from bench.servers import IRONKV, REDIS_ALWAYS, REDIS_MEMORY, TITLES
 from bench.targets import Target
 from bench.throughput import Cell, Workload
@@ -82,6 +83,7 @@ class Report:
     replay: Replay | None = None
     connections: list[Crowd] = field(default_factory=list)
     collections: Collections | None = None
+    search: SearchFigures | None = None
     limits: Limits | None = None
     busy: dict[str, busy.Outcome] = field(default_factory=dict)
 
@@ -113,6 +115,8 @@ class Report:
             found.append((CONNECTED, max((c.asked for c in self.connections if c.is_clean), default=0)))
         if self.collections is not None:
             found += self.collections.stats()
+        if self.search is not None:
+            found += self.search.figures
         if self.limits is not None:
             found += self.limits.stats()
         if self.busy:
@@ -158,6 +162,8 @@ class Report:
             parts += ["", *_connections_table(self.connections)]
         if self.collections is not None:
             parts += ["", *table(["collections", "found"], self.collections.answers())]
+        if self.search is not None:
+            parts += ["", *table(["search", "found"], self.search.answers())]
         if self.limits is not None:
             parts += ["", *table(["limits", "found"], self.limits.answers())]
         if self.busy:

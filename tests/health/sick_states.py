@@ -297,3 +297,14 @@ def hanging_proxy(directory: Path) -> Iterator[Node]:
         wait_for(lambda: console(node)["proxies"], "the console shows the proxy", pause=0.2)
         proxy.child.send_signal(signal.SIGSTOP)
         yield node
+
+
+# -- search
+
+
+@sick("warning", "search", "FT.INFO prices")
+def document_that_fails_to_index(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        cluster.write("FT.CREATE", "prices", "SCHEMA", "price", "NUMERIC")
+        cluster.write("HSET", "item", "price", "cheap")
+        yield cluster.nodes[0]

@@ -45,6 +45,7 @@ STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
 ACCESS: Final = ("tests/features/shards/test_access.py",)
 DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
 SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
+QUERIES: Final = ("tests/features/search/test_queries.py", WHOLE)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
 
 
@@ -1189,6 +1190,76 @@ PLANTS: Final = (
         "            if moved:\n",
         "            if False:\n",
         ("tests/state/keyspace/test_observers.py",),
+    ),
+    Plant(
+        "a query on a draft misses the draft's changes",
+        "state/commands/search/views.py",
+        "    return [key for key in changes.keys if key.startswith(definition.prefixes)]",
+        "    return []",
+        QUERIES,
+    ),
+    Plant(
+        "a query on a draft uses the index of a database that the draft has swapped",
+        "state/commands/search/views.py",
+        "if changes is None or changes.is_replaced:",
+        "if changes is None:",
+        QUERIES,
+    ),
+    Plant(
+        "a query leaves the dirty keys to the next slice",
+        "state/commands/search/views.py",
+        "while index.dirty:",
+        "while False:",
+        QUERIES,
+    ),
+    Plant(
+        "a query uses an index that is half built",
+        "state/commands/search/views.py",
+        "    if index is None or not index.is_built:\n        changed",
+        "    if index is None:\n        changed",
+        ("tests/features/search/test_indexing.py", WHOLE),
+    ),
+    Plant(
+        "a query finds a key whose expiry is not logged yet",
+        "state/commands/search/views.py",
+        "contents.due(keyspace.now_ms)",
+        "contents.due(0)",
+        QUERIES,
+    ),
+    Plant(
+        "EXPIRE makes an index forget that a field has expired",
+        "state/search/indexer.py",
+        "elif has_new_value or contents.deadline(key) <= database.keyspace.stamp_ms:",
+        "elif has_new_value:",
+        QUERIES,
+    ),
+    Plant(
+        "an index survives SWAPDB",
+        "state/search/indexer.py",
+        "            for index in self.indexes.values():\n                index.restart()",
+        "            pass",
+        QUERIES,
+    ),
+    Plant(
+        "an index misses a document that RENAME or COPY has created",
+        "state/search/indexer.py",
+        'frozenset({b"expire", b"persist"})',
+        'frozenset({b"expire", b"persist", b"rename_to", b"copy_to", b"new"})',
+        QUERIES,
+    ),
+    Plant(
+        "an index keeps a document that was overwritten by another type",
+        "state/search/indexer.py",
+        "contents.remove(key)",
+        "database.look_at(key, as_logged=True) or contents.remove(key)",
+        QUERIES,
+    ),
+    Plant(
+        "a user deletes through an index what the user may only read",
+        "features/scripts/runner.py",
+        "if command.uses_index and context.env is not None:",
+        "if False:",
+        ("tests/features/search/test_access.py",),
     ),
     Plant(
         "a draft changes the tables of its keyspace",

@@ -132,6 +132,18 @@ def _documents(size: int, wide: list[bytes]) -> Iterator[Args]:
         yield _words(f"JSON.SET {key} $", json.dumps(document).encode())
 
 
+def search_writes(size: int) -> Iterator[Args]:
+    """Yield the writes that create two indexes on `size` hashes. Their names are those that requests draw."""
+    schema = "1 TAG 2 NUMERIC 3 TEXT x GEO v VECTOR FLAT 6 TYPE INT8 DIM 4 DISTANCE_METRIC L2"
+    for name in "01":
+        yield _words(f"FT.CREATE {name} PREFIX 1 document: SCHEMA {schema}")
+    yield _words("FT.ALIASADD alias 0")
+    for number in range(size):
+        yield _words(
+            f"HSET document:{number} 1 {number % 7} 2 {number} x 1,1 v {number:04} 3", b"1 2 %d" % number
+        )
+
+
 class Data:
     """A keyspace with all values. `restore` undoes the writes, so that a request can be measured again."""
 

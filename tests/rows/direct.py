@@ -72,6 +72,9 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
     row.slot_of(args)
     if row.key_flags_of is not None:
         row.key_flags_of(args)
+    if row.find_prefixes is not None:
+        with suppress(CommandError):
+            row.find_prefixes(data.keyspace.tables.indexes, args)
     if row.fills is not None:
         row.fills(args, 0, {(0, b"list"), (1, b"list")})
     if row.blocks:

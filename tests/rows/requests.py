@@ -63,6 +63,10 @@ VALUES: Final[list[tuple[str, list[bytes]]]] = [
     ("^stop$|^end$", _split("-1 -1 2 + + 99999")),
     ("offset", _split("0 7 1000 8000000")),
     ("count|rank|len$|limit|num-matches|threshold|bits", _split("3000 0 1 2 -1 15 100 -3000 99999")),
+    ("^alias$", _split("alias other 0")),
+    ("language", _split("english german")),
+    ("algorithm", _split("FLAT HNSW")),
+    ("attribute", _split("TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2")),
     ("index|db|^bit$|slot", _split("0 1 1 900")),
     ("pattern", PATTERNS),
     ("group", _split("g g g unread")),
@@ -103,7 +107,13 @@ VALUES_IN_GROUPS: Final = {
     ("json", "number"): _split("1 2 -3 0.1 1e308 9223372036854775807"),
 }
 """Values that replace those of `VALUES`, by the group of the command and the name of the argument."""
-COUNTED: Final = {"numkeys": "key", "numfields": "field", "numids": "id"}
+COUNTED: Final = {
+    "numkeys": "key",
+    "numfields": "field",
+    "numids": "id",
+    "numprefixes": "prefix",
+    "numwords": "stopword",
+}
 KEY_NAMES: Final = frozenset({"key", "key1", "key2", "source", "destination", "destkey", "newkey"})
 
 

@@ -133,6 +133,15 @@ class Served:
         if self._is_changed:
             self._restore()
         self._is_changed = row.route is WRITE or "admin" in row.flags
+        if "search" in row.acl_categories:
+            self._create_indexes()
+
+    def _create_indexes(self) -> None:
+        client = self._node.client()
+        client.raw(b"".join(map(encode, data.search_writes(data.SMALL))))
+        self._cluster.advance(100)
+        assert not [reply for reply in client.take() if str(reply).startswith("-")]
+        client.vanish()
 
     def _restore(self) -> None:
         for client in self._bystanders:
@@ -196,6 +205,8 @@ class Served:
         assert not self._node.faults
         assert not self._errors.caught
         client = self._node.client()
+        for name in self._node.keyspace.tables.indexes.definitions:  # other rows would pay for their slices
+            client.call(b"FT.DROPINDEX", name)
         if client.ask("SET number 5", "PING") != [b"OK", b"PONG"] or self._node.stopping:
             assert "admin" in row.flags
             self._cluster.crash(self._node.id)

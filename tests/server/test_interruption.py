@@ -38,6 +38,7 @@ TAILS = """
 FIELDS 2 1 2; 1 RANK -1 COUNT 0; SAMPLES 0; ALPHA; BY hash->* GET #; IDX; g; g - + 9999; FULL COUNT 0
 1 1 999 km WITHCOORD ASC; 1 999 km WITHDIST; FROMMEMBER 1 BYBOX 999 999 km ASC; 1 1 0 0; 1 0 -1 BIT
 $..*; $.a[?(@.n>0)]; $.a 0; INDENT x $
+0 *; 0 g
 """
 """Arguments behind the keys. MANY stands for a long list, and HUGE for a large number."""
 LUA = ("FUNCTION", "SCRIPT")
@@ -67,6 +68,7 @@ def writes(count: int) -> list[Args]:
         [b"JSON.SET", b"json", b"$", b'{"a":[%b]}' % b",".join(b'{"n":%b,"s":"x"}' % name for name in names)],
         b"XGROUP CREATE stream g 0".split(),
         b"XREADGROUP GROUP g c STREAMS stream >".split(),
+        b"FT.CREATE 0 PREFIX 2 hash expiring SCHEMA 1 AS g TAG 2 TEXT 3 NUMERIC".split(),
     ]
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.state.commands.command_info import documentation
-from ironkv.state.commands.table import Command, Route, every
+from ironkv.state.commands.table import UNSUPPORTED, Command, Route, every
 
 ABSENT: Final = {
     "MIGRATE": "nodes do not connect to other servers: use DUMP and RESTORE, or `ironkv export`",
@@ -31,7 +31,7 @@ ABSENT: Final = {
     "AROP, ARRING, ARSCAN, ARSEEK, ARSET": "arrays, a type of Redis 8.8, are not supported",
     "VADD, VCARD, VDIM, VEMB, VGETATTR, VINFO, VISMEMBER, VLINKS, VRANDMEMBER, VRANGE, VREM, VSETATTR, VSIM":
         "vector sets are not supported",
-    "BF.*, CF.*, CMS.*, FT.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
+    "BF.*, CF.*, CMS.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
     "BACKUP": "`ironkv backup` does this",
     "HOTKEYS, HOTKEYS GET, HOTKEYS HELP, HOTKEYS RESET, HOTKEYS START, HOTKEYS STOP": "the console shows the hottest keys",
     "CLUSTER MIGRATION, TRIMSLOTS": "slots do not move between nodes",
@@ -97,6 +97,9 @@ DIFFERING: Final = {
     "FUNCTION DUMP": "in RDB version 10, which Redis 7.0 also restores; FUNCTION RESTORE accepts what RESTORE does",
     "FAILOVER": "transfers the leadership; it ends within an election timeout, so ABORT is always too late",
     "FLUSHALL, FLUSHDB": "ASYNC and SYNC are the same: memory is freed gradually",
+    "FT.CREATE": "not on shards. Without FILTER, TEMPORARY, PHONETIC, GEOSHAPE and SVS-VAMANA. HNSW is answered exactly, and "
+    "SKIPINITIALSCAN has no effect ([guide](../guides/search.md))",
+    "FT.INFO": "without the figures that describe the inner structures of Redis",
     "INFO": "fields without a meaning in IronKV are missing",
     "LATENCY": "events are command, fast-command, aof-fsync-always (the journal), expire-cycle and event-loop",
     "MONITOR": "shows requests when they arrive, and those of a transaction when they are queued",
@@ -153,7 +156,7 @@ def _shown(row: Command) -> str:
 def text() -> str:
     """Return the page."""
     differing = _spread(DIFFERING)
-    absent = _spread(ABSENT)
+    absent = _spread(ABSENT) | {name.decode(): why for name, why in UNSUPPORTED.items()}
     rows = {_shown(row): row for row in every()}
     unknown = [name for name in differing if name not in rows]
     assert not unknown, f"no such commands: {unknown}"

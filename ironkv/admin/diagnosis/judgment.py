@@ -14,6 +14,7 @@ from ironkv.admin.diagnosis import (
     migration_checks,
     node_checks,
     proxy_checks,
+    search_checks,
     setting_checks,
     shard_checks,
 )
@@ -38,6 +39,7 @@ OF_ANSWERING_NODES: Final[tuple[NodesCheck, ...]] = (
 OF_LOADED_NODES: Final[tuple[NodesCheck, ...]] = (
     archive_checks.judge,
     migration_checks.judge,
+    search_checks.judge,
 )
 """Checks of one shard that get its nodes that have answered and have loaded their state."""
 ACROSS_SHARDS: Final[tuple[Callable[[AllShards], Iterable[Finding]], ...]] = (

@@ -17,7 +17,7 @@ import contextlib
 import math
 from collections.abc import Iterable
 from time import perf_counter_ns
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.search.backlog import IndexBacklog
@@ -53,6 +53,38 @@ TIMEOUT_MS: Final = 30_000
 
 Redis's default of 500 ms would fail every query in the first seconds after a restart.
 """
+
+
+class IndexStatus(NamedTuple):
+    """Figures of one index on this node."""
+
+    name: str
+    """Its name, with escapes for bytes that are not printable ASCII."""
+    documents: int
+    failed_documents: int
+    """Keys with its prefix and type that are left out now, because a value does not fit its field."""
+    dirty_keys: int
+    size_bytes: int
+    built_share: float
+    """Progress of the scan, from 0 to 1."""
+
+
+class SearchStatus(NamedTuple):
+    """Figures of all indexes on this node."""
+
+    indexes: list[IndexStatus]
+    index_count: int
+    building: int
+    """Number of indexes that are not built yet."""
+    documents: int
+    failed_documents: int
+    dirty_keys: int
+    size_bytes: int
+    indexing_s: float
+    """Seconds of all slices since the node's start."""
+    waiting_queries: int
+    timed_out_queries: int
+    writers_slowed: bool
 
 
 class WaitingQuery(State):
@@ -226,20 +258,52 @@ class Indexing(Feature, Observer):
 
     # -- reports
 
+    def status(self) -> SearchStatus:
+        """Return the figures for INFO, the metrics and the console."""
+        indexes = [_status_of(index) for index in self.indexer.indexes.values()]
+        return SearchStatus(
+            indexes=indexes,
+            index_count=len(indexes),
+            building=sum(each.built_share < 1 for each in indexes),
+            documents=sum(each.documents for each in indexes),
+            failed_documents=sum(each.failed_documents for each in indexes),
+            dirty_keys=sum(each.dirty_keys for each in indexes),
+            size_bytes=sum(each.size_bytes for each in indexes),
+            indexing_s=self._spent_ns / 1e9,
+            waiting_queries=len(self._waiting),
+            timed_out_queries=self._timeouts,
+            writers_slowed=self._gate in self.server.clients.gates,
+        )
+
     @reports("search")
     def _info(self) -> Fields:
-        indexes = self.indexer.indexes.values()
-        contents = [index.contents for index in indexes if index.contents is not None]
-        yield "search_number_of_indexes", len(indexes)
-        yield "search_indexes_building", sum(not index.is_built for index in indexes)
-        yield "search_documents", sum(map(len, contents))
-        yield "search_failed_documents", sum(len(each.failures) for each in contents)
-        yield "search_dirty_keys", self.indexer.backlog
-        yield "search_used_memory_indexes", self.indexer.size_bytes
-        yield "search_total_indexing_time", self._spent_ns // 1_000_000
-        yield "search_waiting_queries", len(self._waiting)
-        yield "search_timed_out_queries", self._timeouts
-        yield "search_writers_slowed", int(self._gate in self.server.clients.gates)
+        status = self.status()
+        yield "search_number_of_indexes", status.index_count
+        yield "search_indexes_building", status.building
+        yield "search_documents", status.documents
+        yield "search_failed_documents", status.failed_documents
+        yield "search_dirty_keys", status.dirty_keys
+        yield "search_used_memory_indexes", status.size_bytes
+        yield "search_total_indexing_time", int(1000 * status.indexing_s)
+        yield "search_waiting_queries", status.waiting_queries
+        yield "search_timed_out_queries", status.timed_out_queries
+        yield "search_writers_slowed", int(status.writers_slowed)
+        # Only FT.INFO shows the keys, because ACL rules for keys do not apply to INFO.
+        worst = max(status.indexes, key=lambda each: each.failed_documents, default=None)
+        if worst is not None and worst.failed_documents:
+            yield "search_most_failures_in", worst.name
+
+
+def _status_of(index: LocalIndex) -> IndexStatus:
+    contents = index.contents
+    return IndexStatus(
+        name=repr(index.definition.name)[2:-1],
+        documents=0 if contents is None else len(contents),
+        failed_documents=0 if contents is None else len(contents.failures),
+        dirty_keys=len(index.dirty),
+        size_bytes=0 if contents is None else contents.size_bytes,
+        built_share=index.scanned_share,
+    )
 
 
 def _try_import() -> None:

@@ -31,7 +31,8 @@ class Collected(Collector):
     def collect(self) -> Iterator[Metric]:
         storage = _journal, _snapshots, _archives
         yield from _health(self._stats)
-        for part in (_node, _raft, _commands, _clients, _keyspace, *storage, _migration, _shards, _times):
+        data = _keyspace, _search
+        for part in (_node, _raft, _commands, _clients, *data, *storage, _migration, _shards, _times):
             yield from part(self._stats)
 
 
@@ -330,6 +331,28 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield _count("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
     yield _gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
     yield _gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
+
+
+def _search(stats: Stats) -> Iterator[Metric]:
+    """Yield sums over all indexes. A label for each index would allow thousands of series."""
+    search = stats["search"]
+    for name, field, what in (
+        ("indexes", "index_count", "Search indexes."),
+        ("indexes_building", "building", "Indexes that this node is still building."),
+        ("documents", "documents", "Documents in all indexes."),
+        ("failed_documents", "failed_documents", "Keys that indexes leave out for an unfit value."),
+        ("dirty_keys", "dirty_keys", "Changed keys that are not indexed yet."),
+        ("memory_bytes", "size_bytes", "Estimated memory of all indexes."),
+    ):
+        yield _gauge(f"search_{name}", what, search[field])
+    yield _gauge("search_waiting_queries", "Queries that wait for an index.", search["waiting_queries"])
+    yield _gauge("search_writers_slowed", "1 while writes wait for indexing.", search["writers_slowed"])
+    yield _count("search_indexing_seconds_total", "Time of indexing between entries.", search["indexing_s"])
+    yield _count(
+        "search_timed_out_queries_total",
+        "Queries whose index was not ready in time.",
+        search["timed_out_queries"],
+    )
 
 
 def _archives(stats: Stats) -> Iterator[Metric]:

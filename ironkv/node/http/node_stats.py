@@ -65,10 +65,16 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "snapshot": _snapshot(node),
         "archives": [each._asdict() for each in node.features.archives.marks.status()],
         "migration": _migration(node),
+        "search": _search(node),
         "tls": _tls(node),
         "histograms": _histograms(node),
         **({"shards": shards} if shards else {}),
     }  # fmt: skip
+
+
+def _search(node: Node) -> dict[str, Any]:
+    status = node.features.indexing.status()
+    return status._asdict() | {"indexes": [each._asdict() for each in status.indexes]}
 
 
 def _recent(node: Node) -> dict[str, int]:

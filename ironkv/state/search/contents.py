@@ -118,6 +118,10 @@ class IndexContents:
     def __contains__(self, key: bytes) -> bool:
         return key in self.number_of
 
+    def deadline(self, key: bytes) -> int:
+        """Return the deadline of a key in ms, or NEVER."""
+        return self._deadlines.get(key, NEVER)
+
     @interruptible
     def due(self, now_ms: int) -> list[bytes]:
         """Return the keys whose deadlines are at or before a time."""

@@ -28,7 +28,6 @@ from ironkv.state.slots import SLOTS
 from ironkv.state.tables.indexes import INDEXED_DATABASE, DocumentType, IndexDefinition
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
-from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.values import Value, type_name
 
 if TYPE_CHECKING:
@@ -167,8 +166,8 @@ class LocalIndex:
             value = document_at(database, self.definition.on, key, as_logged=True)
             if value is None:
                 contents.remove(key)
-            # A field may have expired since the hash was indexed. Only its old deadline would tell that.
-            elif has_new_value or isinstance(value, ExpiringHash):
+            # If the old deadline has passed, a field has expired, and nothing else would tell that any more.
+            elif has_new_value or contents.deadline(key) <= database.keyspace.stamp_ms:
                 contents.put(key, value, database.next_deadline(key))
             else:  # caches send EXPIRE at each hit
                 contents.set_deadline(key, database.next_deadline(key))

@@ -49,6 +49,7 @@ from tests.sim.whole.long_reads import LongReads
 from tests.sim.whole.membership import Operator, added
 from tests.sim.whole.proxies import Proxies
 from tests.sim.whole.script_time import ScriptTime
+from tests.sim.whole.searches import Searches
 from tests.sim.whole.streams import Streams
 from tests.sim.whole.world import Memory, World
 
@@ -196,6 +197,9 @@ class Cluster:
         """`raft.priority` during the storm. The checks after it need a leader that stays."""
         if has_priorities:
             self.knobs.constants.setdefault("replication.priority.STABLE_MS", 1.0)
+        may_index = not self.is_serial and seed not in seeds.UNINDEXED
+        self.searches = Searches(self) if may_index and self.knobs.chance("indexes").random() < 0.5 else None
+        """Indexes and their clients. The Redis of the serial oracle has no search."""
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
@@ -469,6 +473,8 @@ class Cluster:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
+            if self.searches is not None:
+                self.world.after(600, self.searches.start)
             if self.has_administrator:
                 self.world.after(600, administration.Administrator(self).go_on)
             if self.seed not in seeds.EARLY and self.knobs.chance("archive").random() < 0.3:
@@ -552,6 +558,7 @@ class Cluster:
             self.knobs.applied(),
             self.script_time.applied(),
             LongReads(self).applied(),
+            contextlib.nullcontext() if self.searches is None else self.searches.applied(),
             source.applied(self),
             lifecycle.applied(),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),
@@ -668,6 +675,8 @@ class Cluster:
         subscribers.check_counts(self, sorted(members.everybody))
         self.checks.logs_match()
         self.checks.same_state()
+        if self.searches is not None:
+            self.searches.check_all_built()
         self.checks.history.check()
         if self.proxies is not None:
             self.proxies.drain()

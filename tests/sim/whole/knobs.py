@@ -147,6 +147,14 @@ CONSTANTS: Final[Table] = {
     "state.types.stream_blocks.FRESH_MAX": (0, 2),
     "features.memory.eviction.KEYS_MAX": (1, 2),
     "features.memory.eviction.NAMES_BYTES": (1, 20),
+    # search
+    "features.search.indexing.SLICE_STEPS": (1, 3),
+    "features.search.indexing.PAUSE_S": (0.002, 0.02),
+    "features.search.indexing.BACKLOG_KEYS": (0, 2),
+    "features.search.indexing.TIMEOUT_MS": (0, 60),
+    "state.search.indexer.SCANNED_SLOTS": (512, 16_384),
+    "state.search.indexer.SKIPPED_MAX": (5,),
+    "state.commands.search.views.APART_MAX": (0, 4),
     # snapshots
     "storage.snapshots.chunks.CHUNK_BYTES": (1, 200),
     "storage.snapshots.writer.ORDER_BYTES": (1, 300),

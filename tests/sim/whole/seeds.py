@@ -19,3 +19,5 @@ UNMARKED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
 """Seeds that failed before runs had marked requests."""
 UNSIZED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
 """Seeds that failed before runs drew the sizes of values and of argument lists."""
+UNINDEXED: Final = frozenset(FAILED[: FAILED.index(4700056) + 1])
+"""Seeds that failed before runs had search indexes."""

@@ -1,0 +1,23 @@
+"""Checks of search indexes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from ironkv.admin.diagnosis.findings import Finding, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Report documents that failed to index. Their writes have succeeded, so no client has seen an error."""
+    # All nodes leave out the same keys, but one that is still building an index has not met all of them.
+    worst = max(nodes, key=lambda node: node.number("search_failed_documents"), default=None)
+    if worst is None or (count := worst.number("search_failed_documents")) <= 0:
+        return
+    documents = "1 document" if count == 1 else f"{count:,} documents"
+    name = worst.info.get("search_most_failures_in", "INDEX")
+    yield warning(
+        "search",
+        f"queries cannot find {documents}, because a value does not fit the type of its field. "
+        f"`FT.INFO {name}` shows the last such key and the reason: correct or delete the key",
+    )

@@ -1,0 +1,149 @@
+"""The work between entries: slices, queries that wait, slowed writers, memory, and reports."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.admin.diagnosis import search_checks
+from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.features.memory import machine_memory
+from ironkv.features.memory.eviction import _size_of
+from ironkv.features.search import indexing
+from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
+from ironkv.state.commands.search import views
+from ironkv.state.commands.table import find
+from ironkv.state.search.contents import IndexContents
+from tests.features.search.requests import COUNT, CREATE, fill, info, pairs
+from tests.node.exceptions import PlantedMemoryError
+from tests.node.virtual import Client, Cluster, Maker
+
+
+@pytest.fixture
+def cluster(make_cluster: Maker) -> Cluster:
+    made = make_cluster(3).boot()
+    made.elect()
+    return made
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Client:
+    return cluster.leader().client()
+
+
+@pytest.fixture
+def building(client: Client, slowly: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Begin to build an index of 50 documents, which takes 500 ms."""
+    monkeypatch.setattr(views, "APART_MAX", 2)
+    fill(client, 50)
+    assert client.ask(CREATE) == [b"OK"]
+
+
+@pytest.mark.usefixtures("building")
+def test_queries_wait_for_the_whole_index_while_other_commands_run(cluster: Cluster, client: Client) -> None:
+    alone = [node.client().send(COUNT) for node in cluster.nodes.values()]
+    in_transaction = cluster.leader().client().send("MULTI", "SET a 1", COUNT, "EXEC")
+    cluster.advance(200)
+    assert client.ask("DEL d:0 d:49", "HSET d:new t red", "GET a") == [2, 1, None]
+    progress = pairs(client.call(b"FT.INFO", b"i"))
+    assert progress[b"indexing"] == 1
+    assert 0 < float(progress[b"percent_indexed"]) < 1
+    assert not any(each.take() for each in alone)
+    cluster.advance(500)
+    assert [each.take() for each in alone] == [[[49]]] * 3
+    assert in_transaction.take()[-1] == [b"OK", [49]]
+
+
+@pytest.mark.usefixtures("building")
+def test_a_query_fails_after_its_timeout(cluster: Cluster, client: Client) -> None:
+    client.send(f"{COUNT} TIMEOUT 50", "MULTI", "SET a 1", f"{COUNT} TIMEOUT 50", "EXEC", "GET a")
+    patient = cluster.leader().client().send(f"{COUNT} PARAMS 2 timeout 1 DIALECT 2")
+    cluster.advance(250)
+    alone, _, _, _, aborted, value = client.take()
+    assert alone.startswith("-Timeout limit was reached: the index i is still being built")
+    assert aborted.startswith("-EXECABORT")
+    assert value is None
+    cluster.advance(400)
+    assert patient.take() == [[50]]
+    assert info(client)["search_timed_out_queries"] == "2"
+
+
+@pytest.mark.usefixtures("building")
+def test_a_wait_ends_with_its_index_or_its_client(cluster: Cluster, client: Client) -> None:
+    waiting = cluster.leader().client().send(COUNT)
+    cluster.leader().client().send(COUNT).vanish()
+    assert info(client)["search_waiting_queries"] == "1"
+    assert client.ask("FT.DROPINDEX i") == [b"OK"]
+    assert waiting.take() == ["-i: no such index"]
+
+
+@pytest.mark.usefixtures("slowly")
+def test_a_backlog_holds_back_only_the_writers_of_indexed_keys(
+    cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(indexing, "BACKLOG_KEYS", 10)
+    client.ask(CREATE)
+    fill(client, 20)
+    writer = cluster.leader().client()
+    in_transaction = cluster.leader().client()
+    assert writer.ask("HSET d:more t red") == []
+    assert in_transaction.ask("MULTI", "DEL d:0", "EXEC") == [b"OK", b"QUEUED"]
+    assert client.ask("SET other 1", "HGET d:0 t") == [b"OK", b"red"]
+    assert info(client)["search_writers_slowed"] == "1"
+    cluster.advance(250)
+    assert (writer.take(), in_transaction.take()) == ([1], [[1]])
+    assert not cluster.leader().server.clients.gates
+
+
+def test_an_exception_while_indexing_loses_no_document(
+    cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise PlantedMemoryError
+
+    client.ask(CREATE)
+    with monkeypatch.context() as patch:
+        patch.setattr(IndexContents, "put", fail)
+        fill(client, 3)
+        assert client.ask(COUNT, "PING") == []
+    cluster.advance(1100)
+    assert client.take() == [[3], b"PONG"]
+    assert client.node.scheduler.obstacles.count == 1
+
+
+def test_an_index_counts_as_memory_of_its_keys(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = client.node
+    db = node.keyspace.database(0)
+    for number in range(600):
+        client.raw(b"*4\r\n$4\r\nHSET\r\n$6\r\nd:%04d\r\n$1\r\nv\r\n$4000\r\n%b\r\n" % (number, b"1" * 4000))
+    client.ask()
+    create = "FT.CREATE i PREFIX 1 d: SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1000 DISTANCE_METRIC L2"
+    args = create.encode().split()
+    estimate = cost_of_state(find(args), Sizes(db, UNKNOWN), args).memory
+    with monkeypatch.context() as patch:
+        patch.setattr(machine_memory, "available_bytes", lambda *_: 1_000_000)
+        node.server.admission.forget()
+        assert client.ask(create)[0].startswith("-OOM")
+
+    counted = node.features.memory.counted._keys_bytes
+    all_before = counted()
+    one_before = _size_of(db, b"d:0001")
+    node.server.admission.forget()
+    assert client.ask(create) == [b"OK"]
+    size = int(info(client)["search_used_memory_indexes"])
+    assert 600 * 4000 < size < 2 * estimate < 4 * size
+    assert counted() - all_before > 600 * 4000
+    assert _size_of(db, b"d:0001") > one_before + 4000
+    client.ask(*(f"DEL d:{number:04}" for number in range(600)))
+    assert int(info(client)["search_used_memory_indexes"]) < size / 20
+
+
+def test_the_doctor_reports_documents_that_failed_to_index(client: Client) -> None:
+    def findings() -> list[str]:
+        return [each.text for each in search_checks.judge([NodeStatus("node", "host", 1, info(client))])]
+
+    client.ask(CREATE, "HSET d:1 n no-number")
+    (text,) = findings()
+    assert "cannot find 1 document" in text
+    assert "FT.INFO i" in text
+    client.ask("HSET d:1 n 1")
+    assert not findings()
