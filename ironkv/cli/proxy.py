@@ -59,6 +59,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         help="time for which requests wait for a leader (default: 10)",
     )
+    parser.add_argument(
+        "--replace",
+        action="store_true",
+        help="take over the ports of the proxy that runs with the same --bind and --port, which then ends",
+    )
     option = parser.add_argument_group("clients").add_argument
     option("--bind", default="127.0.0.1 -::1", help="addresses to listen on (default: 127.0.0.1 -::1)")
     option("--port", type=port, default=6379, help="port for clients, 0 for none (default: 6379)")
@@ -127,12 +132,15 @@ def run(options: argparse.Namespace) -> int:
     # Late, because the help of `ironkv` need not wait for the command table.
     import uvloop
 
+    from ironkv.proxy import handover
     from ironkv.proxy.core import ProxyOptions
     from ironkv.proxy.link import NodeAddress
     from ironkv.proxy.process import HasShards, ProxyPorts, serve
 
     if not (options.port or options.tls_port or options.unixsocket):
         raise WrongUsage("the proxy needs --port, --tls-port or --unixsocket")
+    if options.replace and not handover.IS_SUPPORTED:
+        raise WrongUsage("--replace needs Linux")
     log_format.begin(options.log_level, options.log_format)
     files = tls.Files(
         options.tls_cert_file, options.tls_key_file, options.tls_ca_cert_file, options.tls_auth_clients
@@ -155,7 +163,7 @@ def run(options: argparse.Namespace) -> int:
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,
         options.http_bind, options.http_port, partial(_contexts, options, files), tuple(own),
-        options.sni or "",
+        options.sni or "", options.replace,
     )  # fmt: skip
     gc.freeze()
     gc.set_threshold(20_000)

@@ -33,9 +33,11 @@ What all clients share:
     session             gives each request group a lane and a number
     link                is a connection to a node
     reply_counter       counts the replies in a chunk that can be passed on as it is
-    process             opens the ports, and handles TLS and signals
+    process             serves the ports, and handles TLS and signals
+    sockets             opens the listening sockets, or inherits them
+    handover            passes them to the proxy that replaces this one
     http                serves probes and metrics
 
-Only `process` and `http` touch sockets and clocks. All other modules use `link.ProxyNetwork`, so that tests
-and the simulation run the real proxy in virtual time.
+Only the last four touch sockets and clocks. All other modules use `link.ProxyNetwork`, so that tests and the
+simulation run the real proxy in virtual time.
 """

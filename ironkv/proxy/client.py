@@ -13,14 +13,14 @@ from __future__ import annotations
 import re
 import secrets
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import RequestAttempts, is_read
 from ironkv.proxy.backend import Backend
-from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.client_socket import ClientSocket, SocketOwner
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore, ServedClient
 from ironkv.proxy.link import encode
@@ -71,9 +71,11 @@ class ProxyClient:
         "_wire", "socket", "state",
     )  # fmt: skip
 
-    def __init__(self, proxy: ProxyCore, socket_type: type[ClientSocket] = ClientSocket) -> None:
+    def __init__(
+        self, proxy: ProxyCore, make_socket: Callable[[ProxyCore, SocketOwner], ClientSocket] = ClientSocket
+    ) -> None:
         self._proxy = proxy
-        self.socket = socket_type(proxy, self)
+        self.socket = make_socket(proxy, self)
         """The asyncio protocol for the application's connection."""
         self.state = ConnectionState()
         self._subscriptions = ClientSubscriptions(self.socket, self.state)

@@ -349,6 +349,9 @@ class ClientSocket(asyncio.Protocol):
             self._out.append(last)
         self.flush()
         self._end()
+        self._close_transport()
+
+    def _close_transport(self) -> None:
         self._transport.close()
         # The transport now waits for the client to read, or to end TLS. The client may never do that.
         if self._transport.get_write_buffer_size() or self._transport.get_extra_info("sslcontext"):

@@ -125,7 +125,7 @@ class ProxyCore:
         self._on_shards = on_shards
         self._ticked_at = network.now()
         self._identity = f"id={secrets.token_hex(8)},name={options.name},version={full_version()}"
-        self._is_draining = False
+        self.is_draining = False
         self._is_stopped = False
 
     def start(self) -> None:
@@ -134,7 +134,7 @@ class ProxyCore:
 
     def drain(self) -> None:
         """Close each client once it has the replies to the requests that it has sent so far."""
-        self._is_draining = True
+        self.is_draining = True
         for client in [*self.clients]:
             client.finish()
 
@@ -148,13 +148,13 @@ class ProxyCore:
     @property
     def is_ready(self) -> bool:
         """Whether a load balancer should send new clients to this proxy."""
-        return self.shard.is_ready and not self._is_draining
+        return self.shard.is_ready and not self.is_draining
 
     def _describe(self) -> bytes:
         """Return the report for the nodes, in the form that `features.health.proxies` accepts."""
         return (
             f"{self._identity},clients={len(self.clients)},maxclients={self.options.maxclients},"
-            f"uptime={int(self.now)},leaderless={int(self.shard.silent_s)},stopping={int(self._is_draining)}"
+            f"uptime={int(self.now)},leaderless={int(self.shard.silent_s)},stopping={int(self.is_draining)}"
         ).encode()
 
     # -- the clients

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterator
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from typing import Final
 
 from aiohttp import web
@@ -13,7 +14,7 @@ from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from ironkv.proxy.core import ProxyCore
-from ironkv.system.listening import naming_port
+from ironkv.system.tls import BACKLOG
 
 COUNTERS: Final = {
     "connections": "Connections received.",
@@ -50,8 +51,10 @@ class _ProxyMetrics(Collector):
 
 
 @contextlib.asynccontextmanager
-async def http_port(proxy: ProxyCore, host: str, port: int) -> AsyncIterator[None]:
-    """Serve the three paths during the `async with` block. Raises OSError if the port cannot be opened."""
+async def http_port(
+    proxy: ProxyCore, sockets: Sequence[socket.socket]
+) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    """Serve the three paths during the `async with` block. It gets a function that stops accepting."""
     registry = CollectorRegistry()
     registry.register(_ProxyMetrics(proxy))
     registry.register(ProcessCollector(registry=None))
@@ -74,9 +77,14 @@ async def http_port(proxy: ProxyCore, host: str, port: int) -> AsyncIterator[Non
     )
     runner = web.AppRunner(application, access_log=None, keepalive_timeout=75, shutdown_timeout=1)
     await runner.setup()
+
+    async def stop_accepting() -> None:
+        for site in runner.sites:
+            await site.stop()
+
     try:
-        with naming_port("--http-port", host, port):
-            await web.TCPSite(runner, host, port).start()
-        yield
+        for sock in sockets:
+            await web.SockSite(runner, sock.dup(), backlog=BACKLOG).start()
+        yield stop_accepting
     finally:
         await runner.cleanup()

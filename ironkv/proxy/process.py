@@ -5,25 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import signal
 import socket
 import ssl
-from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, cast
 
+from ironkv.proxy import handover
 from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
-from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.client_socket import ClientSocket, SocketOwner
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.link import NodeAddress
-from ironkv.system import tls
+from ironkv.proxy.sockets import ListeningSockets
+from ironkv.system import systemd, tls
 from ironkv.system.certificates import Certificates
 from ironkv.system.keepalive import keep_alive
-from ironkv.system.listening import listen_unix, open_port
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
-from ironkv.system.systemd import sd_notify
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,16 @@ CONNECT_S: Final = 5.0
 KEEPALIVE_S: Final = 60
 """Idle seconds after which TCP begins to probe a connection."""
 DRAIN_S: Final = 5.0
-"""Maximum seconds that a stopping proxy waits for the replies in flight."""
+"""Maximum seconds that a stopping proxy waits for the replies in flight, unless it has a successor."""
+GRACE_S: Final = 1.0
+"""Seconds for which a proxy with a successor still serves after it has accepted its last connection.
+
+To a client that has only just connected, a close before its first requests would look like a failed attempt.
+"""
+SETTLE_S: Final = 0.1
+"""Seconds in which connections that were just accepted reach their protocol, also at the HTTP port."""
+FAREWELL_S: Final = 0.5
+"""Maximum seconds that a drained proxy waits for its clients to close, and for its last poll."""
 
 Contexts = tuple[ssl.SSLContext | None, ssl.SSLContext | None]
 """(TLS context for accepting clients, TLS context for connecting to nodes). None means plain TCP."""
@@ -55,6 +64,14 @@ class ProxyPorts:
     """Certificate files of the proxy itself. When one of them changes, both contexts are made anew."""
     sni: str
     """Name that the nodes' certificates must have; empty for the host of each address."""
+    replaces: bool = False
+    """Whether to take over the ports of a proxy that runs with the same address."""
+
+    @property
+    def address(self) -> str:
+        """Address by which a successor finds this proxy."""
+        port = self.port or self.tls_port
+        return f"{self.bind} {port}" if port else os.path.realpath(self.unixsocket)
 
 
 class HasShards(Exception):
@@ -134,14 +151,47 @@ class _CertificateCheck(asyncio.Protocol):
         self._link.connection_lost(exc)
 
 
-class _TunedClientSocket(ClientSocket):
-    """Client socket on a real connection, which needs the options of `_tune`."""
+@dataclass(slots=True)
+class _ClientConnections:
+    """Connections of clients, including those that are closed, but whose output is still draining."""
 
-    __slots__ = ()
+    transports: set[asyncio.Transport] = field(default_factory=set)
+    accepted_at: float = -GRACE_S
+    """Time of the event loop at which the last one was accepted."""
+
+
+class _TunedClientSocket(ClientSocket):
+    """Client socket on a real connection, which needs the options of `_tune`, and a gentle end."""
+
+    __slots__ = ("_connections",)
+
+    def __init__(self, connections: _ClientConnections, proxy: ProxyCore, owner: SocketOwner) -> None:
+        super().__init__(proxy, owner)
+        self._connections = connections
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         _tune(transport)
+        self._connections.transports.add(cast(asyncio.Transport, transport))
         super().connection_made(transport)
+        if self.proxy.is_draining:  # after a slow TLS handshake
+            self.proxy.network.call_later(GRACE_S, self.finish)
+
+    def eof_received(self) -> bool:
+        return not self.closing and super().eof_received()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._connections.transports.discard(self._transport)
+        super().connection_lost(exc)
+
+    def _close_transport(self) -> None:
+        if not self.proxy.is_draining or self.is_half_closed or not self._transport.can_write_eof():
+            super()._close_transport()
+            return
+        # The client does not expect this end, and may be sending further requests. The kernel would answer
+        # these with a reset, which discards the replies that are still on their way. So end only the output,
+        # and drop the input until the client closes, too.
+        self._read_on()
+        self._transport.write_eof()
 
 
 def _tune(transport: asyncio.BaseTransport) -> None:
@@ -154,89 +204,200 @@ def _tune(transport: asyncio.BaseTransport) -> None:
 
 
 async def serve(options: ProxyOptions, ports: ProxyPorts) -> None:
-    """Run a proxy until SIGTERM or SIGINT. SIGHUP reloads the certificates.
+    """Run a proxy until SIGTERM or SIGINT, or until another one replaces it. SIGHUP reloads the certificates.
 
-    Raises OSError if a port cannot be opened, TlsError if a certificate cannot be loaded at the start, and
-    HasShards if the cluster has shards.
+    Raises OSError if a port cannot be opened or taken over, TlsError if a certificate cannot be loaded at the
+    start, and HasShards if the cluster has shards.
     """
-    loop = asyncio.get_running_loop()
-    stopping = asyncio.Event()
-    of_clients, of_nodes = ports.contexts()
-    network = _SocketNetwork(of_nodes, ports.sni)
-    proxy = ProxyCore(options, network, on_shards=stopping.set)
-    limits = tls.PortLimits(
-        CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
-    )
+    async with contextlib.AsyncExitStack() as stack:
+        await _ProxyProcess(options, ports, stack).run()
 
-    def accept() -> ClientSocket:
-        return ProxyClient(proxy, _TunedClientSocket).socket
 
-    plain = tls.Port(accept, limits)
-    encrypted = tls.Port(accept, limits)
+class _ProxyProcess:
+    """Life of one process. What it opens is closed by `stack`."""
 
-    def reload_certificates() -> None:
-        of_clients, of_nodes = ports.contexts()
-        network.use_context(of_nodes)
-        network.spawn(encrypted.renew(of_clients))
+    def __init__(self, options: ProxyOptions, ports: ProxyPorts, stack: contextlib.AsyncExitStack) -> None:
+        self._ports = ports
+        self._stack = stack
+        self._stopping = asyncio.Event()
+        self._of_clients, of_nodes = ports.contexts()
+        self._network = _SocketNetwork(of_nodes, ports.sni)
+        self._proxy = proxy = ProxyCore(options, self._network, on_shards=self._stopping.set)
+        self._connections = _ClientConnections()
+        limits = tls.PortLimits(
+            CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
+        )
+        self._plain = tls.Port(self._accept, limits)
+        self._encrypted = tls.Port(self._accept, limits)
+        self._stop_http: Callable[[], Awaitable[None]] | None = None
+        self._has_successor = systemd.is_supervised()
+        """Whether another process keeps the ports open. A service cannot tell a restart from a stop."""
+        self._has_predecessor = False
+        """Whether the proxy that this one is to replace still accepts clients."""
 
-    def on_hangup() -> None:
+    async def run(self) -> None:
+        self._watch_signals_and_files()
+        self._stack.callback(self._proxy.stop)
+        name = handover.handover_name(self._ports.address)
+        predecessor = handover.Predecessor.find(name) if self._ports.replaces else None
+        self._has_predecessor = predecessor is not None
+        sockets = ListeningSockets(systemd.passed_sockets() if predecessor is None else predecessor.sockets)
         try:
-            reload_certificates()
+            await self._serve(sockets, name, predecessor)
+        finally:
+            self._plain.close()
+            self._encrypted.close()
+            sockets.close(remove_files=not (self._has_successor or self._has_predecessor))
+        systemd.sd_notify("STOPPING=1")
+        if self._proxy.shard.tracker.has_shards:
+            raise HasShards
+        log.info("stopping")
+        await self._drain()
+
+    # -- starting
+
+    def _watch_signals_and_files(self) -> None:
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGHUP, self._on_hangup)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, self._stopping.set)
+        for files in self._ports.own_certificates:
+            certificates = Certificates(partial(tls.Files, *files), self._reload_certificates)
+            certificates.watch()
+            self._stack.callback(certificates.close)
+
+    async def _serve(
+        self, sockets: ListeningSockets, name: bytes, predecessor: handover.Predecessor | None
+    ) -> None:
+        """Open the ports, and accept clients until the proxy is to stop."""
+        listener = None
+        try:
+            opened = await _open(self._ports, sockets)
+            # systemd would start a replaced proxy again, and both would accept clients.
+            if handover.IS_SUPPORTED and not systemd.is_supervised():
+                listener = handover.open_handover_socket(name, sockets)
+        finally:
+            # Also after a failure, because a socket for earlier options may be what occupies the port.
+            sockets.drop_unclaimed()
+        sockets.store_in_systemd()
+        self._proxy.start()
+        if predecessor is not None:
+            await self._wait_for_leader()
+            if self._stopping.is_set():
+                return
+        await self._begin_accepting(opened)
+        if predecessor is not None:
+            predecessor.dismiss()
+            self._has_predecessor = False
+        nodes = " ".join(map(str, self._proxy.options.nodes))
+        log.info("listening on %s, for %s", " ".join(opened.addresses), nodes)
+        systemd.sd_notify("READY=1")
+        if listener is None:
+            await self._stopping.wait()
+            return
+        offer = asyncio.create_task(self._offer_ports(listener, sockets))
+        await self._stopping.wait()
+        offer.cancel()
+        await asyncio.wait([offer])  # it must leave its socket before that is closed
+
+    async def _wait_for_leader(self) -> None:
+        """Raise OSError unless a leader answers. Wrong options must not end a proxy that works."""
+        proxy = self._proxy
+        timeout_s = proxy.options.failover_timeout_s
+        if not await self._wait(lambda: proxy.is_ready or self._stopping.is_set(), timeout_s):
+            problems = proxy.shard.tracker.problems()
+            raise OSError(f"no leader answers, so the running proxy is not replaced ({problems})")
+
+    async def _begin_accepting(self, opened: _OpenedPorts) -> None:
+        if opened.http:
+            from ironkv.proxy.http import http_port  # late, because aiohttp needs much memory
+
+            self._stop_http = await self._stack.enter_async_context(http_port(self._proxy, opened.http))
+        for sock in opened.plain:
+            await self._plain.adopt(sock.dup(), None)
+        for sock in opened.encrypted:
+            await self._encrypted.adopt(sock.dup(), self._of_clients)
+
+    # -- running
+
+    def _accept(self) -> ClientSocket:
+        self._connections.accepted_at = self._network.now()
+        return ProxyClient(self._proxy, partial(_TunedClientSocket, self._connections)).socket
+
+    def _reload_certificates(self) -> None:
+        self._of_clients, of_nodes = self._ports.contexts()
+        self._network.use_context(of_nodes)
+        self._network.spawn(self._encrypted.renew(self._of_clients))
+
+    def _on_hangup(self) -> None:
+        try:
+            self._reload_certificates()
             log.info("certificates reloaded for new connections")
         except tls.TlsError as error:
             log.error("keeping the old certificates: %s", error)
 
-    loop.add_signal_handler(signal.SIGHUP, on_hangup)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopping.set)
-    async with contextlib.AsyncExitStack() as stack:
-        stack.callback(proxy.stop)
-        for files in ports.own_certificates:
-            certificates = Certificates(partial(tls.Files, *files), reload_certificates)
-            certificates.watch()
-            stack.callback(certificates.close)
-        # The ports for clients close first. The HTTP port stays open while the proxy drains.
-        with contextlib.ExitStack() as listening:
-            listening.callback(plain.close)
-            listening.callback(encrypted.close)
-            opened = await _listen(ports, plain, encrypted, of_clients)
-            if ports.unixsocket:
-                listening.callback(Path(ports.unixsocket).unlink, missing_ok=True)
-            if ports.http_port:
-                from ironkv.proxy.http import http_port  # late, because aiohttp needs much memory
+    async def _offer_ports(self, listener: socket.socket, sockets: ListeningSockets) -> None:
+        await handover.wait_for_successor(listener, sockets)
+        log.info("a new proxy has taken over the ports")
+        self._has_successor = True
+        self._stopping.set()
 
-                await stack.enter_async_context(http_port(proxy, ports.http_bind, ports.http_port))
-            proxy.start()
-            log.info("listening on %s, for %s", " ".join(opened), " ".join(map(str, options.nodes)))
-            sd_notify("READY=1")
-            await stopping.wait()
-        sd_notify("STOPPING=1")
-        if proxy.shard.tracker.has_shards:
-            raise HasShards
-        log.info("stopping")
-        await _drain(proxy)
+    # -- stopping
+
+    async def _drain(self) -> None:
+        """Close each client once it has its replies.
+
+        Without a successor, the HTTP port stays open meanwhile, so that /readyz can say that the proxy stops.
+        """
+        proxy = self._proxy
+        tracker = proxy.shard.tracker
+        transports = self._connections.transports
+        limit_s = DRAIN_S
+        if self._has_successor:
+            limit_s = max(DRAIN_S, proxy.options.failover_timeout_s + 1)  # each request has a reply by then
+            if self._stop_http is not None:
+                await self._stop_http()
+            await asyncio.sleep(SETTLE_S)
+            await self._wait(
+                lambda: not transports, self._connections.accepted_at + GRACE_S - self._network.now()
+            )
+        proxy.drain()
+        last_poll = tracker.request_poll()  # it tells the nodes that this proxy ends on purpose
+        await self._wait(
+            lambda: not (proxy.clients or any(each.get_write_buffer_size() for each in transports)), limit_s
+        )
+        await self._wait(lambda: not transports and tracker.confirmed_poll >= last_poll, FAREWELL_S)
+
+    async def _wait(self, condition: Callable[[], bool], limit_s: float) -> bool:
+        """Wait until a condition is true, but at most for `limit_s`. Return whether it is true."""
+        ends_at = self._network.now() + limit_s
+        while not condition() and self._network.now() < ends_at:  # noqa: ASYNC110
+            await asyncio.sleep(TICK_S)
+        return condition()
 
 
-async def _drain(proxy: ProxyCore) -> None:
-    """Wait until all clients have their replies and are closed, but at most for `DRAIN_S`."""
-    proxy.drain()
-    ends_at = proxy.network.now() + DRAIN_S
-    while proxy.clients and proxy.network.now() < ends_at:  # noqa: ASYNC110
-        await asyncio.sleep(TICK_S)
+@dataclass(slots=True)
+class _OpenedPorts:
+    """Listening sockets by their use."""
+
+    plain: list[socket.socket] = field(default_factory=list)
+    encrypted: list[socket.socket] = field(default_factory=list)
+    http: list[socket.socket] = field(default_factory=list)
+    addresses: list[str] = field(default_factory=list)
+    """Addresses for clients, for the log."""
 
 
-async def _listen(
-    ports: ProxyPorts, plain: tls.Port, encrypted: tls.Port, context: ssl.SSLContext | None
-) -> list[str]:
-    """Open the ports for clients, and return their addresses. Raises OSError."""
-    opened = []
+async def _open(ports: ProxyPorts, sockets: ListeningSockets) -> _OpenedPorts:
+    """Open or inherit all ports, without accepting connections yet. Raises OSError."""
+    opened = _OpenedPorts()
     if ports.port and ports.port != ports.tls_port:
-        opened += await open_port("--port", ports.bind, ports.port, lambda h: plain.open(h, ports.port, None))
+        opened.plain, opened.addresses = await sockets.tcp("--port", ports.bind, ports.port)
     if ports.tls_port:
-        listen = partial(encrypted.open, port=ports.tls_port, context=context)
-        addresses = await open_port("--tls-port", ports.bind, ports.tls_port, listen)
-        opened += [f"{address} (TLS)" for address in addresses]
+        opened.encrypted, addresses = await sockets.tcp("--tls-port", ports.bind, ports.tls_port)
+        opened.addresses += [f"{address} (TLS)" for address in addresses]
     if ports.unixsocket:
-        await plain.adopt(listen_unix(ports.unixsocket, ports.unixsocketperm, "--unixsocket"), None)
-        opened.append(ports.unixsocket)
+        opened.plain.append(sockets.unix(ports.unixsocket, ports.unixsocketperm))
+        opened.addresses.append(ports.unixsocket)
+    if ports.http_port:
+        opened.http, _ = await sockets.tcp("--http-port", ports.http_bind, ports.http_port)
     return opened

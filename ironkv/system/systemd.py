@@ -1,20 +1,55 @@
-"""systemd: notifies the service manager that the process is ready or stops.
+"""systemd: notifies the service manager that the process is ready or stops, and lets it keep sockets.
 
 As in sd_notify(3), each notification is a datagram to the socket in the environment variable NOTIFY_SOCKET.
 """
 
 from __future__ import annotations
 
+import array
 import contextlib
 import os
 import socket
+from typing import Final
+
+FIRST_PASSED: Final = 3
+"""Number of the first file descriptor that systemd passes to a service (sd_listen_fds(3))."""
 
 
-def sd_notify(state: str) -> None:
-    """Send `READY=1`, `STOPPING=1` or `STATUS=…`. Without NOTIFY_SOCKET, do nothing."""
-    address = os.environ.get("NOTIFY_SOCKET", "")
-    if not address.startswith(("/", "@")):
+def is_supervised() -> bool:
+    """Return whether systemd has started this process, and listens to its notifications."""
+    return os.environ.get("NOTIFY_SOCKET", "").startswith(("/", "@"))
+
+
+def sd_notify(state: str, passed: socket.socket | None = None) -> None:
+    """Send a state such as `READY=1`, with the socket `passed`. Without NOTIFY_SOCKET, do nothing."""
+    if not is_supervised():
         return
+    address = os.environ["NOTIFY_SOCKET"]
+    rights = []
+    if passed is not None:
+        rights.append((socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [passed.fileno()])))
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket:
         notify_socket.connect("\0" + address[1:] if address.startswith("@") else address)
-        notify_socket.send(state.encode())
+        notify_socket.sendmsg([state.encode()], rights)
+
+
+def store(sock: socket.socket) -> None:
+    """Put a socket into the service's file descriptor store, which the unit must allow."""
+    sd_notify(f"FDSTORE=1\nFDNAME={_stored_name(sock)}", sock)
+
+
+def remove_stored(sock: socket.socket) -> None:
+    """Remove a socket from the file descriptor store, if it is there."""
+    sd_notify(f"FDSTOREREMOVE=1\nFDNAME={_stored_name(sock)}")
+
+
+def _stored_name(sock: socket.socket) -> str:
+    return f"socket-{os.fstat(sock.fileno()).st_ino}"  # the same in every process
+
+
+def passed_sockets() -> list[socket.socket]:
+    """Return the sockets that systemd has passed to this process. Call this once. Raises OSError."""
+    if os.environ.get("LISTEN_PID") != str(os.getpid()):
+        return []
+    count = int(os.environ.get("LISTEN_FDS", "0"))
+    return [socket.socket(fileno=each) for each in range(FIRST_PASSED, FIRST_PASSED + count)]

@@ -273,6 +273,22 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
+def listen_tcp(found: tuple[Any, ...]) -> socket.socket:
+    """Return a socket that listens on one result of `getaddrinfo`. Raises OSError."""
+    family, kind, proto, _, address = found
+    sock = socket.socket(family, kind, proto)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind(address)
+        sock.listen(BACKLOG)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
 class Port:
     """A listening port with a replaceable context. Existing connections keep theirs."""
 
@@ -296,15 +312,7 @@ class Port:
 
     def _bind(self, found: list[Any]) -> None:
         with contextlib.ExitStack() as on_failure:
-            sockets = []
-            for family, kind, proto, _, address in dict.fromkeys(found):
-                sock = on_failure.enter_context(socket.socket(family, kind, proto))
-                sockets.append(sock)
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                if family == socket.AF_INET6:
-                    sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                sock.bind(address)
-                sock.listen(BACKLOG)
+            sockets = [on_failure.enter_context(listen_tcp(each)) for each in dict.fromkeys(found)]
             on_failure.pop_all()
         self._sockets += sockets
 

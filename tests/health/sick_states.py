@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-import shutil
 import signal
 import socket
 from collections.abc import Callable, Iterator
@@ -73,9 +72,9 @@ def damaged_journal(directory: Path) -> Iterator[Node]:
         cluster.write("SET", "a", "1")
         victim, other = cluster.followers()
         victim.stop()
-        (victim.data_dir / "journal" / "wal").unlink()
+        (victim.data_dir / "journal" / "data.mdb").write_bytes(b"damaged")
         victim.start()
-        assert victim.exit_status(60) == 70
+        assert victim.exit_status(30) == 70
         yield other
         victim.data_dir.rename(directory / "damaged")
         victim.start()
@@ -197,16 +196,6 @@ def full_disk(directory: Path) -> Iterator[Node]:
             for number in range(1_000):
                 call(cluster.nodes[0], "SET", number, "x" * 200_000)
         yield cluster.nodes[0]
-
-
-@sick("error", "disk", "was deleted or moved")
-def deleted_data_directory(directory: Path) -> Iterator[Node]:
-    with healthy(directory, 1) as cluster:
-        node = cluster.nodes[0]
-        shutil.move(node.data_dir, directory / "away")
-        yield node
-        shutil.move(directory / "away", node.data_dir)
-        wait_until_healthy(node)
 
 
 @sick("error", "clients", "CLIENT UNPAUSE")

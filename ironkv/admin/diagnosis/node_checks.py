@@ -131,13 +131,6 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _storage(node: NodeStatus) -> Iterator[Finding]:
-    if node.info.get("host_data_dir_exists") == "0":
-        yield trouble(
-            "disk",
-            f"the data directory of {node.id} was deleted or moved while the node runs, so a restart loses "
-            "its data. Put the directory back. If it is gone, run `ironkv backup FILE`, and then restart "
-            "the node: it copies the data from the other nodes, and a single node needs that backup",
-        )
     if node.info.get("rdb_last_bgsave_status") == "err":
         yield trouble(
             "snapshots",

@@ -80,7 +80,6 @@ def _network() -> Facts:
 
 
 def _disk(directory: Path) -> Facts:
-    yield "data_dir_exists", int(os.path.exists(directory / "identity"))
     on = mount(directory)
     yield "disk_filesystem", on.kind
     yield "disk_options", on.options

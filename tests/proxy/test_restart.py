@@ -1,0 +1,211 @@
+"""Real proxies: a restart keeps the ports open, and the nodes know which proxies run."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import subprocess
+import sys
+import threading
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from ironkv import exit_status
+from ironkv.admin.client.connection import Client, info
+from ironkv.admin.local.cluster import TIMEOUT
+from ironkv.proxy import handover
+from ironkv.testing import Server, free_ports, surroundings, wait_for
+from ironkv.version import full_version
+from tests.health.observers import tool
+
+pytestmark = pytest.mark.skipif(not handover.IS_SUPPORTED, reason="needs Linux")
+
+AS_SYSTEMD = """
+import fcntl, os, sys
+passed = [fcntl.fcntl(int(each), fcntl.F_DUPFD_CLOEXEC, 100) for each in sys.argv[1].split()]
+for number, each in enumerate(passed, 3):
+    os.dup2(each, number)
+os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS=str(len(passed)))
+os.execv(sys.argv[2], sys.argv[2:])
+"""
+
+
+class Proxies:
+    """One proxy after the other, with the same ports. It also plays the part of systemd."""
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+        self.server = stack.enter_context(Server(parent=directory))
+        self.port, self.http_port = free_ports(2)
+        self.path = directory / "s"
+        self._stack = stack
+        self._manager = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        self._manager.bind(str(directory / "notify"))
+        self._manager.settimeout(TIMEOUT)
+        self.stored: dict[str, socket.socket] = {}
+
+    def start(self, *more: str, before: Sequence[str] = (), **variables: str) -> subprocess.Popen[bytes]:
+        words = [sys.executable, "-m", "ironkv.cli", "proxy", "--bind=127.0.0.1", f"--port={self.port}"]
+        words += [f"--unixsocket={self.path}", f"--http-port={self.http_port}", *more]
+        stored = [each.fileno() for each in self.stored.values()]
+        child = subprocess.Popen([*before, *words], env={**surroundings(), **variables}, pass_fds=stored)
+        self._stack.callback(child.wait)
+        self._stack.callback(child.kill)
+        return child
+
+    def replace(self) -> subprocess.Popen[bytes]:
+        return self.start("--replace", self.server.address)
+
+    def start_as_service(self, *more: str) -> subprocess.Popen[bytes]:
+        """Start a proxy with the stored sockets, and follow its notifications until it is ready."""
+        before = [
+            sys.executable,
+            "-c",
+            AS_SYSTEMD,
+            " ".join(str(each.fileno()) for each in self.stored.values()),
+        ]
+        child = self.start(
+            *more, self.server.address, before=before, NOTIFY_SOCKET=self._manager.getsockname()
+        )
+        while True:
+            text, descriptors, _, _ = socket.recv_fds(self._manager, 1000, 1)
+            state = dict(line.split("=") for line in text.decode().splitlines())
+            if "READY" in state:
+                return child
+            if "FDSTORE" in state:
+                self.stored[state["FDNAME"]] = self._stack.enter_context(socket.socket(fileno=descriptors[0]))
+            if "FDSTOREREMOVE" in state:
+                self.stored.pop(state["FDNAME"]).close()
+
+    def listed(self) -> list[dict[str, object]]:
+        return list(tool("status", self.server)[1]["proxies"])
+
+    def connect(self, *, unix: bool = False) -> socket.socket:
+        if not unix:
+            return socket.create_connection(("127.0.0.1", self.port), TIMEOUT)
+        sock = socket.socket(socket.AF_UNIX)
+        sock.connect(str(self.path))
+        sock.settimeout(TIMEOUT)
+        return sock
+
+    @contextlib.contextmanager
+    def load(self) -> Iterator[None]:
+        """Use all ports. A refused or reset connection fails, as does an unanswered write."""
+        ended = threading.Event()
+
+        def repeat(attempt: Callable[[], int]) -> int:
+            replies = attempt()
+            while not ended.wait(0.005):
+                replies += attempt()
+            return replies + attempt()
+
+        def one_request(*, unix: bool) -> int:
+            with self.connect(unix=unix) as sock, sock.makefile("rb") as replies:
+                sock.sendall(b"INCR n\r\n")
+                assert replies.readline().startswith(b":")
+            return 1
+
+        def pipeline() -> int:
+            """Keep requests in flight, until the proxy closes the connection."""
+            count = 0
+            with self.connect() as sock, sock.makefile("rb") as replies:
+                sock.sendall(b"INCR n\r\n" * 5)
+                while line := replies.readline():
+                    assert line.startswith(b":")
+                    count += 1
+                    if not ended.wait(0.002):
+                        sock.sendall(b"INCR n\r\n")
+                    else:
+                        sock.shutdown(socket.SHUT_WR)
+                        return count + len(replies.readlines())
+            return count
+
+        def probe() -> int:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.http_port}/livez", timeout=TIMEOUT):
+                return 0
+
+        attempts = [lambda: one_request(unix=False), lambda: one_request(unix=True), pipeline, probe]
+        with ThreadPoolExecutor(len(attempts)) as pool:
+            running = [pool.submit(repeat, each) for each in attempts]
+            try:
+                yield
+            finally:
+                ended.set()
+        with self.server.connect() as client:
+            assert client.call("GET", "n") == b"%d" % sum(each.result() for each in running)
+
+
+@pytest.fixture
+def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxies]:
+    with contextlib.ExitStack() as stack:
+        yield Proxies(tmp_path_factory.mktemp("p"), stack)  # the path of a Unix socket must be short
+
+
+def test_a_new_proxy_replaces_the_old_one_under_load(proxies: Proxies) -> None:
+    old = proxies.replace()  # there is nothing to replace yet
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with proxies.load():
+        new = proxies.replace()
+        assert old.wait(TIMEOUT) == 0
+    assert [each["state"] for each in proxies.listed()] == ["up"]
+    new.terminate()
+    assert new.wait(TIMEOUT) == 0
+    assert not proxies.path.exists()
+    assert proxies.listed() == [], "a proxy that was stopped on purpose is not missed"
+
+
+def test_systemd_keeps_the_ports_open_during_a_restart(proxies: Proxies) -> None:
+    old = proxies.start_as_service()
+    assert len(proxies.stored) == 3
+    with proxies.load():
+        old.terminate()
+        assert old.wait(TIMEOUT) == 0
+        new = proxies.start_as_service()
+    new.kill()
+    new.wait()
+    proxies.start_as_service("--http-port=0")
+    assert len(proxies.stored) == 2, "a port that the options no longer name is closed"
+
+
+@pytest.mark.nightly
+def test_a_proxy_without_a_leader_replaces_none(proxies: Proxies) -> None:
+    old = proxies.replace()
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with proxies.load():
+        wrong = proxies.start("--replace", "--failover-timeout=0.5", "127.0.0.1:1")
+        assert wrong.wait(TIMEOUT) == exit_status.UNAVAILABLE
+        assert old.poll() is None
+        proxies.replace()
+        assert old.wait(TIMEOUT) == 0
+
+
+def test_no_sockets_are_taken_from_another_user(monkeypatch: pytest.MonkeyPatch) -> None:
+    name = handover.handover_name(f"test {os.getpid()}")
+    with socket.socket(socket.AF_UNIX) as stranger:
+        stranger.bind(name)
+        stranger.listen()
+        monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+        with pytest.raises(OSError, match="another user"):
+            handover.Predecessor.find(name)
+
+
+def test_nodes_list_a_proxy_and_do_not_count_its_polls(proxies: Proxies) -> None:
+    proxies.replace()
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with Client("127.0.0.1", proxies.port, TIMEOUT) as client, proxies.server.connect() as direct:
+        client.call("PING")
+        wait_for(lambda: proxies.listed()[0]["clients"] == 1, "the client is reported", pause=0.2)
+        (proxy,) = proxies.listed()
+        assert (proxy["version"], proxy["ip"]) == (full_version(), "127.0.0.1")
+        assert f"has version {full_version()} and 1 client" in str(tool("doctor", proxies.server)[1])
+        direct.call("CONFIG", "RESETSTAT")
+        for _ in range(50):
+            direct.call("IRONKV", "LEADER", "", "id=malformed\r\nproxy9:x")
+        after = info(direct.call("INFO", "everything"))
+        assert after["total_commands_processed"] == "1"
+        assert max(int(after[f"total_net_{way}put_bytes"]) for way in ("in", "out")) < 50
+        assert not {"cmdstat_ironkv|leader", "proxy1", "proxy9"} & after.keys()
