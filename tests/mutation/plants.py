@@ -853,6 +853,27 @@ PLANTS: Final = (
         REPETITION[1:],
     ),
     Plant(
+        "a stopping proxy resets the connections of clients that still send",
+        "proxy/process.py",
+        "if not self.proxy.is_draining or self.is_half_closed or not self._transport.can_write_eof():",
+        "if True:",
+        ("tests/proxy/test_restart.py",),
+    ),
+    Plant(
+        "the polls of proxies count as commands",
+        "server/statistics.py",
+        "self.commands_processed -= 1",
+        "pass",
+        ("tests/proxy/test_restart.py",),
+    ),
+    Plant(
+        "health: a follower that stores nothing looks healthy",
+        "features/health/recent.py",
+        "self._age_s(each.match)",
+        "0",
+        ("tests/features/test_health.py",),
+    ),
+    Plant(
         "U2: a follower repeats the read of a client that may have left",
         "features/forwarding/forwarder.py",
         "elif client.ending:",

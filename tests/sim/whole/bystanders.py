@@ -13,6 +13,8 @@ import shlex
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
+from ironkv.features.health.exchange import GatheredFacts
+from ironkv.node.http.findings import verdict_of
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Wire, encode
 
@@ -81,7 +83,7 @@ WITHOUT_KEYS: Final = (
     "WATCH s1 mark | | MULTI; GET s1; EXEC | WATCH s2; WATCH n1 | UNWATCH | WATCH s1 | RESET",
     "XREAD BLOCK 0 STREAMS x1 $ | | PING",
     "!console GET s1 | !console DEL own:none | !console INFO clients | "
-    "!sample | GET s1; MGET s1 s2 | !sample | PING",
+    "!sample; !health | GET s1; MGET s1 s2 | !sample; !health | PING",
     "AUTH guest wrong; AUTH nobody x; HELLO 3 AUTH guest wrong | ACL WHOAMI; ACL USERS",
     f"{_GUEST} | GET s1; GET s2; GET s1; GET s2 | SET s1 x; GET l1; FLUSHALL; PUBLISH other x; "
     f"{_CALL} SET s1 x | ACL LOG",
@@ -124,6 +126,16 @@ def _requests(step: str) -> list[list[str]]:
         times, request = repeated.groups() if (repeated := re.match(r"\s*(\d+)\*(.*)", each)) else (1, each)
         requests += [request.split() if "!raw" in request else shlex.split(request)] * int(times)
     return requests
+
+
+def _check_judgment(gathered: GatheredFacts) -> None:
+    """Check that every state of the cluster can be judged, and that a missing leader is an error."""
+    errors = verdict_of(gathered).errors()
+    must("checks" not in errors, f"a check of health has failed: {errors.get('checks')}")
+    has_leader = any(
+        b'"raft_role": "leader"' in each.facts or each.is_old for each in (gathered.own, *gathered.peers)
+    )
+    must(has_leader or bool(errors), "a cluster without a leader looks healthy")
 
 
 class Actor(Caller):
@@ -175,6 +187,8 @@ class Actor(Caller):
                 self.half_close()
             case ["!sample"]:  # as the node does for the console's list of hot keys
                 computer.do(process.features.hot_keys.sample_next)
+            case ["!health"]:  # as the node does for a scrape
+                computer.do(lambda: process.features.facts.gather(_check_judgment))
             case ["!console", *command]:
                 args = [word.encode() for word in command]
                 computer.do(lambda: process.run_for_console(args, 0, self.host, lambda reply, database: None))
