@@ -42,7 +42,7 @@ def test_a_follower_whose_disk_hangs_is_found(make_cluster: Maker, monkeypatch: 
     stuck, other = cluster.followers()
     assert errors(cluster, other) == {}
     monkeypatch.setattr(stuck, "finish", lambda: False)
-    assert leader.client().ask("SET a 1") == ["OK"]
+    assert leader.client().ask("SET a 1") == [b"OK"]
     cluster.advance(12_000)
     assert f"{stuck.id} lacks the writes of the last 1" in errors(cluster, other)["followers"]
 
