@@ -66,6 +66,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
+        "admin.client",  # only as a client of other servers: the Sentinels of a migration's source
         "config", "errors", "histogram", "interruption", "message_pack", "raft", "repetition", "replication",
         "resp", "server", "state", "storage", "system", "version",
     },

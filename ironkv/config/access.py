@@ -22,6 +22,7 @@ UNRELATED: Final = frozenset(
         "server.on_follower_write",
         "server.on_unknown_outcome",
         "server.failover_timeout_ms",
+        "server.sentinel_master_name",
         "server.timeout",
         "server.tcp_keepalive",
         "server.notify_keyspace_events",

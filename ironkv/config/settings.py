@@ -112,6 +112,10 @@ class ServerSection(Struct):
     requirepass: str = ""
     previous_requirepass: str = ""
     protected_mode: bool = True
+    sentinel_master_name: Annotated[
+        str, Meta(pattern=r"^[!-~]{0,255}$", description="empty or a name without spaces")
+    ] = ""
+    sentinel_discovery: Literal["login", "open"] = "login"
     timeout: Natural = 0
     tcp_keepalive: Natural = 300
     notify_keyspace_events: Annotated[

@@ -14,6 +14,7 @@ from typing import Final
 from ironkv.errors import SyntaxFault
 from ironkv.features.cluster.sentinel import master_names
 from ironkv.features.pubsub.pubsub import PubSub
+from ironkv.replication.events import Event
 from ironkv.resp.replies import OK, Push, Reply, encode
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
@@ -21,6 +22,7 @@ from ironkv.server.server import Server
 from ironkv.server.states import State
 from ironkv.state.commands.table import Args
 
+SWITCH_MASTER: Final = b"+switch-master"
 VALID_S: Final = 30
 USES_ONLY_HOST: Final = b"redis-py"
 """Client library that ignores the port of the new address, by its name in CLIENT SETINFO."""
@@ -46,6 +48,8 @@ class Announcements(Feature):
         self._leader: str | None = None
         """Last known leader."""
         self._leader_address: tuple[str, int] | None = None
+        self.master_switched: Event[[bytes]] = Event()
+        """This message has been published on the channel `SWITCH_MASTER`."""
         self.group.events.role_changed.subscribe(self._on_role_changed)
 
     @serves("CLIENT|MAINT_NOTIFICATIONS")
@@ -78,8 +82,10 @@ class Announcements(Feature):
         if before is None or before == self._leader_address:
             return
         old, new = (b"%b %d" % (host.encode(), port) for host, port in (before, self._leader_address))
-        for name in master_names(self.settings):
-            self._pubsub.deliver(False, b"+switch-master", b"%b %b %b" % (name, old, new), None)
+        for name in master_names(self.group):
+            message = b"%b %b %b" % (name, old, new)
+            self._pubsub.deliver(False, SWITCH_MASTER, message, None)
+            self.master_switched(message)
         self.group.wake()
 
     def send_away(self) -> bool:

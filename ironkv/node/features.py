@@ -25,6 +25,7 @@ from ironkv.features.attachment import Attachment
 from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.cluster.cluster import ClusterCommands
+from ironkv.features.cluster.discovery import NotLoggedIn, OpenDiscovery
 from ironkv.features.cluster.raft import RaftCommands
 from ironkv.features.cluster.roles import Roles
 from ironkv.features.cluster.sentinel import Sentinel
@@ -41,6 +42,8 @@ from ironkv.features.limits.rate_limits import RateLimits
 from ironkv.features.limits.timeouts import Timeouts
 from ironkv.features.memory.memory import NodeMemory
 from ironkv.features.migration.importer import RedisImporter
+from ironkv.features.migration.read_gate import MigrationReadGate
+from ironkv.features.migration.sentinel_connections import FromSentinel, SentinelConnections
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
 from ironkv.features.pause import AllPaused, Pause, PausedForTransfer, WritesPaused
@@ -77,6 +80,8 @@ GATES: Final = (
     TriedByFormerLeader,  # counts this node's attempt
     OwedByFormerLeader,  # waits
     DividedGroup,  # TRYAGAIN
+    FromSentinel,  # answers INFO, and refuses all that changes something
+    NotLoggedIn,  # with open discovery: answers SENTINEL
     Guard,  # NOAUTH, NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG
     Subscriptions,  # RESP2: only the commands of subscribers
@@ -85,6 +90,7 @@ GATES: Final = (
     AllPaused,  # waits
     Unjoined,  # CLUSTERDOWN
     SlotGate,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
+    MigrationReadGate,  # LOADING, MASTERDOWN
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
     PausedForTransfer,  # waits
@@ -139,6 +145,7 @@ class Features:
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
         self.migration = RedisImporter(server, scripts, pubsub)
+        self.sentinel_connections = SentinelConnections(server)
         self.connection = ConnectionCommands(server, authorizer)
         self.attachment = Attachment(server, authorizer, transactions)
         self.client_list = ClientList(server, authorizer.accounts)
@@ -171,6 +178,7 @@ class Features:
         self.facts = FactsExchange(server, self.info, self.config, self.shards, self.shard_status)
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
+        self.discovery = OpenDiscovery(server, authorizer, self.announcements)
         self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
         self.audit = Audit(server, authorizer, scripts.runner)

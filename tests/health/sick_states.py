@@ -20,6 +20,8 @@ from ironkv.admin.local.cluster import Sections
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.cluster.conftest import CALM
+from tests.features.migration.source_server import PASSWORD as SOURCE_PASSWORD
+from tests.features.migration.source_server import running_source
 from tests.health.observers import Problem, console, texts_of, tool, wait_until_healthy
 from tests.node.http.conftest import TOKEN
 
@@ -297,3 +299,18 @@ def document_that_fails_to_index(directory: Path) -> Iterator[Node]:
         cluster.write("FT.CREATE", "prices", "SCHEMA", "price", "NUMERIC")
         cluster.write("HSET", "item", "price", "cheap")
         yield cluster.nodes[0]
+
+
+# -- migrations
+
+
+@sick("error", "migration", "without its source")
+def migration_without_its_source(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster, running_source(directory / "redis") as source:
+        cluster.write("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", SOURCE_PASSWORD)
+        assert cluster.write("GET", "a") is None  # this waits for the end of the transfer
+        source.kill()
+        yield cluster.followers()[0]
+        options = "--bind", "127.0.0.1", "--requirepass", SOURCE_PASSWORD, "--dir", str(source.directory)
+        source.start("--port", str(source.port), *options)
+        wait_until_healthy(cluster.nodes[0])

@@ -47,6 +47,7 @@ DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
 SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/features/search/test_queries.py", WHOLE)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
+SOURCE_FAILOVERS: Final = ("tests/features/migration/test_failovers.py",)
 
 
 class Plant(NamedTuple):
@@ -114,6 +115,34 @@ PLANTS: Final = (
         "                Application(draft, WRITE_HANDLERS, draft.now_ms).apply([",
         BATCH_ORDER,
         also=(("state/commands/admin/follow.py", " +ends_entry", ""),),
+    ),
+    Plant(
+        "a migration follows a Sentinel that has missed a failover",
+        "features/migration/sentinel_poller.py",
+        "if best.epoch > known_epoch or is_unanimous:",
+        "if best.epoch != known_epoch or is_unanimous:",
+        SOURCE_FAILOVERS,
+    ),
+    Plant(
+        "a new leader serves the old keys of a migration whose source is lost",
+        "features/migration/importer.py",
+        "            if is_in_contact:\n",
+        "            if without_s < LOST_AFTER_S:\n",
+        SOURCE_FAILOVERS,
+    ),
+    Plant(
+        "a transaction that was queued before a new transfer reads the missing keys",
+        "features/migration/read_gate.py",
+        "commands = [queued for queued, _ in queue.commands]",
+        "commands = []",
+        SOURCE_FAILOVERS,
+    ),
+    Plant(
+        "the switch compares the offsets of two streams after a failover",
+        "cli/online/migration_steps.py",
+        'and replid == replication.get("master_replid"):',
+        'and replid in (replication.get("master_replid"), replication.get("master_replid2")):',
+        ("tests/cluster/test_migration_from_sentinel.py::test_new_address_must_be_of_the_same_source",),
     ),
     # -- membership
     Plant(

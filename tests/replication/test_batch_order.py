@@ -9,6 +9,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.raft.config import Overloaded
+from ironkv.state.commands.admin.follow import SOURCE, EffectKind
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import EVICT
 from ironkv.state.machine.items import Effects
@@ -131,9 +132,22 @@ def test_script_sees_the_random_choice_of_an_earlier_write(cluster: Cluster, lea
     assert all_equal(cluster)
 
 
+def follow_a_source_without_keys(cluster: Cluster, leader: VirtualNode) -> None:
+    """Begin a migration and end its transfer, during which scripts would be refused."""
+    assert leader.client().ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
+    migration = leader.group.keyspace.migration
+    assert migration is not None
+    transfer = [
+        [SOURCE, int(EffectKind.BEGIN), migration.number, b"token"],
+        [SOURCE, int(EffectKind.FOLLOW), b"token", 0, b"0" * 40, 0, []],
+    ]
+    leader.do(lambda: leader.server.admission.submit(Asker(0), Effects(transfer)))
+    cluster.settle()
+
+
 def test_writes_behind_the_end_of_a_migration_are_accepted(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
-    assert client.ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
+    follow_a_source_without_keys(cluster, leader)
     client.send("IRONKV FOLLOW NO ONE DISCARD", "RPUSH jobs a")
     send_script(client, "return redis.call('LSET', 'jobs', 0, 'b')")
     assert client.ask("LRANGE jobs 0 -1") == [b"OK", 1, b"OK", [b"b"]]
@@ -145,7 +159,7 @@ def test_script_sees_a_write_that_is_refused_for_its_whole_entry(
 ) -> None:
     client = leader.client()
     asker = Asker(0)
-    assert client.ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
+    follow_a_source_without_keys(cluster, leader)
     leader.proposals.write(asker, [b"IRONKV FOLLOW NO ONE DISCARD".split(), b"RPUSH jobs a".split()], FREE, 0)
     leader.group.wake()
     assert "no such key" in run(client, "return redis.call('LSET', 'jobs', 0, 'b')")

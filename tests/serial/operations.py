@@ -28,7 +28,7 @@ MARK_KEY: Final = b"mark"
 """Key to which each transaction or script that writes assigns its own number, so that the log names it."""
 
 NOT_DONE: Final = (
-    "NOTLEADER", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNBLOCKED", "BUSY ", "NOSCRIPT",
+    "NOTLEADER", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNBLOCKED", "BUSY ", "NOSCRIPT", "MASTERDOWN",
     "ERR Function not found", "ERR Error running script: Script killed",
 )  # fmt: skip
 """Errors that promise that nothing was done, and that do not depend on the keys."""

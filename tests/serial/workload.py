@@ -96,8 +96,11 @@ class Workload:
         self._templates = [each for group in (*groups, *groups, "keys") for each in GROUPS[group]]
         self._odd_share = chance.choice((0.05, 0.2, 0.4))
         self._exact_share = chance.choice((0.0, 0.1, 0.3))
-        self.migrates = chance.random() < 0.3
+        migration_draw = chance.random()
+        self.migrates = migration_draw < 0.3
         """Whether migrations begin and end. Only a cluster without functions can begin one."""
+        self._ending_share = 0.005 if migration_draw < 0.1 else 0.2
+        """How often a client ends the migration. Only a long one sees its source fail over or get lost."""
         self._may_follow = False
         self._makers: dict[Callable[[Session], list[Operation]], float] = {
             self._single: 10,
@@ -128,7 +131,7 @@ class Workload:
         """Return operations, which the client must send now and together."""
         chance = self._chance
         operations = []
-        if self._may_follow and chance.random() < 0.2:
+        if self._may_follow and chance.random() < self._ending_share:
             operations += self._end_of_migration(session)
         for make in chance.choices(
             [*self._makers], [*self._makers.values()], k=chance.choice((1, 1, 2, 3, 6))

@@ -11,6 +11,7 @@ Reading order
     outcomes         what an error says about its command: nothing done, unknown, or final
     cluster_client   finds the leader, and continues after a failover
     shards           the status of a sharded cluster, and the steps that make a cluster a shard
+    sentinels        asks Redis Sentinel for the primary, for a migration
 
 docs/decisions/0047-one-client-of-a-cluster.md gives the reasons.
 """

@@ -8,19 +8,28 @@ from __future__ import annotations
 
 import argparse
 import os
+import ssl
 from typing import Final
-from urllib.parse import quote
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import info, maps
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.online import connection_options, migration_steps, redis_cluster, scan_source
+from ironkv.cli.online import (
+    connection_options,
+    migration_steps,
+    redis_cluster,
+    scan_source,
+    sentinel_source,
+    source_replicas,
+)
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.import_target import client_for_import
 from ironkv.cli.online.migration_steps import Fields
+from ironkv.cli.online.sentinel_source import MigrationSource, SentinelSet, SentinelUrl
 from ironkv.cli.online.source_fence import release
+from ironkv.state.tables.migration import format_address, parse_address
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
 LEADER_S: Final = 30.0
@@ -29,6 +38,8 @@ LEADER_S: Final = 30.0
 EPILOG = """\
 examples:
   ironkv migrate -p 7000 redis://10.0.0.5:6379    # copy the data, and keep following the source
+  ironkv migrate -p 7000 redis+sentinel://10.0.0.5,10.0.0.6,10.0.0.7/mymaster
+                                                  # the same, through the failovers of Sentinel
   ironkv migrate -p 7000 --finish                 # move the writes to the cluster
 
 The connection options name a node of the IronKV cluster, which must be empty. For a Redis Cluster, SOURCE is
@@ -38,9 +49,9 @@ any of its nodes, and the IronKV cluster needs one shard for each primary."""
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     parser.add_argument(
-        "source", nargs="?", type=connection_options.url, metavar="SOURCE",
-        help=f"the Redis server, as {connection_options.URL_FORM} or rediss://...; "
-        f"{PASSWORD} may hold the password",
+        "source", nargs="?", type=sentinel_source.source_url, metavar="SOURCE",
+        help=f"the Redis server, as {connection_options.URL_FORM}, or its Sentinels, as "
+        f"{sentinel_source.URL_FORM}. `rediss` uses TLS. {PASSWORD} may hold the password of the data",
     )  # fmt: skip
     steps = parser.add_mutually_exclusive_group()
     steps.add_argument(
@@ -55,8 +66,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="scan copies the keys one by one, for a managed service that refuses PSYNC (default: replica)",
     )  # fmt: skip
     parser.add_argument(
-        "--force", action="store_true", help="with --finish: continue if the source cannot refuse writes"
-    )
+        "--sentinel-user", metavar="USER",
+        help=f"user at the Sentinels (default: default). {sentinel_source.PASSWORD} holds its password",
+    )  # fmt: skip
+    parser.add_argument(
+        "--force", action="store_true",
+        help="with --finish: continue if the source cannot refuse writes, and do not wait for its Sentinels",
+    )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)
 
@@ -73,10 +89,10 @@ def run(options: argparse.Namespace) -> int:
 def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
     """Run the step, and return the state in which it leaves the migration."""
     if options.release_source:
-        _release(_source(options))
+        _release(_named_source(options))
         return "released"
     if options.source is not None or options.mode == "scan" or not (options.abort or options.finish):
-        _source(options)  # wrong usage shows before any connection
+        _url(options)  # wrong usage shows before any connection
     if options.abort:
         migration_steps.abort(target)
         return "aborted"
@@ -84,26 +100,73 @@ def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
         _scan(target, options)
         return "finished"
     if options.finish:
-        migration_steps.finish(target, lambda status: _source(options, status), force=options.force)
+        migration_steps.finish(target, lambda status: _followed_source(options, status), force=options.force)
         return "finished"
-    migration_steps.begin(target, _source(options))
+    migration_steps.begin(target, _named_source(options))
     _explain_finish(options)
     return "following"
 
 
-def _source(options: argparse.Namespace, status: Fields | None = None) -> Access:
-    """Return access to the source: as given, or as the cluster knows it. Raises Refused, OSError."""
-    url: connection_options.Url | None = options.source
-    if url is None and status is not None:
-        user = status.get("migration_user", "")
-        tls = status.get("migration_tls") == "1"
-        url = connection_options.url(f"redis{'s' * tls}://{quote(user)}@{status['migration_source']}")
+def _url(options: argparse.Namespace) -> connection_options.Url | SentinelUrl:
+    """Return the URL of the source. Raises WrongUsage."""
+    url: connection_options.Url | SentinelUrl | None = options.source
     if url is None:
         raise WrongUsage(f"name the source: {connection_options.URL_FORM}")
-    if url.database is not None:
+    if isinstance(url, SentinelUrl):
+        if options.mode == "scan":
+            raise WrongUsage("--mode scan cannot follow a failover: name the primary, not the Sentinels")
+    elif url.database is not None:
         raise WrongUsage("the source must not name a database: all databases are taken over")
-    context = connection_options.tls_context(getattr(options, "cacert", None)) if url.tls else None
-    return Access(url.host, url.port, url.user, url.password or os.environ.get(PASSWORD), context)
+    return url
+
+
+def _named_source(options: argparse.Namespace) -> MigrationSource:
+    """Return the source on the command line. Sentinels are asked for its primary. Raises Refused, OSError."""
+    url = _url(options)
+    login = _login(options, url.user, url.password, tls=url.tls)
+    if not isinstance(url, SentinelUrl):
+        return MigrationSource(login.for_node(url.host, url.port))
+    sentinels = _sentinels(login, url.addresses, url.master_name, options.sentinel_user or "").with_others()
+    primary = sentinels.primary()
+    return MigrationSource(login.for_node(primary.host, primary.port), sentinels, primary.epoch)
+
+
+def _followed_source(options: argparse.Namespace, status: Fields) -> MigrationSource:
+    """Return the source that a shard follows. What the command line says goes before what the shard knows."""
+    url: connection_options.Url | SentinelUrl | None = options.source
+    if url is None:
+        login = _login(
+            options, status.get("migration_user", ""), None, tls=status.get("migration_tls") == "1"
+        )
+    else:
+        login = _login(options, url.user, url.password, tls=url.tls)
+    address = parse_address(status["migration_source"])
+    if isinstance(url, connection_options.Url):
+        address = url.host, url.port
+    user = options.sentinel_user or status.get("migration_sentinel_user", "")
+    sentinels = None
+    if isinstance(url, SentinelUrl):
+        sentinels = _sentinels(login, url.addresses, url.master_name, user).with_others()
+    elif "migration_sentinels" in status:
+        addresses = [parse_address(each) for each in status["migration_sentinels"].split(",")]
+        sentinels = _sentinels(login, addresses, status["migration_master_name"], user)
+    return MigrationSource(login.for_node(*address), sentinels)
+
+
+def _login(options: argparse.Namespace, user: str, password: str | None, *, tls: bool) -> Access:
+    """Return the login for the servers of the source, without an address. Raises Refused, OSError."""
+    context: ssl.SSLContext | None = None
+    if tls:  # the source gets the same authorities and the same client certificate as the nodes
+        given = {**connection_options.DEFAULTS, **vars(options), "tls": True}
+        context = connection_options.context_of(argparse.Namespace(**given))
+    return Access(user=user, password=password or os.environ.get(PASSWORD), context=context)
+
+
+def _sentinels(data: Access, addresses: list[tuple[str, int]], master_name: str, user: str) -> SentinelSet:
+    """Return the Sentinels at these addresses. They use the TLS of `data`, but never get its password."""
+    password = os.environ.get(sentinel_source.PASSWORD) or None
+    login = Access(user=user, password=password, context=data.context)
+    return SentinelSet([login.for_node(*address) for address in addresses], master_name)
 
 
 def _explain_finish(options: argparse.Namespace) -> None:
@@ -120,6 +183,10 @@ def summary(status: Fields) -> str:
         return ""
     if state == "stopped":
         return f"the migration from {source} has stopped: {status.get('migration_error')}"
+    if status.get("migration_source_lost") == "1":
+        seconds = status.get("migration_without_source_seconds")
+        why = status.get("migration_trouble") or migration_steps.describe_progress(status)
+        return f"without its source, Redis at {source}, for {seconds} s: {why}"
     if state == "following" and status.get("migration_link") == "up":
         return f"following Redis at {source}, {status.get('migration_lag_seconds')} s behind"
     return f"taking over Redis at {source}: {migration_steps.describe_progress(status)}"
@@ -127,7 +194,7 @@ def summary(status: Fields) -> str:
 
 def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
     """Take over the data of a source that refuses PSYNC."""
-    source = _source(options)
+    source = _named_source(options).server
     if migration_steps.has_several_shards(target):
         raise Refused("--mode scan needs a cluster without shards: add them after the migration")
     if info(target.call("INFO", "migration")).get("migration_state") != "none":
@@ -140,14 +207,20 @@ def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
     fence.explain(address)
 
 
-def _release(source: Access) -> None:
-    """Let the source accept writes again: all nodes, if it is a Redis Cluster."""
+def _release(source: MigrationSource) -> None:
+    """Let the source accept writes again: its primaries and all replicas."""
+    servers = [
+        source.server if "myself" in node.flags else node.access
+        for node in redis_cluster.nodes([source.server])
+    ]
+    if len(servers) == 1:
+        servers += source_replicas.replicas_of([source])
     failures: list[OSError] = []
-    for node in redis_cluster.nodes([source]):
+    for server in servers:
         try:
-            with (source if "myself" in node.flags else node.access).connect() as client:
+            with server.connect() as client:
                 release(client)
-            output.line(f"{node.address} accepts writes again")
+            output.line(f"{format_address(server.host, server.port)} accepts writes again")
         except OSError as error:
             failures.append(error)
     for failure in failures:

@@ -3,12 +3,14 @@
 A cluster without shards is one shard, and follows the one server that the operator has named. The switch
 takes these steps, each for all shards together:
 
-1. The primaries delay all writes (CLIENT PAUSE).
-2. The shards receive the rest of the replication streams.
-3. The primaries refuse all writes (`min-replicas-to-write`), so two servers never accept writes for a key.
-4. The shards stop following, and accept writes.
+1. The replicas are set to refuse all writes once they are promoted (`source_replicas`).
+2. The primaries delay all writes (CLIENT PAUSE).
+3. The shards receive the rest of the replication streams.
+4. The primaries refuse all writes (`min-replicas-to-write`), so two servers never accept writes for a key.
+5. The shards stop following, and accept writes.
 
-A step that fails before the last one is undone.
+A step that fails before the last one is undone. If the source has Sentinels, the switch first waits until
+they confirm the primary that the cluster follows.
 
 The slots must stay where they are. The tool compares them while it runs, and again during the pause. A slot
 that moves away and back in between does no harm unless it has keys, and at its first key the shard of the
@@ -28,8 +30,9 @@ from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, info, maps
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
-from ironkv.cli.online import redis_cluster, scan_source
+from ironkv.cli.online import redis_cluster, scan_source, source_replicas
 from ironkv.cli.online.redis_cluster import SlotMoves, SourceNode
+from ironkv.cli.online.sentinel_source import MigrationSource, SentinelSet
 from ironkv.cli.online.source_fence import (
     CATCH_UP_S,
     NEAR_BYTES,
@@ -38,12 +41,15 @@ from ironkv.cli.online.source_fence import (
     offset_of,
     raised,
 )
+from ironkv.state.tables.migration import format_address, parse_address
 from ironkv.state.tables.shard_map import Ranges, format_ranges
 
 LOOK_EVERY_S: Final = 1.0
 """Interval in which the slots of the source are compared, and every second time the progress is shown."""
 MOVES_S: Final = 120.0
 """Maximum seconds for giving the empty shards their slots."""
+FAILOVER_S: Final = 60.0
+"""Maximum seconds for which the switch waits until a failover of the source has ended."""
 BEGIN_AGAIN: Final = "Let the source finish its moves, then run `ironkv migrate --abort`, and begin again"
 
 Fields = Mapping[str, str]
@@ -117,9 +123,10 @@ def _wrong_count(primaries: int, count: int) -> Refused:
 # -- begin
 
 
-def begin(cluster: ClusterClient, source: Access) -> None:
+def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     """Start the migration, and show it until all shards follow. Raises Refused, OSError, ErrorReply."""
-    product = _check_source(cluster, source)
+    source = named.server
+    product = _check_source(cluster, named)
     if has_several_shards(cluster):
         primaries = redis_cluster.primaries([source])
         with _targets(cluster) as found:
@@ -134,22 +141,27 @@ def begin(cluster: ClusterClient, source: Access) -> None:
         pairs = _pairs(found, primaries)
         _check_functions(pairs)
         for target, primary in pairs:
-            _follow(target, primary, product)
+            _follow(target, named._replace(server=primary.access), product)
         keys = _show_progress(pairs)
     following = f"all {len(pairs)} shards follow" if len(pairs) > 1 else "the cluster follows"
     output.line(f"{keys:,} keys are here, and {following} the source.")
 
 
-def _check_source(cluster: ClusterClient, source: Access) -> str:
+def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
     """Return name and version of a source that can be followed. Raises Refused, OSError."""
-    with source.connect() as client:
+    with source.server.connect() as client:
         fields = info(client.call("INFO"))
+        (listeners,) = client.pipeline([["PUBSUB", "NUMSUB", "__sentinel__:hello"]])
+    if "sentinel_masters" in fields:
+        address = format_address(source.server.host, source.server.port)
+        raise Refused(f"the source is a Sentinel: name it as redis+sentinel://{address}/MASTER")
     if "ironkv_version" in fields:
         raise Refused("the source is an IronKV node: ironkv backup copies its data")
-    if (
-        source.password is not None
-        and info(cluster.call("INFO", "host")).get("host_cluster_secret") == "none"
-    ):
+    if source.sentinels is None and isinstance(listeners, list) and listeners[1]:
+        output.line("Sentinel watches this server. To follow its failovers, see docs/guides/sentinel.md")
+    logins = [source.server, *(source.sentinels.members if source.sentinels else ())]
+    has_password = any(login.password is not None for login in logins)
+    if has_password and info(cluster.call("INFO", "host")).get("host_cluster_secret") == "none":
         output.line("without cluster.secret, the journals will hold the source's password as it is")
     if "valkey_version" in fields:
         return f"Valkey {fields['valkey_version']}"
@@ -202,8 +214,8 @@ def _check_unchanged(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> None:
 
 def _failed_over(target: TargetShard, primary: SourceNode) -> Refused:
     return Refused(
-        f"the source has failed over to {primary.address}, which {target.name} does not follow. Run `ironkv "
-        "migrate SOURCE` again, which copies that shard anew"
+        f"the source has failed over to {primary.address}, which {target.subject} does not follow. Run "
+        "`ironkv migrate SOURCE` again"
     )
 
 
@@ -221,27 +233,70 @@ def _check_functions(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> None:
             )
 
 
-def _follow(target: TargetShard, primary: SourceNode, product: str) -> None:
+def _follow(target: TargetShard, source: MigrationSource, product: str) -> None:
     """Let a shard follow a primary. `product` is the name and the version of the source."""
-    source = primary.access
-    if target.name and target.status().get("migration_source", primary.address) != primary.address:
-        # The source has failed over, and the shard's copy may hold writes that the new primary never had.
-        target.leader.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
+    address = format_address(source.server.host, source.server.port)
+    status = target.status()
+    is_running = status["migration_state"] not in ("none", "stopped")
+    if is_running and status["migration_source"] != address:
+        if not target.name:  # the slots have shown that a shard's source is the same
+            _check_same_source(status, source.server)
+        output.line(f"the source has moved from {status['migration_source']} to {address}")
+    if is_running and "migration_sentinels" in status and source.sentinels is None:
+        output.line("the cluster no longer asks the Sentinels, so it will not follow a failover")
     target.leader.call("IRONKV", "FOLLOW", *_follow_words(source))
     if target.name:
-        output.line(f"{target.name}: taking over {primary.address}, slots {format_ranges(primary.slots)}")
+        output.line(f"{target.name}: taking over {address}, slots {format_ranges(target.slots)}")
     else:
-        output.line(f"taking over {product} at {source.host}:{source.port}")
+        output.line(f"taking over {product} at {address}")
+    if source.sentinels is not None:
+        count = output.counted(len(source.sentinels.members), "Sentinel")
+        output.line(f"following the failovers of {source.sentinels.master_name} through {count}")
 
 
-def _follow_words(source: Access) -> list[Argument]:
+def _check_same_source(status: Fields, new: Access) -> None:
+    """Raise Refused if a new address is evidently that of another source, whose keys would replace the copy.
+
+    A server remembers only its last two streams, so an unknown one proves nothing by itself. But then the old
+    primary would not be sending the cluster's stream any more.
+    """
+    replid = status["migration_replid"]
+    with new.connect() as client:
+        replication = info(client.call("INFO", "replication"))
+    if replid in (replication.get("master_replid"), replication.get("master_replid2")):
+        return
+    if status.get("migration_link") != "up":
+        return
+    old = status["migration_source"]
+    try:
+        with new.connect(*parse_address(old), timeout=source_replicas.REACH_S) as client:
+            replication = info(client.call("INFO", "replication"))
+    except (OSError, ErrorReply):
+        return
+    if (replication.get("role"), replication.get("master_replid")) == ("master", replid):
+        raise Refused(
+            f"the cluster follows {old}, which is still a primary, and this server has other data. "
+            "To follow another source, run --abort first"
+        )
+
+
+def _follow_words(source: MigrationSource) -> list[Argument]:
     """Return the arguments of IRONKV FOLLOW for a source."""
-    words: list[Argument] = [source.host, source.port]
-    if source.context is not None:
+    server = source.server
+    words: list[Argument] = [server.host, server.port]
+    if server.context is not None:
         words.append("TLS")
-    if source.password is not None:
-        words += "AUTH", source.user, source.password
+    if server.password is not None:
+        words += "AUTH", server.user, server.password
+    if source.sentinels is not None:
+        words += source.sentinels.follow_words(source.epoch)
     return words
+
+
+def _is_following(status: Fields) -> bool:
+    """Return whether a shard has all keys, gets the source's writes, and answers reads."""
+    is_lost = status.get("migration_source_lost") == "1"
+    return status["migration_state"] == "following" and status.get("migration_link") == "up" and not is_lost
 
 
 def _running(target: TargetShard) -> Fields:
@@ -261,11 +316,7 @@ def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
     next_look = time.monotonic()
     while True:
         statuses = {target.name: _running(target) for target, _ in pairs}
-        behind = {
-            name: status
-            for name, status in statuses.items()
-            if (status["migration_state"], status.get("migration_link")) != ("following", "up")
-        }
+        behind = {name: status for name, status in statuses.items() if not _is_following(status)}
         if not behind or time.monotonic() >= next_look:
             _check_unchanged(pairs)
             looks += 1
@@ -296,16 +347,19 @@ def describe_progress(status: Fields) -> str:
 # -- finish
 
 
-def finish(cluster: ClusterClient, source_of: Callable[[Fields], Access], *, force: bool) -> None:
-    """Make the switch. `source_of` returns access to the source that a shard follows."""
+def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource], *, force: bool) -> None:
+    """Make the switch. `source_of` returns the source that a shard follows."""
     with _targets(cluster) as found, contextlib.ExitStack() as stack:
         is_sharded = len(found) > 1
+        if not is_sharded and not force:
+            _wait_for_sentinels(found[0], source_of)
         statuses = [each.status() for each in found]
         if not is_sharded and (state := statuses[0]["migration_state"]) != "following":
             raise Refused(f"nothing to finish: the state of the migration is {state!r}")
-        seeds = [source_of(status) for status in statuses if status["migration_state"] != "none"]
-        if not seeds:
+        sources = [source_of(status) for status in statuses if status["migration_state"] != "none"]
+        if not sources:
             raise Refused("nothing to finish: no shard follows a source")
+        seeds = [source.server for source in sources]
         pairs = _pairs(found, _primaries(seeds) if is_sharded else [redis_cluster.only_node(seeds[0])])
         _check_functions(pairs)
         followers: list[_FollowingShard] = []
@@ -316,8 +370,9 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], Access], *, for
             elif not is_fenced(client):  # else an earlier switch was interrupted after this shard
                 raise Refused(f"{target.name} does not follow {primary.address}: run `ironkv migrate SOURCE`")
         members = maps(cluster.call("RAFT", "MEMBERS"))
-        took = _switch(followers, pairs)
-        unfenced = _fence_replicas(seeds) if is_sharded else []
+        replicas = source_replicas.replicas_of(sources, members)
+        sentinels = None if force else sources[0].sentinels
+        took, warnings = _switch(followers, pairs, replicas, sentinels, force=force)
     weakest = min(followers, key=lambda each: (each.fence.is_durable, each.fence.may_refuse))
     accepting = f"all {len(found)} shards accept" if is_sharded else "this cluster accepts"
     output.line(f"{accepting} writes. No server accepted writes for {took:.2f} s")
@@ -325,11 +380,37 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], Access], *, for
         node = next((each for each in members if each["role"] == "leader"), members[0])
         address = f"{node['host']}:{node['port']}"
         output.line(f"clients: replace the addresses of the source by {address}, or any other node")
+    elif name := statuses[0].get("migration_master_name"):
+        addresses = ", ".join(format_address(each["host"], each["port"]) for each in members)
+        output.line(f"clients: use a proxy, or replace the Sentinels by {addresses}")
+        output.line(f"         the master's name is still {name}: see docs/guides/sentinel.md")
     else:
         explain_addresses(weakest.source_address, members)
     weakest.fence.explain(weakest.source_address)
-    for address in unfenced:
-        output.line(f"source:  stop its replica {address}, which would accept writes after a failover")
+    if count := len(replicas) - len(warnings):
+        output.line(f"source:  {output.counted(count, 'replica')} will refuse writes after a failover, too")
+    for warning in warnings:
+        output.line(f"source:  {warning}: stop it for good, because it could be promoted")
+
+
+def _wait_for_sentinels(target: TargetShard, source_of: Callable[[Fields], MigrationSource]) -> None:
+    """Wait until the cluster follows the primary that the Sentinels confirm, if any. Raises Refused."""
+    give_up = time.monotonic() + FAILOVER_S
+    next_line = 0.0
+    while (status := target.status())["migration_state"] not in ("none", "stopped"):
+        sentinels = source_of(status).sentinels
+        if sentinels is None:
+            return
+        doubt = sentinels.doubt(status["migration_source"])
+        if not doubt and _is_following(status):
+            return
+        doubt = doubt or describe_progress(status)
+        if time.monotonic() > give_up:
+            raise Refused(f"{doubt}. Nothing was changed: try again later")
+        if time.monotonic() >= next_line:
+            output.line(f"waiting for the source: {doubt}")
+            next_line = time.monotonic() + 2 * LOOK_EVERY_S
+        time.sleep(0.1)
 
 
 def explain_addresses(source: str, members: Sequence[Mapping[str, Any]]) -> None:
@@ -349,7 +430,7 @@ class _FollowingShard:
         self.source_address = _running(target)["migration_source"]
         """Address of the primary as the shard knows it. This tool may reach the primary under another one."""
         self.received_offset()
-        self.fence = SourceFence(source)
+        self.fence = SourceFence(source, primary.access)
         self.fence.check(force=force)
 
     def source_offset(self) -> int:
@@ -364,35 +445,48 @@ class _FollowingShard:
         replication = info(self._source.call("INFO", "replication"))
         status = _running(self.target)
         replid = status.get("migration_replid")
-        is_same_stream = replid == replication.get("master_replid")
-        if not self.target.name:
-            # A server that the operator names may have been promoted. It then continues the earlier stream.
-            if not (is_same_stream or replid == replication.get("master_replid2")):
-                raise Refused("the cluster follows another server than this source")
-            is_same_stream = True
-        elif status["migration_source"] != self._primary.address:
+        if self.target.name and status["migration_source"] != self._primary.address:
             raise _failed_over(self.target, self._primary)
-        if status["migration_state"] != "following" or not is_same_stream:
-            raise Refused(f"{self.target.subject} does not have all keys of {self._primary.address} yet")
-        return int(status["migration_offset"])
+        if status["migration_state"] == "following" and replid == replication.get("master_replid"):
+            return int(status["migration_offset"])
+        if replid == replication.get("master_replid2"):
+            # The server was promoted, and may have been behind the cluster. The same offsets then stand for
+            # other writes in the two streams. Only PSYNC tells, and the cluster then takes the new id.
+            raise _failed_over(self.target, self._primary)
+        if status["migration_state"] == "following" and not self.target.name:
+            raise Refused("the cluster follows another server than this source")
+        raise Refused(f"{self.target.subject} does not have all keys of {self._primary.address} yet")
 
 
-def _switch(followers: Sequence[_FollowingShard], pairs: Sequence[tuple[TargetShard, SourceNode]]) -> float:
-    """Move the writes to the shards, and return the seconds in which no server accepted any."""
+def _switch(
+    followers: Sequence[_FollowingShard],
+    pairs: Sequence[tuple[TargetShard, SourceNode]],
+    replicas: Sequence[Access],
+    sentinels: SentinelSet | None,
+    *,
+    force: bool,
+) -> tuple[float, list[str]]:
+    """Move the writes to the shards.
+
+    Return the seconds in which no server accepted any, and a line for each replica that is not fenced.
+    """
     _wait_until_near(followers)
-    began = time.monotonic()
-    with raised([each.fence for each in followers]):
-        _wait_until_equal(followers)
-        _check_unchanged(pairs)  # no key can move now, because that is a write
+    with source_replicas.fenced(replicas, force=force) as warnings:
+        began = time.monotonic()
+        with raised([each.fence for each in followers]):
+            _wait_until_equal(followers)
+            _check_unchanged(pairs)  # no key can move now, because that is a write
+            # A replica without a fence may have been promoted meanwhile, and have writes of its own.
+            if warnings and sentinels and (doubt := sentinels.doubt(followers[0].source_address)):
+                raise Refused(f"{doubt}. Try again later")
     # From here on nothing is undone: the outcome of the next commands may be unknown.
     try:
         for each in followers:
             each.target.leader.call("IRONKV", "FOLLOW", "NO", "ONE")
-        return time.monotonic() - began
+        return time.monotonic() - began, warnings
     except (OSError, ErrorReply) as error:
-        if len(pairs) == 1:
-            raise
-        raise Refused(f"{error}. Some shards may accept writes already: repeat --finish") from error
+        state = "Some shards may accept writes already" if len(pairs) > 1 else "The source refuses writes now"
+        raise Refused(f"{error}. {state}: repeat --finish") from error
     finally:
         for each in followers:
             with contextlib.suppress(OSError):  # the pause ends by itself
@@ -420,19 +514,6 @@ def _wait_until_equal(followers: Sequence[_FollowingShard]) -> None:
                     f"{each.target.subject} did not catch up within {CATCH_UP_S:.0f} s. Try again later"
                 )
             time.sleep(0.002)
-
-
-def _fence_replicas(seeds: Sequence[Access]) -> list[str]:
-    """Let the replicas refuse writes once they are promoted. Return those that cannot."""
-    unfenced = []
-    for node in redis_cluster.nodes(seeds):
-        try:
-            if "slave" in node.flags:
-                with node.access.connect() as client:
-                    SourceFence(client).refuse()
-        except (OSError, ErrorReply):
-            unfenced.append(node.address)
-    return unfenced
 
 
 # -- abort

@@ -12,6 +12,7 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.cli.failure import Refused
 from ironkv.state.rdb import payload
+from ironkv.state.tables.migration import format_address
 from ironkv.state.tables.shard_map import (
     ALL_SLOTS,
     Ranges,
@@ -38,9 +39,7 @@ class SourceNode(NamedTuple):
 
     @property
     def address(self) -> str:
-        host = self.access.host
-        port = self.access.port
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return format_address(self.access.host, self.access.port)
 
 
 class SlotMoves(Refused):

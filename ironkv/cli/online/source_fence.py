@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client, ErrorReply, info, mapped
 from ironkv.cli import output
 
@@ -27,9 +28,13 @@ NEAR_BYTES: Final = 1 << 20
 class SourceFence:
     """What a source can do against writes, and the commands for it."""
 
-    def __init__(self, source: Client) -> None:
-        """Try the commands with the values that the source has, so that nothing changes."""
+    def __init__(self, source: Client, access: Access | None = None) -> None:
+        """Try the commands with the values that the source has, so that nothing changes.
+
+        With `access`, the fence can be undone after the connection has broken.
+        """
         self.source = source
+        self._access = access
         self.may_pause = self.may_refuse = self.is_durable = False
         with contextlib.suppress(ErrorReply):
             source.call("CLIENT", "PAUSE", 1, "WRITE")
@@ -81,6 +86,15 @@ class SourceFence:
         if not self.is_durable:
             output.line("source:  stop it, or keep its clients away: writes to it would be lost")
 
+    def undo(self) -> None:
+        """Let the source accept writes again. Raises OSError."""
+        if self._access is None:
+            release(self.source)
+            return
+        # The old connection may be gone: Sentinel closes all clients of a server that it reconfigures.
+        with self._access.connect() as client:
+            release(client)
+
     def refuse(self) -> None:
         """Let the source refuse writes. Raises ErrorReply if it cannot."""
         value = _min_replicas(self.source)
@@ -115,7 +129,7 @@ def _undo(fences: Sequence[SourceFence]) -> None:
     result = "nothing was changed: the source accepts writes again"
     for fence in fences:
         try:
-            release(fence.source)
+            fence.undo()
         except OSError:
             result = "the source may refuse writes now: see --release-source"
     if fences:

@@ -111,6 +111,8 @@ class Authorizer(Feature, Observer):
         self.stale_logins = StaleLogins(server, self.accounts)
         self.keyspace.observers.add(self, tables=[Tables.users])
         self._is_loading = self.group.loading
+        self.login_changed: Event[[Client]] = Event()
+        """A client has got its first user or another one, or is no longer logged in."""
         self.login_failed: Event[[Client, bytes]] = Event()
         """A client has given a wrong password for the user of this name."""
         self.denied: Event[[Client, Command]] = Event()
@@ -157,6 +159,8 @@ class Authorizer(Feature, Observer):
         client.user = name
         client.authenticated = client.parser.trusted = authenticated
         self.renew_guard(client)
+        if self.login_changed.callbacks:
+            self.login_changed(client)
 
     def renew_guard(self, client: Client) -> None:
         """Give a client the guard that follows from its user's current permissions."""

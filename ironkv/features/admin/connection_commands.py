@@ -7,6 +7,7 @@ from typing import Final
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.no_touch import NoTouch
+from ironkv.features.cluster.discovery import may_discover
 from ironkv.features.cluster.status import is_master, raft_status
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.resp.quoting import decode_text
@@ -68,7 +69,7 @@ class ConnectionCommands(Feature):
                 raise CommandError(f"ERR Syntax error in HELLO option '{text}'")
         if user is not None:
             self._authenticate(client, *user)
-        if not client.authenticated:
+        if not client.authenticated and not may_discover(client):
             raise CommandError(_HELLO_FIRST)
         if name is not None:
             client.name = name
@@ -80,7 +81,7 @@ class ConnectionCommands(Feature):
             b"server": b"redis",
             b"version": REDIS_VERSION.encode(),
             b"proto": client.proto,
-            b"id": client.id,
+            b"id": client.id if client.authenticated else 0,  # the id shows how many clients there were
             b"mode": b"cluster" if self.settings.redirects else b"standalone",
             b"role": b"master" if is_master(self.group) else b"replica",
             b"modules": described_modules(),

@@ -11,5 +11,6 @@ Read the files in this order:
     peers      the members as one master and its replicas, for the next two files
     cluster    CLUSTER, for clients of Redis Cluster
     sentinel   SENTINEL, for clients of Redis Sentinel
+    discovery  the same for clients without a password
     standby    how far a standby lags behind
 """

@@ -1,6 +1,7 @@
 """SENTINEL commands: every node answers on its client port like a Sentinel that monitors this cluster.
 
-Clients may ask for the master by the cluster's name or by `mymaster`, the name in most examples. When the
+Clients may ask for the master by the cluster's name, by `mymaster`, the name in most examples, by the setting
+`server.sentinel_master_name`, or by the name that a migration from Sentinel has brought along. When the
 leader changes, each node publishes `+switch-master` to its own subscribers. The subcommands with PRIMARY in
 their names are Valkey's aliases.
 
@@ -11,10 +12,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.config.settings import Settings
 from ironkv.errors import CommandError
 from ironkv.features.cluster.peers import Peer, has_leader, node_id, peers
 from ironkv.features.cluster.status import raft_status
+from ironkv.replication.group import Group
 from ironkv.resp.replies import NULL_ARRAY, Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
@@ -27,7 +28,7 @@ class Sentinel(Feature):
     """SENTINEL and its subcommands."""
 
     def _check_name(self, name: bytes) -> None:
-        if name not in master_names(self.settings):
+        if name not in master_names(self.group):
             raise CommandError("ERR No such master with that name")
 
     def _described(self, name: bytes, peer: Peer, role: str, flags: list[str]) -> dict[Reply, Reply]:
@@ -65,7 +66,7 @@ class Sentinel(Feature):
 
         While no leader is known, the reply is null, which makes clients ask again.
         """
-        if args[2] not in master_names(self.settings) or not has_leader(self.group):
+        if args[2] not in master_names(self.group) or not has_leader(self.group):
             return NULL_ARRAY
         master = peers(self.group)[0]
         if not master.is_master:  # the leader is not in the list while its own removal is being committed
@@ -75,7 +76,7 @@ class Sentinel(Feature):
     @serves("SENTINEL|PRIMARIES", "SENTINEL|MASTERS")
     def masters(self, client: Client, args: Args) -> Reply:
         """Reply with the master, once under each of its names."""
-        shown = [self._master(name) for name in master_names(self.settings)]
+        shown = [self._master(name) for name in master_names(self.group)]
         return [each for each in shown if each is not None]
 
     @serves("SENTINEL|PRIMARY", "SENTINEL|MASTER")
@@ -107,7 +108,8 @@ class Sentinel(Feature):
                     b"master-link-status": b"ok" if link_up else b"err",
                     b"master-host": host.encode(),
                     b"master-port": b"%d" % port,
-                    b"slave-repl-offset": b"%d" % peer.offset,
+                    # With open discovery, the offset would tell strangers how much is written.
+                    b"slave-repl-offset": b"%d" % (peer.offset if client.authenticated else 0),
                 }
                 shown.append(described)
         return shown
@@ -137,9 +139,16 @@ class Sentinel(Feature):
         return node_id(self.settings.cluster.name, self.settings.node.id)
 
 
-def master_names(settings: Settings) -> list[bytes]:
+def master_names(group: Group) -> list[bytes]:
     """Return the names by which clients may refer to the master."""
-    return [*dict.fromkeys((settings.cluster.name.encode(), USUAL_NAME))]
+    settings = group.settings
+    names = (
+        settings.cluster.name.encode(),
+        USUAL_NAME,
+        settings.server.sentinel_master_name.encode(),
+        group.keyspace.tables.master_name,
+    )
+    return [*dict.fromkeys(filter(None, names))]
 
 
 def _quorum(found: list[Peer]) -> int:

@@ -6,6 +6,9 @@ link, which may then acknowledge the offset to the source.
 
 After any failure, the importer closes the link and forgets the waiting parts. The next link starts from the
 position in the replicated state, so nothing is lost or applied twice.
+
+The importer also logs two facts about the source: the new primary after a failover (`sentinel_poller`), and
+that the source is lost or back. So every node, and the next leader, knows them.
 """
 
 from __future__ import annotations
@@ -21,8 +24,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
+from ironkv.admin.client.access import Access
 from ironkv.errors import CommandError, ReplyError, reply_for
 from ironkv.features.migration.memory import PartWrites
+from ironkv.features.migration.read_gate import MigrationReadGate
+from ironkv.features.migration.sentinel_poller import SentinelPoller
 from ironkv.features.migration.source import Received, SourceLink
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.scripts import Scripts
@@ -41,7 +47,7 @@ from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables import feature_level
-from ironkv.state.tables.migration import Migration, Phase
+from ironkv.state.tables.migration import Migration, Phase, SourceSentinels
 
 log = logging.getLogger(__name__)
 
@@ -49,6 +55,8 @@ RETRY_S: Final = 0.5
 """Seconds between the end of a link and the next connection to the source."""
 RETRY_TRANSFER_S: Final = 5.0
 """The same after a failed transfer. It is longer, because the source has to fork for each new transfer."""
+LOST_AFTER_S: Final = 10.0
+"""Seconds without the source after which it counts as lost. A new leader or a new link needs much less."""
 NO_MEMORY: Final = "the leader's machine has too little memory for the data of the source"
 
 
@@ -68,6 +76,18 @@ class MigrationProgress(NamedTuple):
     keys_per_second: float = 0.0
     left_s: float | None = None
     """Expected seconds until the end of the transfer; None if they are unknown."""
+
+
+class SentinelAgreement(NamedTuple):
+    """How far the Sentinels of the source confirm the primary that the cluster follows."""
+
+    agreeing: int
+    trouble: str
+    """Why one of the others does not; empty if all agree."""
+
+
+class _CannotConnect(Exception):
+    """This node lacks something for a connection to the source or its Sentinels. The message says what."""
 
 
 def _without_functions(received: Received) -> list[Any]:
@@ -97,11 +117,18 @@ class RedisImporter(Feature, ReplyReceiver):
         self._sent: deque[tuple[SourceLink, Received, float]] = deque()
         """Parts that are submitted but not applied yet, each with its link and its monotonic time of arrival.
         """
-        self._heard_s = time.monotonic()
-        """Monotonic time at which the previous link last received data."""
+        self._contact_s = time.monotonic()
+        """Monotonic time up to which this node was in contact with the source, or had no need to be."""
+        self._number = 0
+        """Number of the migration to which `_contact_s` belongs."""
+        self._poller: SentinelPoller | None = None
+        self._polled: tuple[SourceSentinels | None, str, bool] | None = None
+        """The Sentinels, the primary's address and the use of TLS at the time when `_poller` started."""
+        self._notes = ReplyReceiver()
+        """Receiver for the effects that are no parts. Only one of these is in flight at a time."""
+        self._read_gate = MigrationReadGate(server, self._replaces_keys)
         self.route(self._run_follow, lambda command: command.name == "IRONKV|FOLLOW")
         self.group.cron.every(STORAGE_INTERVAL_S, self.check)
-        self._resealing = ReplyReceiver()
         if self.group.links.previous_secret:
             self.group.cron.every(STORAGE_INTERVAL_S, self.reseal)
 
@@ -118,52 +145,139 @@ class RedisImporter(Feature, ReplyReceiver):
                 return True
         return self.server.writes.run(client, command, args)
 
+    def _replaces_keys(self) -> bool:
+        return self._link is not None and self._link.replaces_keys
+
     def check(self) -> None:
         """Open or close the link, as the state of the migration and the role of this node require."""
         group = self.group
         state = self.keyspace.migration
-        link = self._link
+        now = time.monotonic()
         if not group.leading or state is None or state.phase is Phase.STOPPED:
-            if link is not None:
-                self._end(link, "")
+            self.close()
+            self._contact_s = now
             return
-        if link is not None:
-            if link.state.number != state.number:  # the link belongs to an earlier migration
-                self._end(link, "")
+        if self._link is not None and self._link_of(state) is None:
+            self._end(self._link, "")
+        is_in_contact = self._is_in_contact(state, now)
+        if is_in_contact or state.number != self._number:
+            self._number = state.number
+            self._contact_s = now
+        if is_in_contact and self._trouble:
+            log.info("the Redis server %s is connected again", state.address)
+            self._trouble = ""
+        # All that follows builds on the state, which is not final while a new leader has yet to apply its
+        # predecessor's entries.
+        if group.driver.applied_term != group.driver.core.term:
             return
-        # The link continues from the offset in the state, so that offset must be final. It is not while parts
-        # of the previous link are in flight, or while a new leader has yet to apply its predecessor's
-        # entries.
-        if self.pending or group.driver.applied_term != group.driver.core.term:
-            return
-        if time.monotonic() >= self._retry_at:
-            self._connect(state)
-
-    def _connect(self, state: Migration) -> None:
-        """Start a link in a new thread, or note in `_trouble` why that is not possible."""
-        group = self.group
         if self.keyspace.feature_level < feature_level.LEVEL:
             # A member of an older version may not know a command of the stream, or apply it differently.
             self._trouble = ""
             if older := ", ".join(self.keyspace.outdated_members):
                 self._trouble = f"all members must have this version first: upgrade {older}"
             return
-        context = None
-        if state.tls:
-            try:
-                context = ssl.create_default_context(cafile=group.settings.tls.ca_cert_file or None)
-            except OSError as error:
-                self._trouble = f"tls.ca_cert_file: {error}"
-                return
-        if state.is_sealed:
-            try:
-                password = sealed_password.unseal(state.password, group.links.secrets)
-            except ValueError as error:
-                self._trouble = f"the password cannot be read, because {error}: repeat the first command"
-                return
-            state = replace(state, password=password, is_sealed=False)
-        log.info("following the Redis server %s from offset %d", state.address, state.offset)
-        port = group.settings.server.port
+        self._log_contact(state, now - self._contact_s, is_in_contact=is_in_contact)
+        try:
+            is_primary = self._follow_sentinels(state, now)
+            # The link continues from the offset in the state, so no part of the previous link may be in
+            # flight.
+            if is_primary and self._link is None and not self.pending and now >= self._retry_at:
+                self._connect(state)
+        except _CannotConnect as error:
+            self._trouble = str(error)
+            self._retry_at = now + RETRY_S
+
+    def _link_of(self, state: Migration) -> SourceLink | None:
+        """Return the link, unless it belongs to an earlier migration or to a former address of the source."""
+        link = self._link
+        if link is None or link.state.number != state.number or link.state.address != state.address:
+            return None
+        return link
+
+    def _is_in_contact(self, state: Migration, now: float) -> bool:
+        """Return whether the source keeps the cluster up to date, or is on the way to that.
+
+        While the source prepares a new transfer, the old keys are still there. They do not become any newer.
+        """
+        link = self._link_of(state)
+        if link is None or not link.is_alive(now):
+            return False
+        return link.online or (link.copies and state.phase is not Phase.FOLLOWING)
+
+    def _log_contact(self, state: Migration, without_s: float, *, is_in_contact: bool) -> None:
+        """Log that the source is lost or back, unless the state says so already."""
+        if state.lost_at_ms:
+            # `without_s` does not show that the source is back: it also begins at 0 on a new leader.
+            if is_in_contact:
+                self._note(EffectKind.CONTACT, state, 0)
+        elif without_s >= LOST_AFTER_S and self._note(EffectKind.CONTACT, state, round(1000 * without_s)):
+            why = self._trouble or "it sends nothing"
+            log.error("the Redis server %s is lost, so reads are refused: %s", state.address, why)
+
+    def _note(self, kind: EffectKind, state: Migration, *values: object) -> bool:
+        """Log an effect that is no part. Return False if another one is in flight, which may outdate it."""
+        if self._notes.pending:
+            return False
+        effect = [SOURCE, int(kind), state.number, *values]
+        self.server.admission.submit(self._notes, Effects([effect]), need=Need.NOTHING)
+        return True
+
+    # -- Sentinels
+
+    def _follow_sentinels(self, state: Migration, now: float) -> bool:
+        """Log a failover of the source. Return whether the state has the primary, as far as is known.
+
+        A new leader must hear the Sentinels before it connects. The address in the state may be that of a
+        former primary which has been restarted, and whose transfer would replace the keys by older ones.
+        Raises _CannotConnect.
+        """
+        sentinels = state.sentinels
+        wanted = sentinels, state.address, state.tls
+        if wanted != self._polled:  # answers from before this change could undo it
+            self._stop_polling()
+        if sentinels is None:
+            return True
+        if self._poller is None:
+            if now < self._retry_at:
+                return False
+            self._poller = self._start_polling(state, sentinels)
+            self._polled = wanted
+        view = self._poller.primary(sentinels.epoch)
+        if view is None or (view.address, view.epoch) == (state.address, sentinels.epoch):
+            return self._poller.has_asked
+        values = state.address.encode(), view.host.encode(), view.port, view.epoch
+        if self._note(EffectKind.FAILOVER, state, *values) and view.address != state.address:
+            log.warning("the source has failed over from %s to %s", state.address, view.address)
+        return False
+
+    def _start_polling(self, state: Migration, sentinels: SourceSentinels) -> SentinelPoller:
+        password = self._password_of(sentinels) or None
+        login = Access(user=sentinels.user, password=password, context=self._tls_context(state))
+        poller = SentinelPoller(
+            [login.for_node(*each) for each in sentinels.endpoints()], sentinels.master_name
+        )
+        try:
+            poller.start()
+        except RuntimeError as error:
+            poller.close()
+            raise _CannotConnect(error) from None
+        return poller
+
+    def _stop_polling(self) -> None:
+        if self._poller is not None:
+            self._poller.close()
+        self._poller = None
+        self._polled = None
+
+    # -- the link
+
+    def _connect(self, state: Migration) -> None:
+        """Start a link in a new thread. Raises _CannotConnect."""
+        context = self._tls_context(state)
+        state = replace(state, password=self._password_of(state), is_sealed=False)
+        if not self._trouble:  # else this is one of many attempts, and the log already has the reason
+            log.info("following the Redis server %s from offset %d", state.address, state.offset)
+        port = self.settings.server.port
         link = SourceLink(state, context, port, secrets.token_bytes(8), self._post, self._has_ended)
         self._link = link
         try:
@@ -171,36 +285,61 @@ class RedisImporter(Feature, ReplyReceiver):
         except RuntimeError as error:  # the system has no thread left
             self._end(link, str(error))
 
-    def reseal(self) -> None:
-        """Seal the source's password with the new cluster secret, during a rotation of that secret.
+    def _tls_context(self, state: Migration) -> ssl.SSLContext | None:
+        """Return the context for the source and its Sentinels; None without TLS. Raises _CannotConnect."""
+        if not state.tls:
+            return None
+        tls = self.settings.tls
+        setting = "tls.ca_cert_file"
+        try:
+            context = ssl.create_default_context(cafile=tls.ca_cert_file or None)
+            if tls.cert_file:  # by default, Redis and Sentinel demand a certificate of each client
+                setting = "tls.cert_file"
+                context.load_cert_chain(tls.cert_file, tls.key_file or None, password="")
+        except OSError as error:
+            raise _CannotConnect(f"{setting}: {error}") from None
+        return context
 
-        Otherwise the password would become unreadable when the previous secret is removed. This waits until
-        all reachable nodes have the new secret, because any of them may be the next leader.
+    def _password_of(self, login: Migration | SourceSentinels) -> str:
+        """Return a password in the clear. Raises _CannotConnect."""
+        if not login.is_sealed:
+            return login.password
+        try:
+            return sealed_password.unseal(login.password, self.group.links.secrets)
+        except ValueError as error:
+            why = f"the password cannot be read, because {error}: repeat the first command"
+            raise _CannotConnect(why) from None
+
+    def reseal(self) -> None:
+        """Seal the passwords of the source with the new cluster secret, during a rotation of that secret.
+
+        Otherwise they would become unreadable when the previous secret is removed. This waits until all
+        reachable nodes have the new secret, because any of them may be the next leader.
         """
         group = self.group
         links = self.group.links
         state = self.keyspace.migration
-        if not group.leading or state is None or not state.is_sealed or self._resealing.pending:
+        if not group.leading or state is None:
             return
         if state.phase is Phase.STOPPED or self.keyspace.feature_level < feature_level.RESEALING:
             return
         if any(links.proved.get(peer, links.secret) != links.secret for peer in group.reachable()):
             return
-        with contextlib.suppress(ValueError):  # it is not sealed with the previous secret
-            password = sealed_password.unseal(state.password, [links.previous_secret])
-            old = state.password.encode()
-            new = sealed_password.seal(password.encode(), links.secret)
-            if new != old:
-                effect = [SOURCE, int(EffectKind.RESEAL), state.number, old, new]
-                self.server.admission.submit(self._resealing, Effects([effect]), need=Need.NOTHING)
+        for login in (state, state.sentinels):
+            if login is None or not login.is_sealed:
+                continue
+            with contextlib.suppress(ValueError):  # it is not sealed with the previous secret
+                password = sealed_password.unseal(login.password, [links.previous_secret])
+                old = login.password.encode()
+                new = sealed_password.seal(password.encode(), links.secret)
+                if new != old:
+                    self._note(EffectKind.RESEAL, state, old, new)
 
     def _end(self, link: SourceLink, why: str) -> None:
         """Close the link and schedule the next one. `why` is empty if the link has not failed."""
         link.close()
         self._link = None
         self._waiting.clear()
-        if link.received:
-            self._heard_s = link.heard_s
         state = self.keyspace.migration
         if why and state is not None and state.phase is Phase.TRANSFER:
             self._retry_at = time.monotonic() + RETRY_TRANSFER_S
@@ -212,7 +351,8 @@ class RedisImporter(Feature, ReplyReceiver):
         self._trouble = why
 
     def close(self) -> None:
-        """End the link, because the node stops."""
+        """End the link and the questions to the Sentinels."""
+        self._stop_polling()
         if self._link is not None:
             self._end(self._link, "")
 
@@ -395,21 +535,25 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def progress(self) -> MigrationProgress | None:
         """Return the progress; None without a migration, or if this node does not lead."""
-        link = self._link
         state = self.keyspace.migration
         if state is None or not self.group.leading:
             return None
+        link = self._link_of(state)
         now = time.monotonic()
         rate = 0.0
         left_s = None
-        # A link of an earlier migration exists only until the next `check`, and does not count.
-        if link is None or link.state.number != state.number:
-            return MigrationProgress("down", self._trouble, state.offset, now - self._heard_s)
+        if link is None:
+            return MigrationProgress("down", self._trouble, state.offset, self.without_source_s())
+        is_alive = link.is_alive(now)
         if link.received and state.phase is Phase.TRANSFER and state.token == link.token:
             rate = state.keys / max(now - link.began_s, 0.001)
             if link.expected_keys and rate:
                 left_s = max(link.expected_keys - state.keys, 0) / rate
-        if link.online:
+        trouble = "" if link.online or link.copies else self._trouble
+        if not is_alive:
+            link_state = "down"
+            trouble = f"it has sent nothing for {now - link.heard_s:.0f} s"
+        elif link.online:
             link_state = "up"
         elif link.received:
             link_state = "transfer"
@@ -417,13 +561,11 @@ class RedisImporter(Feature, ReplyReceiver):
             link_state = "down"
         if self._sent:
             _, _, behind_since_s = self._sent[0]
-        elif link.online:
-            behind_since_s = now
         else:
-            behind_since_s = self._heard_s
+            behind_since_s = now - self.without_source_s()
         return MigrationProgress(
             link=link_state,
-            trouble="" if link.received else self._trouble,
+            trouble=trouble,
             offset=max(link.settled, state.offset),
             bytes=link.received,
             total_bytes=link.expected_bytes,
@@ -432,6 +574,33 @@ class RedisImporter(Feature, ReplyReceiver):
             lag_s=now - behind_since_s,
             left_s=left_s,
         )
+
+    def without_source_s(self) -> float:
+        """Return the seconds for which the cluster has been without its source; 0 if it is in contact.
+
+        Followers know of it only once the source counts as lost, after `LOST_AFTER_S`.
+        """
+        state = self.keyspace.migration
+        now = time.monotonic()
+        if state is None or state.phase is Phase.STOPPED:
+            return 0.0
+        if state.lost_at_ms:  # this node's clock may be behind that of the leader
+            return max((self.group.scheduler.wall_ms() - state.lost_at_ms) / 1000, LOST_AFTER_S)
+        if not self.group.leading or state.number != self._number or self._is_in_contact(state, now):
+            return 0.0
+        return now - self._contact_s
+
+    def is_source_lost(self) -> bool:
+        """Return whether the source counts as lost, even if the cluster cannot log that yet."""
+        return self.without_source_s() >= LOST_AFTER_S
+
+    def sentinel_agreement(self) -> SentinelAgreement | None:
+        """Return what the Sentinels say; None unless this node asks them, and has had answers."""
+        state = self.keyspace.migration
+        poller = self._poller
+        if state is None or poller is None or not poller.has_asked:
+            return None
+        return SentinelAgreement(poller.agreeing(state.address), poller.trouble(state.address))
 
     @reports("migration")
     def _info(self) -> Fields:
@@ -446,6 +615,15 @@ class RedisImporter(Feature, ReplyReceiver):
         yield "migration_error", " ".join(state.error.split())
         yield "migration_replid", state.replid
         yield "migration_keys", state.keys
+        yield "migration_source_lost", int(self.is_source_lost())
+        yield "migration_without_source_seconds", int(self.without_source_s())
+        if state.sentinels is not None:
+            yield "migration_master_name", state.sentinels.master_name
+            yield "migration_sentinels", state.sentinels.addresses
+            yield "migration_sentinel_user", " ".join(state.sentinels.user.split())
+        if (agreement := self.sentinel_agreement()) is not None:
+            yield "migration_sentinels_agreeing", agreement.agreeing
+            yield "migration_sentinel_trouble", " ".join(agreement.trouble.split())
         progress = self.progress()
         yield "migration_offset", (progress or state).offset
         if progress is not None:

@@ -48,6 +48,8 @@ LINE_MAX: Final = 4_096
 CONNECT_S: Final = 5.0
 SILENCE_S: Final = 60.0
 """Seconds without data after which the connection counts as broken, as `repl-timeout` of Redis."""
+QUIET_S: Final = 15.0
+"""Seconds without data after which an open connection is no contact. An idle Redis pings every 10 s."""
 VALKEY: Final = b"9.1.0"
 """The version that the link announces: the newest Valkey whose transfer it can read.
 
@@ -89,8 +91,10 @@ class Closed(Exception):
 class Wire:
     """A blocking socket with a read buffer, and the little of RESP that the handshake needs."""
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, sock: socket.socket, kept_alive: Callable[[], None]) -> None:
+        """`kept_alive` is called for each empty line, which Redis sends while it prepares a transfer."""
         self._socket = sock
+        self._kept_alive = kept_alive
         self._buffer = b""
 
     def send(self, *words: bytes) -> None:
@@ -122,7 +126,7 @@ class Wire:
         return True
 
     def line(self) -> bytes:
-        """Return the next line that is not empty. Redis sends empty lines while it prepares a transfer."""
+        """Return the next line that is not empty."""
         line = b""
         while True:
             data = self.some(LINE_MAX)
@@ -132,6 +136,7 @@ class Wire:
                 self._buffer = rest + self._buffer
                 if line := line.rstrip(b"\r"):
                     return line
+                self._kept_alive()
             elif len(line) > LINE_MAX:
                 raise Unusable("the source's reply to the handshake is not that of a Redis server")
 
@@ -214,6 +219,10 @@ class SourceLink:
         self.closed = False
         self.online = False
         """Whether the source sends its stream."""
+        self.copies = False
+        """Whether the source prepares or sends a transfer."""
+        self.replaces_keys = False
+        """Whether the beginning of a transfer has been posted, and its end has not been applied."""
         self.settled = state.offset
         """Offset up to which the cluster has every write of the stream."""
         self.received = 0
@@ -228,6 +237,10 @@ class SourceLink:
         """Monotonic time at which data last arrived."""
 
     # -- on the event loop
+
+    def is_alive(self, now_s: float) -> bool:
+        """Return whether data arrives. The link does not read while its parts wait, so that counts, too."""
+        return self._posted != self._applied or now_s - self.heard_s < QUIET_S
 
     def applied(self, end: int) -> None:
         """Note that the oldest part in flight has been applied. `end` is its `Received.end`."""
@@ -258,7 +271,7 @@ class SourceLink:
                     self._socket = self._context.wrap_socket(plain, server_hostname=self.state.host)
                 with self._socket:
                     self._socket.settimeout(SILENCE_S)
-                    self._receive(Wire(self._socket))
+                    self._receive(Wire(self._socket, self._expect_transfer))
         except Unusable as error:
             why = str(error)
             is_final = True
@@ -275,6 +288,10 @@ class SourceLink:
             self._ended(self, "", False)
         else:
             self._ended(self, why, is_final)
+
+    def _expect_transfer(self) -> None:
+        self.copies = True
+        self.heard_s = time.monotonic()
 
     def _receive(self, wire: Wire) -> None:
         """Ask the source to continue its stream or to transfer all keys, and then follow the stream."""
@@ -293,6 +310,7 @@ class SourceLink:
             self._follow(wire, ReplicationStream(state.offset, state.database))
         elif words[:1] == [b"FULLRESYNC"] and len(words) == 3:
             offset = _number(words[2])
+            self._expect_transfer()
             self._acked = 0
             self.settled = 0
             database = self._transfer(wire, _replid(words[1]), offset)
@@ -361,6 +379,7 @@ class SourceLink:
         else:
             self.expected_bytes = _number(head[1:])
             pieces = up_to(wire.some, self.expected_bytes)
+        self.replaces_keys = True
         self._give(Received(EffectKind.BEGIN, [self._new_token]))
         self.token = self._new_token
         self.began_s = time.monotonic()
@@ -397,6 +416,7 @@ class SourceLink:
         values = [count, replid, offset, code, database]
         self._give(Received(EffectKind.FOLLOW, values, end=offset, has_code=bool(code)))
         self._wait_until_applied()  # the first ACK tells the source that the cluster has all keys
+        self.replaces_keys = False
         return database
 
     def _give_keys(self, reading: file.RdbReader) -> int:
@@ -446,7 +466,9 @@ class SourceLink:
 
         After a transfer that ends with a mark, the source sends nothing until it gets the first ACK.
         """
+        self.heard_s = time.monotonic()
         self.online = True
+        self.copies = False
         while not self.closed:
             in_flight = self._posted != self._applied
             if not in_flight:

@@ -377,6 +377,15 @@ def _migration(stats: Stats) -> Iterator[Metric]:
     yield _labelled(
         GaugeMetricFamily, "migration_phase", "1 for the current phase of a migration.", "phase", phases
     )
+    if migration:
+        lost = migration["source_lost"]
+        yield _gauge("migration_source_lost", "1 while the source is lost, so that reads are refused.", lost)
+        without_s = migration["without_source_s"]
+        yield _gauge("migration_without_source_seconds", "Time without the source; 0 in contact.", without_s)
+    if migration and migration["sentinels_agreeing"] is not None:
+        yield _gauge("migration_sentinels", "Sentinels of the source.", migration["sentinels"])
+        agreeing = migration["sentinels_agreeing"]
+        yield _gauge("migration_sentinels_agreeing", "Sentinels that name the followed primary.", agreeing)
     if migration and "lag_s" in migration:
         yield _gauge("migration_link_up", "1 while the source sends its stream.", migration["link"] == "up")
         yield _gauge("migration_keys", "Keys transferred from the source.", migration["keys"])

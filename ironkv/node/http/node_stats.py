@@ -219,9 +219,16 @@ def _migration(node: Node) -> dict[str, Any] | None:
     if state is None:
         return None
     phase = state.phase.name.lower()
-    progress = node.features.migration.progress()
+    importer = node.features.migration
+    progress = importer.progress()
+    agreement = importer.sentinel_agreement()
     return {
         "source": state.address, "phase": phase, "keys": state.keys, "error": state.error,
+        "source_lost": importer.is_source_lost(), "without_source_s": importer.without_source_s(),
+        "master_name": state.sentinels.master_name if state.sentinels else "",
+        "sentinels": len(state.sentinels.endpoints()) if state.sentinels else 0,
+        "sentinels_agreeing": agreement.agreeing if agreement else None,
+        "sentinel_trouble": agreement.trouble if agreement else "",
         **(progress._asdict() if progress else {}),
     }  # fmt: skip
 

@@ -36,7 +36,7 @@ def unserved(client: object, args: Args) -> Reply:
 
 # -- the connection
 
-declare("PING", -1, "fast @connection +for_subscribers +any_node +harmless")
+declare("PING", -1, "fast @connection +for_subscribers +any_node +harmless +for_discovery")
 declare(
     "HELLO",
     -1,
@@ -126,16 +126,16 @@ NO-TOUCH (ON|OFF)
 )
 declare("CLIENT|ID", 2, "noscript loading stale @connection")
 declare("CLIENT|GETNAME", 2, "noscript loading stale @connection")
-declare("CLIENT|SETNAME", 3, "noscript loading stale @connection +changes_connection")
-declare("CLIENT|SETINFO", 4, "noscript loading stale @connection +changes_connection")
+declare("CLIENT|SETNAME", 3, "noscript loading stale @connection +changes_connection +for_discovery")
+declare("CLIENT|SETINFO", 4, "noscript loading stale @connection +changes_connection +for_discovery")
 declare(
     "CLIENT|REPLY",
     3,
     "noscript loading stale @connection +after_pending +needs_connection +changes_connection",
 )
-declare("CLIENT|CAPA", -3, "noscript loading stale @connection")
+declare("CLIENT|CAPA", -3, "noscript loading stale @connection +for_discovery")
 # Libraries send it on every connection, and Redis does not know it. So no existing rule allows it.
-declare("CLIENT|MAINT_NOTIFICATIONS", -3, "noscript loading stale @connection +for_every_user")
+declare("CLIENT|MAINT_NOTIFICATIONS", -3, "noscript loading stale @connection +for_every_user +for_discovery")
 declare("CLIENT|NO-EVICT", 3, "admin noscript loading stale @connection +changes_connection")
 declare("CLIENT|NO-TOUCH", 3, "noscript loading stale @connection +changes_connection")
 declare("CLIENT|INFO", 2, "noscript loading stale @connection +text_reply")
@@ -488,14 +488,14 @@ SENTINELS <master-name>
     Show a list of Sentinel instances for this master and their state.
 """,
 )
-declare("SENTINEL|GET-PRIMARY-ADDR-BY-NAME", 3, "loading stale")
-declare("SENTINEL|GET-MASTER-ADDR-BY-NAME", 3, "loading stale")
-declare("SENTINEL|PRIMARIES", 2, "loading stale")
-declare("SENTINEL|MASTERS", 2, "loading stale")
-declare("SENTINEL|PRIMARY", 3, "loading stale")
-declare("SENTINEL|MASTER", 3, "loading stale")
-declare("SENTINEL|REPLICAS", 3, "loading stale")
-declare("SENTINEL|SLAVES", 3, "loading stale")
-declare("SENTINEL|SENTINELS", 3, "loading stale")
+declare("SENTINEL|GET-PRIMARY-ADDR-BY-NAME", 3, "loading stale +for_discovery")
+declare("SENTINEL|GET-MASTER-ADDR-BY-NAME", 3, "loading stale +for_discovery")
+declare("SENTINEL|PRIMARIES", 2, "loading stale +for_discovery")
+declare("SENTINEL|MASTERS", 2, "loading stale +for_discovery")
+declare("SENTINEL|PRIMARY", 3, "loading stale +for_discovery")
+declare("SENTINEL|MASTER", 3, "loading stale +for_discovery")
+declare("SENTINEL|REPLICAS", 3, "loading stale +for_discovery")
+declare("SENTINEL|SLAVES", 3, "loading stale +for_discovery")
+declare("SENTINEL|SENTINELS", 3, "loading stale +for_discovery")
 declare("SENTINEL|CKQUORUM", 3, "loading stale")
 declare("SENTINEL|MYID", 2, "loading stale")

@@ -38,6 +38,8 @@ class Traits:
     # -- users
     for_every_user: bool = False
     """Whether no ACL rule can forbid it, as with `no_auth`. But the client must have authenticated."""
+    for_discovery: bool = False
+    """LOCAL: whether clients send it to a Sentinel, so that it needs no login if discovery is open."""
 
     # -- transactions
     not_queued: bool = False

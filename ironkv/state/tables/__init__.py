@@ -11,6 +11,7 @@ The tables
     feature_level              which commands and results all members can apply
     sessions                   the replies that let a request be sent again and happen once
     migration                  the Redis server that the cluster follows
+    master_name                the name under which Sentinel knew that server
     sharding, shard_map        the slots of this shard, and of all others
     indexes                    the definitions of search indexes, and their aliases
 """

@@ -23,6 +23,8 @@ SESSIONS: Final = 3
 """Level from which the state has sessions, so that a request can be sent again (`state.tables.sessions`)."""
 RESEALING: Final = 3
 """Level from which the log can replace the sealed password of a migration."""
+SOURCE_FAILOVERS: Final = 4
+"""Level from which the source of a migration may have Sentinels, change its address, and count as lost."""
 STANDBYS: Final = 3
 """Level from which a configuration can name standbys (`raft.configuration`)."""
 SUBSCRIBER_COUNTS: Final = 3

@@ -20,6 +20,30 @@ READ_ONLY: Final = "READONLY the cluster follows a Redis server: only that serve
 """Error for the writes of clients during a migration."""
 
 
+HOST_MAX: Final = 255
+SENTINELS_MAX: Final = 16
+"""Maximum number of Sentinels of a source. The leader has a thread for each."""
+
+
+def format_address(host: str, port: int) -> str:
+    """Return `host:port`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_host(text: str) -> bool:
+    """Return whether a text can be a host name or an address, and can be shown in a line of INFO."""
+    return 0 < len(text) <= HOST_MAX and text.isprintable() and " " not in text
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """Return the host and the port of `host:port`. Raises ValueError."""
+    host, _, port = text.rpartition(":")
+    host = host.removeprefix("[").removesuffix("]")
+    if not (is_host(host) and port.isdecimal() and len(port) <= 5 and 1 <= int(port) <= 65535):
+        raise ValueError("an address must have the form host:port")
+    return host, int(port)
+
+
 class Phase(IntEnum):
     """Progress of a migration."""
 
@@ -31,6 +55,42 @@ class Phase(IntEnum):
     """The cluster has all keys as of `Migration.offset`."""
     STOPPED = 3
     """The source sent something that IronKV cannot apply. `Migration.error` says what."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceSentinels:
+    """The Sentinels that know which server is the source now. They use TLS if the source does."""
+
+    master_name: str
+    epoch: int
+    """Configuration epoch in which `Migration.host` became the primary. Older views do not count."""
+    addresses: str
+    """`host:port` of each Sentinel, separated by commas."""
+    user: str = ""
+    password: str = field(default="", repr=False)
+    is_sealed: bool = False
+
+    def endpoints(self) -> list[tuple[str, int]]:
+        """Return the host and the port of each Sentinel. Raises ValueError."""
+        return [parse_address(address) for address in self.addresses.split(",")]
+
+    def plain(self) -> list[Any]:
+        """Return the fields for a snapshot, with texts as bytes."""
+        return [_plain(getattr(self, name)) for name in self.__slots__]
+
+    @classmethod
+    def from_plain(cls, plain: Sequence[Any]) -> SourceSentinels:
+        """Return the Sentinels that `plain` described."""
+        master_name, epoch, addresses, user, password, is_sealed = plain
+        return cls(
+            master_name.decode(), epoch, addresses.decode(), user.decode(), password.decode(), is_sealed
+        )
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, SourceSentinels):
+        return value.plain()
+    return value.encode() if isinstance(value, str) else value
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,26 +118,33 @@ class Migration:
     keys: int = 0
     """Number of keys that were transferred."""
     error: str = ""
+    sentinels: SourceSentinels | None = None
+    lost_at_ms: int = 0
+    """Cluster time since which the source is lost, so that the keys may be out of date; 0 if it is not."""
 
     @property
     def address(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return format_address(self.host, self.port)
 
     def plain(self) -> list[Any]:
         """Return the fields for a snapshot, with texts as bytes."""
-        values = (getattr(self, name) for name in self.__slots__)
-        return [value.encode() if type(value) is str else value for value in values]
+        values = [_plain(getattr(self, name)) for name in self.__slots__]
+        if self.sentinels is None and not self.lost_at_ms:
+            del values[-2:]  # versions before feature level 4 do not know these two
+        return values
 
     @classmethod
     def from_plain(cls, plain: Sequence[Any]) -> Migration:
         """Return the migration that `plain` described."""
         (
             number, host, port, user, password, is_sealed, tls, phase, token, replid, offset, database, keys,
-            error,
+            error, *newer,
         ) = plain  # fmt: skip
+        sentinels, lost_at_ms = newer or (None, 0)
         return cls(
             number, host.decode(), port, user.decode(), password.decode(), is_sealed, tls, Phase(phase),
             token, replid.decode(), offset, database, keys, error.decode(),
+            None if sentinels is None else SourceSentinels.from_plain(sentinels), lost_at_ms,
         )  # fmt: skip
 
 

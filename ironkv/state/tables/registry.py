@@ -22,6 +22,7 @@ from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.indexes import IndexesTable
 from ironkv.state.tables.libraries import LibrariesTable
+from ironkv.state.tables.master_name import MasterNameTable
 from ironkv.state.tables.migration import MigrationTable
 from ironkv.state.tables.refused_scripts import RefusedScriptsTable
 from ironkv.state.tables.scripts import ScriptsTable
@@ -47,6 +48,7 @@ class Tables:
     sessions = SessionsTable()
     sharding = ShardingTable()
     indexes = IndexesTable()
+    master_name = MasterNameTable()
 
     def __init__(
         self, on_change: Callable[[Table[Any], Any], None] | None = None, below: Tables | None = None

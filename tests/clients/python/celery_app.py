@@ -7,6 +7,9 @@ from celery import Celery
 URL = os.environ["CLIENT_URL"]
 app = Celery("celery_app", broker=URL, backend=URL)
 app.conf.update(task_default_queue="celery", broker_connection_retry_on_startup=True)
+if MASTER_NAME := os.environ.get("MASTER_NAME"):  # the URL names Sentinels
+    app.conf.broker_transport_options = {"master_name": MASTER_NAME}
+    app.conf.result_backend_transport_options = {"master_name": MASTER_NAME}
 
 
 @app.task

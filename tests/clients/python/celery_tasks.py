@@ -8,10 +8,11 @@ from pathlib import Path
 import redis
 
 url = os.environ["CLIENT_URL"] = sys.argv[1]
-redis.from_url(url).flushdb()
+if not url.startswith("sentinel:"):
+    redis.from_url(url).flushdb()
 
-import celery_app  # noqa: E402  (it reads CLIENT_URL)
-from celery import chord, group  # noqa: E402
+import celery_app
+from celery import chord, group
 
 TIMEOUT = 60
 command = [str(Path(sys.executable).with_name("celery")), "--workdir", str(Path(__file__).parent)]

@@ -138,7 +138,7 @@ def test_cluster_in_use_is_refused(replica: Replica) -> None:
     assert replica.get(b"a") == b"1", "a write that was acknowledged is never lost"
 
 
-def test_second_source_is_refused_and_a_new_password_accepted(replica: Replica) -> None:
+def test_new_password_is_accepted_and_below_level_4_no_new_address(replica: Replica) -> None:
     replica.follow()
     assert "follows redis:6379 already" in str(replica.run("IRONKV FOLLOW other 6379")[0])
     replica.run("IRONKV FOLLOW redis 6379 TLS AUTH me secret")
@@ -149,8 +149,13 @@ def test_second_source_is_refused_and_a_new_password_accepted(replica: Replica) 
 
 
 @pytest.mark.parametrize(
-    "line", ["a 0", "a x", "a 1 TLS x", "a 1 AUTH me", "NO ONE NOW", "a 1 AUTH me secret more"]
-)
+    "line",
+    [
+        "a 0", "a x", "a 1 TLS x", "a 1 AUTH me", "NO ONE NOW", "a 1 AUTH me secret more",
+        "a 1 SENTINELS m 0", "a 1 SENTINELS m -1 s:1", "a 1 SENTINELS m 0 s", "a 1 SENTINELS m 0 s:1,",
+        "a 1 SENTINELS m 0 s:1 AUTH me", f"a 1 SENTINELS m 0 {'s:1,' * 16}s:1",
+    ],
+)  # fmt: skip
 def test_malformed_requests(line: str) -> None:
     with pytest.raises(CommandError):
         parse_follow(f"IRONKV FOLLOW {line}".encode().split())
@@ -182,6 +187,31 @@ def test_the_log_holds_a_sealed_password(replica: Replica) -> None:
     assert (state.tls, state.user, password) == (True, "me", "source-password")
     with pytest.raises(ValueError, match="has changed"):
         sealed_password.unseal(state.password, [b"another secret"])
+
+
+@pytest.mark.parametrize("source", ["", "AUTH me source-password", "TLS AUTH me source-password"])
+def test_the_password_of_the_sentinels_is_sealed_and_resealed(replica: Replica, source: str) -> None:
+    line = f"IRONKV FOLLOW redis 6379 {source} SENTINELS m 3 [::1]:1,b:2 AUTH you their-password"
+    args = line.encode().split()
+    seal_password(args, b"secret")
+    assert b"-password" not in b" ".join(args)
+    replica.run(args)
+    replica.source(EffectKind.RESEAL, 1, args[-1], sealed_password.seal(b"their-password", b"newer"))
+    replica.source(EffectKind.CONTACT, 1, 10_000)
+    state = slot_codec.reread(replica.keyspace).migration
+    assert state is not None
+    assert state == replica.keyspace.migration
+    assert state.lost_at_ms == NOW - 10_000
+    assert state.sentinels is not None
+    assert state.sentinels.endpoints() == [("::1", 1), ("b", 2)]
+    assert sealed_password.unseal(state.sentinels.password, [b"newer"]) == "their-password"
+
+
+def test_late_failover_does_not_undo_the_operator(replica: Replica) -> None:
+    replica.run("IRONKV FOLLOW named 1 SENTINELS m 3 s:1")
+    replica.source(EffectKind.FAILOVER, 1, b"earlier:1", b"late", 1, 9)
+    assert replica.keyspace.migration is not None
+    assert replica.keyspace.migration.address == "named:1"
 
 
 def test_secrets_are_not_shown() -> None:

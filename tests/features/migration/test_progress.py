@@ -16,15 +16,22 @@ def progress(**link: Any) -> Any:
     state = Migration(1, "redis", 6379, phase=Phase.TRANSFER, token=b"old", keys=30_000)
     group = SimpleNamespace(leading=True)
     link_so_far = SimpleNamespace(
-        state=state, online=False, settled=0, expected_bytes=0, expected_keys=60_000, **link
+        state=state,
+        online=False,
+        copies=True,
+        is_alive=lambda now: True,
+        settled=0,
+        expected_bytes=0,
+        expected_keys=60_000,
+        **link,
     )
     importer: Any = SimpleNamespace(
         keyspace=SimpleNamespace(migration=state),
         group=group,
-        _link=link_so_far,
+        _link_of=lambda state: link_so_far,
         _trouble="",
         _sent=(),
-        _heard_s=0.0,
+        without_source_s=lambda: 0.0,
     )
     return RedisImporter.progress(importer)
 

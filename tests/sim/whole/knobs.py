@@ -175,6 +175,9 @@ CONSTANTS: Final[Table] = {
     # the start
     "replication.recovery.SLICE_S": (-1.0,),
     "replication.recovery.REPORT_EVERY_S": (-1,),
+    # migrations
+    "features.migration.importer.LOST_AFTER_S": (0.05, 0.3),
+    "features.migration.importer.RETRY_S": (0.0,),
     # archives
     "replication.archive_marks.MARKS_MAX": (1,),
     "replication.archive_marks.READ_BYTES": (1, 300),

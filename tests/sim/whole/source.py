@@ -1,4 +1,7 @@
-"""The source of a migration: a Redis without keys, whose transfer takes a drawn time."""
+"""The source of a migration: a Redis without keys, whose transfer takes a drawn time.
+
+Its links break, and its next primary may not answer for a while, or may need a new transfer.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +27,23 @@ def applied(cluster: Cluster) -> Iterator[None]:
     def transfer(link: SourceLink) -> None:
         computer = cluster.world.turn_of
         assert computer is not None
-        if link.state.phase is not Phase.FOLLOWING:
+        is_following = link.state.phase is Phase.FOLLOWING
+
+        def complete() -> None:
+            link._post(link, Received(EffectKind.FOLLOW, [0, b"0" * 40, 0, []]))
+            link.online = True
+
+        if is_following and chance.random() < 0.3:
+            link._ended(link, "Connection refused", False)
+            return
+        if is_following and chance.random() < 0.5:
+            link.online = True
+        else:
+            link._expect_transfer()
             link.token = link._new_token
-            complete = Received(EffectKind.FOLLOW, [0, b"0" * 40, 0, []])
             link._post(link, Received(EffectKind.BEGIN, [link.token]))
-            computer.later(chance.expovariate(1 / 20), lambda: link._post(link, complete))
+            computer.later(chance.expovariate(1 / 20), complete)
+        computer.later(30 + chance.expovariate(1 / 100), lambda: link._ended(link, "reset by peer", False))
 
     def thread(target: Callable[[], None], **_: Any) -> SimpleNamespace:
         return SimpleNamespace(start=target)

@@ -3,8 +3,10 @@
 import { byId, make, update } from "/console/dom.js";
 import { count, counted, duration, size } from "/console/format.js";
 
-function described({ phase, error, link, trouble, keys, total_keys: total, bytes, keys_per_second: rate, left_s: left, lag_s: lag }) {
+function described({ phase, error, link, trouble, keys, total_keys: total, bytes, keys_per_second: rate, left_s: left, lag_s: lag,
+  source_lost: lost, without_source_s: without }) {
   if (phase === "stopped") return `stopped: ${error}`;
+  if (lost) return `no connection to the source for ${duration(without)}, so reads are refused${trouble ? `: ${trouble}` : ""}`;
   if (link === undefined) return "the leader does not answer";
   if (trouble) return `no connection to the source: ${trouble}`;
   if (phase === "following") return `${counted(keys, "key")} transferred, ${lag < 1 ? "under 1 s" : duration(lag)} behind the source. Writes go to the source until ironkv migrate --finish`;

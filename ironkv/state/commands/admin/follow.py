@@ -37,14 +37,22 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.migration import NO_EXPIRY_MS, READ_ONLY, Migration, Phase
+from ironkv.state.tables.feature_level import SOURCE_FAILOVERS
+from ironkv.state.tables.migration import (
+    NO_EXPIRY_MS,
+    READ_ONLY,
+    SENTINELS_MAX,
+    Migration,
+    Phase,
+    SourceSentinels,
+    is_host,
+)
 from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.table import Table
 
 log = logging.getLogger(__name__)
 
 SOURCE: Final = b"SOURCE"
-_HOST_MAX: Final = 255
 
 
 class EffectKind(IntEnum):
@@ -64,6 +72,16 @@ class EffectKind(IntEnum):
     """[number, reason]: the migration cannot continue."""
     RESEAL = 6
     """[number, old password, new password]: the password is sealed with a new cluster secret."""
+    FAILOVER = 7
+    """[number, old address, host, port, epoch]: the Sentinels name another primary, or another epoch."""
+    CONTACT = 8
+    """[number, milliseconds]: the leader has been without the source for so long; 0 if it is back."""
+
+
+_WITHOUT_TRANSFER: Final = frozenset(
+    {EffectKind.BEGIN, EffectKind.STOP, EffectKind.RESEAL, EffectKind.FAILOVER, EffectKind.CONTACT}
+)
+"""The kinds whose guard is the number of the migration."""
 
 
 class Following(NamedTuple):
@@ -75,13 +93,14 @@ class Following(NamedTuple):
     user: str = ""
     password: str = ""
     is_sealed: bool = False
+    sentinels: SourceSentinels | None = None
     discard: bool = False
 
 
 def parse_follow(args: Args) -> Following:
-    """Parse host port [TLS] [AUTH user password], or NO ONE [DISCARD]. Raises CommandError.
+    """Parse the arguments of IRONKV FOLLOW. Raises CommandError.
 
-    The log has SEALED instead of AUTH if the cluster has a secret.
+    The log has SEALED instead of each AUTH if the cluster has a secret.
     """
     words = [decode_text(word) for word in args[2:]]
     upper = [word.upper() for word in words]
@@ -91,31 +110,69 @@ def parse_follow(args: Args) -> Following:
         return Following(discard=len(upper) == 3)
     host = words[0]
     port = integer(args[3])
-    if not 0 < len(host) <= _HOST_MAX or not host.isprintable() or " " in host:
+    if not is_host(host):
         raise CommandError("ERR host must be a name or an address")
     if not 1 <= port <= 65535:
         raise CommandError("ERR Invalid port")
     tls = upper[2:3] == ["TLS"]
     rest = words[3:] if tls else words[2:]
-    if not rest:
-        return Following(host, port, tls)
-    if len(rest) != 3 or rest[0].upper() not in ("AUTH", "SEALED"):
+    login = _take_login(rest)
+    sentinels = _take_sentinels(rest)
+    if rest:
         raise SyntaxFault
+    return Following(host, port, tls, *login, sentinels)
+
+
+def _take_login(words: list[str]) -> tuple[str, str, bool]:
+    """Remove a leading AUTH user password. Return the user, the password, and whether that is sealed."""
+    if len(words) < 3 or words[0].upper() not in ("AUTH", "SEALED"):
+        return "", "", False
+    keyword, user, password = words[:3]
+    del words[:3]
     try:
-        "".join(rest).encode()
+        (user + password).encode()
     except UnicodeEncodeError:
         raise CommandError("ERR user and password must be UTF-8") from None
-    return Following(host, port, tls, rest[1], rest[2], rest[0].upper() == "SEALED")
+    return user, password, keyword.upper() == "SEALED"
+
+
+def _take_sentinels(words: list[str]) -> SourceSentinels | None:
+    """Remove and parse a leading SENTINELS master-name epoch addresses [AUTH user password]."""
+    if len(words) < 4 or words[0].upper() != "SENTINELS":
+        return None
+    _, master_name, epoch, addresses = words[:4]
+    del words[:4]
+    if not is_host(master_name):  # Sentinel has the same rule
+        raise CommandError("ERR the master's name must not contain spaces or special characters")
+    if not epoch.isdecimal() or len(epoch) > 18:
+        raise CommandError("ERR the configuration epoch must be a non-negative integer")
+    if addresses.count(",") >= SENTINELS_MAX:
+        raise CommandError(f"ERR a source can have at most {SENTINELS_MAX} Sentinels")
+    sentinels = SourceSentinels(master_name, int(epoch), addresses, *_take_login(words))
+    try:
+        sentinels.endpoints()
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from None
+    return sentinels
+
+
+def _level_of(args: Args) -> int:
+    return 0 if parse_follow(args).sentinels is None else SOURCE_FAILOVERS
 
 
 def seal_password(args: Args, secret: bytes) -> None:
-    """Seal the password of an IRONKV FOLLOW before it is logged or forwarded. Raises CommandError.
+    """Seal the passwords of an IRONKV FOLLOW before it is logged or forwarded. Raises CommandError.
 
-    The password stays as it is if the cluster has no secret.
+    The passwords stay as they are if the cluster has no secret.
     """
     wanted = parse_follow(args)
-    if wanted.password and not wanted.is_sealed and secret:
-        args[-3:] = b"SEALED", args[-2], sealed_password.seal(args[-1], secret)
+    logins: list[tuple[Following | SourceSentinels, int]] = [(wanted, 5 if wanted.tls else 4)]
+    if wanted.sentinels is not None:
+        logins.append((wanted.sentinels, len(args) - 3))
+    for login, position in logins:
+        if login.password and not login.is_sealed and secret:
+            args[position] = b"SEALED"
+            args[position + 2] = sealed_password.seal(args[position + 2], secret)
 
 
 @command(
@@ -124,24 +181,28 @@ def seal_password(args: Args, secret: bytes) -> None:
     Route.WRITE,
     "write admin noscript no_multi +ends_entry +has_password +audited +audits_arguments +needs_slots",
     check=parse_follow,
+    level=_level_of,
     secrets_from=4,
 )
 def follow(db: Database, args: Args, now_ms: int) -> Reply:
     """Take over the data of a Redis server and follow it, or end this.
 
-    IRONKV FOLLOW (host port [TLS] [AUTH username password] | NO ONE [DISCARD])
+    IRONKV FOLLOW (host port [TLS] [AUTH username password]
+    [SENTINELS master-name config-epoch addresses [AUTH username password]] | NO ONE [DISCARD])
     """
     wanted = parse_follow(args)
     keyspace = db.keyspace
     if not wanted.host:
         return _end(keyspace, now_ms, discard=wanted.discard)
-    host, port, tls, user, password, is_sealed, _ = wanted
     refuse_during_move(db)
     current = keyspace.migration
     if current is not None and current.phase is not Phase.STOPPED:
-        if (current.host, current.port) != (host, port):
+        is_elsewhere = (current.host, current.port) != (wanted.host, wanted.port)
+        if is_elsewhere and keyspace.feature_level < SOURCE_FAILOVERS:
             raise CommandError(f"ERR the cluster follows {current.address} already: see IRONKV FOLLOW NO ONE")
-        keyspace.migration = replace(current, tls=tls, user=user, password=password, is_sealed=is_sealed)
+        # The position stays. If the server at a new address does not have the same stream up to there, it
+        # answers PSYNC with a new transfer.
+        _set_source(keyspace, current, wanted)
         return OK
     if current is None:
         _check_empty(keyspace)
@@ -150,12 +211,21 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
     # The phase CONNECTING makes `_begin` check again that the cluster is empty. After a failed migration that
     # check must be skipped: the keys are those of the failed migration, and may be deleted.
     phase = Phase.CONNECTING if current is None else Phase.TRANSFER
-    keyspace.migration = Migration(keyspace.applied_index, host, port, user, password, is_sealed, tls, phase)
+    _set_source(keyspace, Migration(keyspace.applied_index, wanted.host, wanted.port, phase=phase), wanted)
     # Only the source may expire keys, and it sends a DEL for each. If a key expired here first, a later
     # command of the stream, such as PERSIST, would not find it. So the time stands still until the migration
     # ends.
     keyspace.stamp_ms = NO_EXPIRY_MS
     return OK
+
+
+def _set_source(keyspace: Keyspace, migration: Migration, wanted: Following) -> None:
+    keyspace.migration = replace(
+        migration, host=wanted.host, port=wanted.port, tls=wanted.tls, user=wanted.user,
+        password=wanted.password, is_sealed=wanted.is_sealed, sentinels=wanted.sentinels,
+    )  # fmt: skip
+    if wanted.sentinels is not None:
+        keyspace.tables.master_name = wanted.sentinels.master_name.encode()
 
 
 def _check_empty(keyspace: Keyspace) -> None:
@@ -178,6 +248,7 @@ def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
         return OK
     if discard:
         _clear(keyspace)
+        keyspace.tables.master_name = b""
     elif current.phase is not Phase.FOLLOWING:
         why = f": {current.error}" if current.error else ""
         raise CommandError(
@@ -243,7 +314,7 @@ def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
     if current is None or current.phase is Phase.STOPPED:
         return OK
     expected: int | bytes = current.token
-    if kind in (EffectKind.BEGIN, EffectKind.STOP, EffectKind.RESEAL):  # these belong to no transfer
+    if kind in _WITHOUT_TRANSFER:
         expected = current.number
     if guard == expected:
         try:
@@ -359,8 +430,26 @@ def _rename(keyspace: Keyspace, current: Migration, now_ms: int, replid: bytes) 
 
 
 def _reseal(keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, new: bytes) -> None:
-    if current.password == old.decode():  # an operator may have given another password meanwhile
-        keyspace.migration = replace(current, password=new.decode())
+    # An operator may have given another password meanwhile. That one stays.
+    if current.password == old.decode():
+        current = replace(current, password=new.decode())
+    if current.sentinels is not None and current.sentinels.password == old.decode():
+        current = replace(current, sentinels=replace(current.sentinels, password=new.decode()))
+    keyspace.migration = current
+
+
+def _fail_over(
+    keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, host: bytes, port: int, epoch: int
+) -> None:
+    """Follow the primary that the Sentinels name, unless an operator has named another source meanwhile."""
+    if current.sentinels is not None and current.address == old.decode():
+        sentinels = replace(current.sentinels, epoch=epoch)
+        keyspace.migration = replace(current, host=host.decode(), port=port, sentinels=sentinels)
+
+
+def _note_contact(keyspace: Keyspace, current: Migration, now_ms: int, without_ms: int) -> None:
+    lost_at_ms = max(now_ms - without_ms, 1) if without_ms else 0
+    keyspace.migration = replace(current, lost_at_ms=lost_at_ms)
 
 
 def _stop(keyspace: Keyspace, current: Migration, now_ms: int, reason: bytes) -> None:
@@ -375,6 +464,8 @@ _APPLY: Final[dict[int, Callable[..., None]]] = {
     EffectKind.RENAME: _rename,
     EffectKind.STOP: _stop,
     EffectKind.RESEAL: _reseal,
+    EffectKind.FAILOVER: _fail_over,
+    EffectKind.CONTACT: _note_contact,
 }
 
 

@@ -1,0 +1,146 @@
+"""Open discovery: clients of Sentinel find the leader without a password (`server.sentinel_discovery`).
+
+Many installations have a password on the data, but none on the Sentinels. Their clients ask for the master
+without logging in. Here a node is both, so with this setting a client that has not logged in may do what such
+clients do at a Sentinel, and no more:
+
+- send the commands with the trait `for_discovery`, and HELLO
+- subscribe to the events of Sentinel
+
+These subscriptions are apart from those of `features.pubsub`. Lettuce subscribes to `*` at a Sentinel, and a
+real subscription to that pattern would get every message of the application, and the names of its keys.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.announcements import SWITCH_MASTER, Announcements
+from ironkv.features.pubsub.subscriptions import RequestLinkState, SubscriptionLinkState
+from ironkv.resp.replies import Push, Pushes, encode
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.server.states import Gate, State, Verdict
+from ironkv.state.commands.patterns import matcher
+from ironkv.state.commands.table import Args, Command
+
+SUBSCRIPTIONS_MAX: Final = 64
+"""Maximum subscriptions of a client that has not logged in. Sentinel has about 40 kinds of events."""
+_is_event: Final = re.compile(rb"[-+\[][-+\[\]a-z]{1,48}\*?|\*|switch-master").fullmatch
+"""Channels and patterns by which client libraries ask for events, such as `+sdown` and `[-+]odown`.
+
+Any other name gets NOAUTH. A subscriber that lacks its password must not wait in silence for ever.
+"""
+
+
+class NotLoggedIn(Gate):
+    """State of a client that has not logged in, while discovery is open. It comes before the `Guard`."""
+
+    __slots__ = ("_verdict",)
+
+    survives_reset = True
+
+    def __init__(self, verdict: Callable[[Client, Command, Args], Verdict]) -> None:
+        self._verdict = verdict
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return self._verdict(client, command, args) if may_discover(client) else command
+
+
+def may_discover(client: Client) -> bool:
+    """Return whether a client may ask for the leader although it has not logged in.
+
+    A client of the proxy may not: the proxy could not restore its connection at the next leader.
+    """
+    is_of_proxy = client.state(RequestLinkState) or client.state(SubscriptionLinkState)
+    return client.state(NotLoggedIn) is not None and not is_of_proxy
+
+
+class EventSubscriptions(State):
+    """State of a client that has subscribed to events without logging in."""
+
+    __slots__ = ("_forget", "channels", "patterns")
+
+    listens = True
+
+    def __init__(self, forget: Callable[[Client], object]) -> None:
+        self._forget = forget
+        self.channels: list[bytes] = []
+        self.patterns: list[bytes] = []
+
+    @property
+    def count(self) -> int:
+        return len(self.channels) + len(self.patterns)
+
+    def on_leave(self, client: Client) -> None:
+        self._forget(client)
+
+
+class OpenDiscovery(Feature):
+    """Serves the clients that have not logged in. It does nothing unless the setting is `open`."""
+
+    def __init__(self, server: Server, authorizer: Authorizer, announcements: Announcements) -> None:
+        super().__init__(server)
+        self._subscribers: dict[Client, EventSubscriptions] = {}
+        if self.settings.server.sentinel_discovery == "open":
+            authorizer.login_changed.subscribe(self._on_login_changed)
+            announcements.master_switched.subscribe(self._on_master_switched)
+
+    def _on_login_changed(self, client: Client) -> None:
+        if client.authenticated:
+            client.leave(NotLoggedIn)
+            client.leave(EventSubscriptions)
+        else:
+            client.enter(NotLoggedIn(self._verdict))
+
+    def _verdict(self, client: Client, command: Command, args: Args) -> Verdict:
+        """Return the step of a request that needs no login. Any other goes on to the `Guard`."""
+        if command.name == "PING" and client.proto == 2 and client in self._subscribers:
+            return _answer_subscriber
+        if command.for_discovery:
+            return self.server.loop.steps[command.name]
+        has_shard_channels = command.name.startswith(("SSUB", "SUNSUB"))
+        if command.changes_subscriptions and not has_shard_channels and all(map(_is_event, args[1:])):
+            return self._change_subscriptions
+        return command
+
+    def _change_subscriptions(self, client: Client, command: Command, args: Args) -> bool:
+        """Run (P)SUBSCRIBE or (P)UNSUBSCRIBE for events. This is a `Step`."""
+        subscriptions = self._subscribers.get(client) or EventSubscriptions(self._subscribers.pop)
+        if command.subscribes and subscriptions.count + len(args) - 1 > SUBSCRIPTIONS_MAX:
+            client.refuse(command, args, CommandError("ERR too many subscriptions without a login"))
+            return True
+        word = args[0].lower()
+        names = subscriptions.patterns if word.startswith(b"p") else subscriptions.channels
+        confirmations = Pushes()
+        for name in args[1:] or [*names]:
+            if command.subscribes and name not in names:
+                names.append(name)
+            elif not command.subscribes and name in names:
+                names.remove(name)
+            confirmations.append(Push([word, name, subscriptions.count]))
+        if subscriptions.count:
+            self._subscribers[client] = client.enter(subscriptions)
+        else:
+            client.leave(EventSubscriptions)
+        client.reply(confirmations or Pushes([Push([word, None, subscriptions.count])]))
+        return True
+
+    def _on_master_switched(self, message: bytes) -> None:
+        for client, subscriptions in self._subscribers.items():
+            if SWITCH_MASTER in subscriptions.channels:
+                client.push(encode(Push([b"message", SWITCH_MASTER, message]), client.proto))
+            for pattern in subscriptions.patterns:
+                if matcher(pattern)(SWITCH_MASTER):
+                    client.push(encode(Push([b"pmessage", pattern, SWITCH_MASTER, message]), client.proto))
+
+
+def _answer_subscriber(client: Client, command: Command, args: Args) -> bool:
+    """Answer the PING of a RESP2 subscriber, which expects the form of a message. This is a `Step`."""
+    client.reply([b"pong", args[1] if len(args) > 1 else b""])
+    return True

@@ -1,0 +1,5 @@
+"""The sample of the master's name, for `test_tables`. `features/migration/test_failovers` tests its use."""
+
+
+def sample() -> bytes:
+    return b"orders"
