@@ -70,6 +70,12 @@ def good() -> dict[str, list[bytes]]:
             manifest.packed()[6:],
         ],
         "settings": [path.read_bytes() for path in sorted((ROOT / "config").glob("*.toml"))],
+        "search_queries": [
+            b"@title|body:(ca* | w'r?n*' -%%dig%% ~\"cat dog\")=>{$slop: 1; $weight: 2}\nWITHSCORES",
+            b"@tag:{dark blue | *os* | $word} @n:[(1 inf] | @n!=2 ismissing(@n)\nSORTBY\nn\nLIMIT\n1\n2",
+            b"@place:[0 0 200 km]=>[KNN 2 @v $origin EPSILON 9 AS d]\nRETURN\n4\nd\n$..n\nAS\nn\nDIALECT\n3",
+            b"@v:[VECTOR_RANGE 4 $origin]=>{$yield_distance_as: d} $word\nSCORER\nTFIDF\nFILTER\nn\n(0\n9",
+        ],
         "payloads": [payload.dump(b"value")[:-10], b"\x01\x02\x01a\x01b", b"\x12\x01\x02\x0f" + bytes(8)],
     }
 

@@ -11,13 +11,15 @@ from __future__ import annotations
 import contextlib
 import tempfile
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
+from random import Random
 from typing import Final
 from zlib import crc32
 
 from ironkv.config import settings as config
 from ironkv.config import sources
-from ironkv.errors import Fault
+from ironkv.errors import CommandError, Fault
 from ironkv.raft import messages as raft
 from ironkv.replication.peers import wire
 from ironkv.resp.parser import Parser, ProtocolError
@@ -28,6 +30,8 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
+from tests.state.search import model
+from tests.state.search.small_index import SmallIndex
 
 BULK_MAX = 4096
 REQUEST_MAX = 16384
@@ -168,6 +172,20 @@ def payloads(data: bytes) -> None:
         assert type(value) is bytes or value.type_name
 
 
+@cache
+def _searched_index() -> SmallIndex:
+    chance = Random(1)
+    documents = {f"key{number}": model.as_json(model.random_document(chance, 2)) for number in range(12)}
+    return SmallIndex(model.JSON_INDEX, **documents)
+
+
+def search_queries(data: bytes) -> None:
+    """Parse and run FT.SEARCH. The first line is the query, and each further line is an argument."""
+    query, *options = data.split(b"\n")
+    with contextlib.suppress(CommandError):
+        _searched_index().search(query, "PARAMS 4 word cat origin", model.ORIGIN, *options)
+
+
 TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
     "requests": requests,
     "frames": frames,
@@ -176,4 +194,5 @@ TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
     "snapshot_images": snapshot_images,
     "settings": settings,
     "payloads": payloads,
+    "search_queries": search_queries,
 }

@@ -46,6 +46,7 @@ ACCESS: Final = ("tests/features/shards/test_access.py",)
 DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
 SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/features/search/test_queries.py", WHOLE)
+ENGINE: Final = ("tests/state/search/test_against_scan.py",)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
 SOURCE_FAILOVERS: Final = ("tests/features/migration/test_failovers.py",)
 
@@ -1303,6 +1304,48 @@ PLANTS: Final = (
         "contents.remove(key)",
         "database.look_at(key, as_logged=True) or contents.remove(key)",
         QUERIES,
+    ),
+    Plant(
+        "a reused document number inherits the frequency of a word",
+        "state/search/postings.py",
+        "numbers.discard(number)",
+        "pass",
+        ENGINE,
+    ),
+    Plant(
+        "the words of hidden documents count for the average length",
+        "state/search/view.py",
+        "self.total_length -= int(contents.lengths[number])",
+        "pass",
+        ENGINE,
+    ),
+    Plant(
+        "the rarity of a term counts only one layer of a view",
+        "state/search/scoring.py",
+        "having += len(",
+        "having = 1 + len(",
+        ENGINE,
+    ),
+    Plant(
+        "ties at the end of a page are decided by document number",
+        "state/search/matching.py",
+        "first_in_order(tied, count - len(numbers), descending=descending)",
+        "islice(tied, count - len(numbers))",
+        ENGINE,
+    ),
+    Plant(
+        "a moved vector keeps the owner of the removed one",
+        "state/search/vectors.py",
+        "self._owners[row] = owner",
+        "pass",
+        ENGINE,
+    ),
+    Plant(
+        "the nearest vectors are chosen by inexact products",
+        "state/search/vectors.py",
+        "relative_error = (self._options.dimensions + 8) * float(limits.eps)",
+        "relative_error = 0.0",
+        ("tests/state/search/test_vectors.py",),
     ),
     Plant(
         "a user deletes through an index what the user may only read",

@@ -105,7 +105,11 @@ VALUES_IN_GROUPS: Final = {
     ("json", "value"): JSON_TEXTS,
     ("json", "string"): [b'"s"', *JSON_TEXTS],
     ("json", "number"): _split("1 2 -3 0.1 1e308 9223372036854775807"),
-}
+    ("search", "query"): [
+        *_split("* 1 1|2 -1 @1:{1|2} @2:[0,(99] @x:[1,1,9,km] ismissing(@1) 1=>{$weight:2} ( @none:1"),
+        b"(" * 2_000, b"1|" * 500 + b"2", b"@1:{%b1}" % (b"a|" * 2_000),
+    ],
+}  # fmt: skip
 """Values that replace those of `VALUES`, by the group of the command and the name of the argument."""
 COUNTED: Final = {
     "numkeys": "key",

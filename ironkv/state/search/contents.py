@@ -17,11 +17,10 @@ from sortedcontainers import SortedList
 from ironkv.errors import CommandError
 from ironkv.interruption import interruptible
 from ironkv.state.search.columns import NumberColumn, PlaceColumn, TextColumn
-from ironkv.state.search.extraction import BadValue, Extraction, FieldValues
+from ironkv.state.search.extraction import BadValue, Extractor, FieldValues
 from ironkv.state.search.loading import LoadedDocument, field_position
 from ironkv.state.search.number_sets import Floats, grown
 from ironkv.state.search.postings import Postings, TextPostings
-from ironkv.state.search.text import stop_words_of
 from ironkv.state.search.vectors import VectorRows
 from ironkv.state.tables.indexes import FieldType, IndexDefinition, IndexField
 from ironkv.state.types.field_expiry import NEVER
@@ -50,6 +49,10 @@ def frequency_factor(field: IndexField) -> int:
     return int(min(max(field.weight, 1), WEIGHT_MAX))
 
 
+def _has_sort_text(field: IndexField) -> bool:
+    return field.sortable and field.type is not FieldType.NUMERIC
+
+
 class IndexContents:
     """The indexed documents of one definition. A query reads the public attributes, and changes none."""
 
@@ -66,7 +69,8 @@ class IndexContents:
         """Time in ms from which the entry or the failure of a key may be wrong, if there is such a time."""
         self._by_deadline = SortedList()
         """The same, as pairs of the time and the key."""
-        self._stop_words = stop_words_of(definition)
+        self._extractor = Extractor(definition)
+        self._sorted_fields = [field for field in definition.fields if _has_sort_text(field)]
         self._begin_empty()
 
     def _begin_empty(self) -> None:
@@ -94,7 +98,7 @@ class IndexContents:
                 store = self.stores[position] = self._new_store(field)
                 if isinstance(store, TextPostings):
                     self.text_postings[position] = store
-            if field.sortable and field.type is not FieldType.NUMERIC:
+            if _has_sort_text(field):
                 self.sort_texts[position] = TextColumn()
             if field.index_missing:
                 self.missing[position] = BitMap()
@@ -192,11 +196,9 @@ class IndexContents:
         self._forget(key)
         self.set_deadline(key, deadline_ms)
         document = LoadedDocument(self.definition, value, effort=Effort(PATHS_NS_MAX, PATHS_BYTES_MAX))
-        extraction = Extraction(document, self._stop_words)
-        fields = self.definition.fields
         try:
-            extracted = [extraction.values(field) for field in fields]
-            sort_texts = [document.sort_value(fields[position]) for position in self.sort_texts]
+            extracted = self._extractor.extract(document)
+            sort_texts = list(map(document.sort_value, self._sorted_fields))
         except (BadValue, CommandError) as error:
             self._record_failure(key, str(error))
             return

@@ -146,23 +146,39 @@ class Evaluator:
         A clause of which the document has no word is skipped, such as a range or an absent `~word`.
         """
         if among:
-            words = [found for found in map(_words_in, clauses) if found]
+            finders = [_WordFinder(self.contents, words) for words in map(_words_in, clauses) if words]
             for number in among:
-                yield number, filter(None, (self._positions_of(each, number) for each in words))
+                yield number, filter(None, (finder.positions(number) for finder in finders))
 
-    def _positions_of(self, words: list[HasTerm], number: int) -> list[int]:
-        found: set[int] = set()
-        for word in words:
-            for field in word.fields:
-                postings = self.contents.text_postings[field]
-                wanted: set[bytes] = set()
-                for selector in word.selectors:
+
+class _WordFinder:
+    """Finds the words of one clause in documents."""
+
+    __slots__ = ("_contents", "_patterns", "_words")
+
+    def __init__(self, contents: IndexContents, clauses: list[HasTerm]) -> None:
+        self._contents = contents
+        self._words: dict[int, set[bytes]] = {}
+        self._patterns: dict[int, list[TermPattern]] = {}
+        """By field. A pattern is tried on the words of each document, because it may stand for millions."""
+        for clause in clauses:
+            for field in clause.fields:
+                words = self._words.setdefault(field, set())
+                for selector in clause.selectors:
                     if isinstance(selector, TermPattern):
-                        wanted.update(selector.select(postings.sequence(number)))
+                        self._patterns.setdefault(field, []).append(selector)
                     else:
-                        wanted.update(selector.terms(postings))
-                found.update(field * _FIELD_GAP + position for position in postings.positions(number, wanted))
-        return sorted(found)
+                        words.update(selector.terms(contents.text_postings[field]))
+
+    def positions(self, number: int) -> list[int]:
+        found: list[int] = []
+        for field, words in self._words.items():
+            postings = self._contents.text_postings[field]
+            for pattern in self._patterns.get(field, ()):
+                words = words.union(pattern.select(postings.sequence(number)))
+            found += postings.positions(number, words, field * _FIELD_GAP)
+        found.sort()
+        return found
 
 
 def _cost(clause: Clause) -> int:

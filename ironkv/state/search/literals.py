@@ -13,6 +13,7 @@ SHOWN_BYTES: Final = 128
 """Maximum bytes of a client's text that an error repeats."""
 
 _NUMBER_BYTES_MAX: Final = 1024
+_UNDERSCORE: Final = ord("_")
 _COUNT_DIGITS_MAX: Final = 19
 _METERS: Final = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
 
@@ -25,7 +26,7 @@ def shown(text: bytes) -> str:
 def parse_number(text: bytes) -> float | None:
     """Return the value of a decimal number or of `inf`, or None for any other text."""
     # Python's `float` also accepts underscores, surrounding blanks and `nan`.
-    if len(text) > _NUMBER_BYTES_MAX or b"_" in text or text.strip() != text:
+    if len(text) > _NUMBER_BYTES_MAX or _UNDERSCORE in text or text.strip() != text:
         return None
     try:
         number = float(text)

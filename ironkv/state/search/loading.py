@@ -59,10 +59,14 @@ class LoadedDocument:
         self, definition: IndexDefinition, value: Value | None, dialect: int = 2, effort: Effort | None = None
     ) -> None:
         """Wrap a value that has the type of the index. `effort` limits all its paths together."""
-        document = value.unpacked() if type(value) is PackedValue else value
-        assert isinstance(document, (Hash, JsonDocument))
+        self._value: dict[bytes, bytes] | Hash | JsonDocument
+        if type(value) is PackedValue:
+            items = iter(value.items())  # a plain dict is built in half the time of a Hash
+            self._value = dict(zip(items, items, strict=True))
+        else:
+            assert isinstance(value, (Hash, JsonDocument))
+            self._value = value
         self._definition = definition
-        self._value = document
         self._dialect = dialect
         self._effort = effort
         self._decoded: Decoded = _NOT_DECODED
@@ -70,7 +74,7 @@ class LoadedDocument:
     def select(self, identifier: bytes) -> list[Any]:
         """Return the bytes of a hash field, or the decoded matches of a JSON path. The list may be empty."""
         value = self._value
-        if isinstance(value, Hash):
+        if not isinstance(value, JsonDocument):
             text = value.get(identifier)
             return [] if text is None else [text]
         path = compile_path(identifier)
@@ -80,9 +84,16 @@ class LoadedDocument:
             self._decoded = value.decoded()
         return path.values(self._decoded, self._meter(value) if path.selectors else None)
 
+    def hash_values(self, fields: list[bytes]) -> list[bytes | None]:
+        """Return the value of each of some fields of a hash."""
+        assert not isinstance(self._value, JsonDocument)
+        return list(map(self._value.get, fields))
+
     def all(self) -> dict[bytes, bytes]:
         """Return what a reply shows without RETURN: the fields of a hash, or the JSON text as `$`."""
         value = self._value
+        if isinstance(value, dict):
+            return value
         if isinstance(value, Hash):
             return value.pairs()
         if self._dialect == ARRAYS_DIALECT:
@@ -101,7 +112,7 @@ class LoadedDocument:
         A JSON string has no quotes, `true` is `1`, null is None, and an array or an object is JSON text.
         """
         value = self._value
-        if isinstance(value, Hash):
+        if not isinstance(value, JsonDocument):
             return self.select(identifier)
         is_large = value.size > DECODED_BYTES_MAX or identifier == b"$"
         if self._dialect == ARRAYS_DIALECT:

@@ -242,12 +242,12 @@ class TextPostings(Postings):
         stem = stem_of(word, self._language)
         return None if stem == word else stem
 
-    def positions(self, number: int, words: set[bytes]) -> list[int]:
-        """Return the positions at which a document has any of the words, in ascending order."""
+    def positions(self, number: int, words: set[bytes], first: int) -> list[int]:
+        """Return the positions at which a document has any of the words. Its first word is at `first`."""
         lengths = self._value_lengths.get(number)
-        positions: Iterable[int] = count()
+        positions: Iterable[int] = count(first)
         if lengths is not None:
-            starts = accumulate((length + VALUE_GAP for length in lengths), initial=0)
+            starts = accumulate((length + VALUE_GAP for length in lengths), initial=first)
             positions = chain.from_iterable(
                 range(start, start + length) for start, length in zip(starts, lengths, strict=False)
             )

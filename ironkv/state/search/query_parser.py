@@ -566,7 +566,7 @@ class _QueryParser:
             weight = parse_number(value)
             if weight is None or weight < 0 or not isfinite(weight):
                 raise invalid
-            return replace(clause, weight=weight)
+            return replace(clause, weight=clause.weight * weight)
         if name == b"slop":
             slop = parse_count(value)
             if slop is None and value != b"-1":

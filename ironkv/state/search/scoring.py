@@ -183,6 +183,9 @@ class _ScoreSheet:
         frequencies: Counter[bytes] = Counter()
         for field, postings in contents.text_postings.items():
             factor = frequency_factor(contents.definition.fields[field])
-            for word, count in Counter(postings.sequence(number)).items():
-                frequencies[word] += factor * count
+            if factor == 1:
+                frequencies.update(postings.sequence(number))
+            else:
+                for word, count in Counter(postings.sequence(number)).items():
+                    frequencies[word] += factor * count
         return max(frequencies.values(), default=0)

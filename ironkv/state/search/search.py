@@ -325,7 +325,7 @@ class _SearchReply:
             whole = document.all()
             self._charge(_PAIR_BYTES * len(whole) + sum(map(len, whole)) + sum(map(len, whole.values())))
             # A hash field with the name of a distance must not pass for that distance.
-            return {**content, **whole, **content} if content else {**whole}
+            return {**content, **whole, **content}
         return content
 
     def _sort_key(self, hit: Hit) -> bytes | None:

@@ -15,7 +15,8 @@ from ironkv.state.search.postings import Postings
 from ironkv.state.search.text import characters_of
 
 _PATTERN_PIECES: Final = re.compile(rb"\\(.)|(\*+)|(\?)|(.)", re.DOTALL)
-_ANY_CHARACTER: Final = rb"(?:[\xc0-\xff][\x80-\xbf]*+|[\x00-\xbf])"
+_ANY_CHARACTER: Final = rb"[^\x80-\xbf][\x80-\xbf]*+"
+"""One character of UTF-8: its first byte, and those that continue it."""
 
 
 class TermSelector(Struct, frozen=True):
@@ -118,9 +119,8 @@ class WildcardPattern(TermPattern, frozen=True):
                 pieces[-1] += re.escape(escaped or plain)
         if len(pieces) == 1:
             return pieces[0]
-        skipped = _ANY_CHARACTER + b"*?"
-        middle = b"".join(b"(?>%b%b)" % (skipped, piece) for piece in pieces[1:-1])
-        return pieces[0] + middle + skipped + pieces[-1]
+        middle = b"".join(b"(?>.*?%b)" % piece for piece in pieces[1:-1])
+        return pieces[0] + middle + b".*" + pieces[-1]
 
 
 class FuzzyPattern(TermPattern, frozen=True):
