@@ -125,7 +125,7 @@ def test_info_returns_the_requested_sections(session: Session) -> None:
     everything = titles("INFO")
     assert titles("info DEFAULT") == everything
     assert titles("INFO all") == titles("INFO everything")
-    assert set(titles("INFO all")) - set(everything) == {"Commandstats", "Latencystats", "Host"}
+    assert set(titles("INFO all")) - set(everything) == {"Commandstats", "Latencystats", "Host", "Health"}
     assert titles("INFO server") == ["Server"]
     assert titles("INFO KEYSPACE Server") == ["Server", "Keyspace"], "in Redis's order"
     assert titles("INFO nonsense") == []
