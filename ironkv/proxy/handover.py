@@ -106,10 +106,12 @@ async def wait_for_successor(listener: socket.socket, sockets: ListeningSockets)
             with connection:
                 if not _is_same_user(connection):
                     continue
-                socket.send_fds(connection, [b"S"], [each.fileno() for each in sockets.in_use])
+                socket.send_fds(connection, [b"S"], sockets.lend())
                 if await loop.sock_recv(connection, 1) == READY:
                     return
+                sockets.end_loan()
                 log.warning("a new proxy has ended before it was ready, so this one continues")
         except OSError as error:
+            sockets.end_loan()
             log.warning("the handover to a new proxy has failed, so this one continues: %s", error)
             await asyncio.sleep(RETRY_S)

@@ -26,6 +26,8 @@ class ListeningSockets:
         self.in_use: list[socket.socket] = []
         self._new: list[socket.socket] = []
         """Those of `in_use` that this process has opened."""
+        self._is_lent = False
+        """Whether a new proxy has got the sockets, and may be about to use them."""
 
     def claim(self, address: object) -> socket.socket | None:
         """Return the inherited socket whose `getsockname` is `address`, or None."""
@@ -75,10 +77,19 @@ class ListeningSockets:
         for sock in self._new:
             systemd.store(sock)
 
+    def lend(self) -> list[int]:
+        """Return the descriptors for a new proxy. Until `end_loan`, `close` removes no file."""
+        self._is_lent = True
+        return [sock.fileno() for sock in self.in_use]
+
+    def end_loan(self) -> None:
+        """Note that the new proxy has ended without taking over."""
+        self._is_lent = False
+
     def close(self, *, remove_files: bool) -> None:
         """Close this process's descriptors. A socket stays open while another process has one for it."""
         for sock in self.in_use:
-            if remove_files and isinstance(path := sock.getsockname(), str):
+            if remove_files and not self._is_lent and isinstance(path := sock.getsockname(), str):
                 Path(path).unlink(missing_ok=True)
             sock.close()
         self.in_use.clear()

@@ -85,6 +85,8 @@ def _buckets(seen: Sequence[Sequence[int]], unit: float, doublings: range) -> li
 
 
 def _health(stats: Stats) -> Iterator[Metric]:
+    if "health" not in stats:  # the verdict is no part of the node's own stats (`node.http.findings`)
+        return
     yield _gauge(
         "health", "State of the whole cluster: 0 if healthy, 1 with warnings, 2 with errors.", stats["health"]
     )
