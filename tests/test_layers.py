@@ -79,8 +79,9 @@ MAY_IMPORT: dict[str, set[str]] = {
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
     "admin.archive": {
-        *STATE, "__version__", "admin.client", "errors", "message_pack", "raft.log", "raft.messages",
-        "state.machine", "storage.flush", "storage.snapshots",
+        *STATE, "__version__", "admin.client", "config.archive_url", "config.settings", "errors",
+        "exit_status", "message_pack", "raft.log", "raft.messages", "state.machine", "storage.flush",
+        "storage.origins", "storage.snapshots", "system.log_format",
     },
     "proxy": {"errors", "repetition", "resp", "state.commands", "state.tables", "system", "version"},
     "cli": {

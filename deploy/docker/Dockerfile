@@ -10,7 +10,7 @@ RUN python3 -m venv --without-pip /opt/ironkv \
 
 FROM ${BASE}
 RUN groupadd --gid 10001 ironkv && useradd --uid 10001 --gid ironkv --home-dir /data ironkv \
-    && install --directory --owner ironkv --group ironkv --mode 0700 /data
+    && install --directory --owner ironkv --group ironkv --mode 0700 /data /archive
 COPY --from=build /opt/ironkv /opt/ironkv
 COPY deploy/docker/single.toml /etc/ironkv/single.toml
 ENV PATH=/opt/ironkv/bin:$PATH PYTHONUNBUFFERED=1 \

@@ -1,4 +1,4 @@
-# Three nodes with a volume each. Create the four secrets once, in a file that compose reads:
+# Three nodes with a volume each, their archive, and the proxy. Create the four secrets once, in a file that compose reads:
 #   (umask 077; for name in PASSWORD CLUSTER_SECRET HTTP_TOKEN GRAFANA_PASSWORD; do
 #       echo "IRONKV_$name=$(openssl rand -hex 32)"; done > deploy/docker/.env)
 #   docker compose -f deploy/docker/compose.yaml up -d
@@ -6,6 +6,12 @@
 # Ports on this host, as with ./start_cluster.sh: clients use 6379, 6381 and 6383, HTTP uses 8379, 8381 and 8383. The
 # console asks for the token. `--profile monitoring` adds Prometheus on 9090 and Grafana on 3000 (user admin), with the
 # dashboard of deploy/grafana and the alerts of deploy/prometheus.
+#
+# Applications connect to the proxy on 6378, where a failover costs them no error.
+#
+# The nodes upload every write to the volume `archive`. That undoes mistakes, but does not survive this machine. For a
+# bucket, add IRONKV_ARCHIVE_URL=s3://BUCKET/PREFIX and the AWS_ variables below to .env (docs/guides/archive.md).
+#   docker compose -f deploy/docker/compose.yaml run --rm ctl archive list file:///archive
 name: ironkv
 
 x-node: &node
@@ -21,7 +27,16 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
+x-bucket: &bucket # without a value, a variable is passed on only if it is set
+  AWS_ACCESS_KEY_ID:
+  AWS_SECRET_ACCESS_KEY:
+  AWS_REGION:
+  AWS_ENDPOINT_URL:
+
 x-environment: &environment
+  <<: *bucket
+  IRONKV_ARCHIVE_URL: ${IRONKV_ARCHIVE_URL:-file:///archive}
+  TMPDIR: /data # the uploader keeps a snapshot there for a moment, and /tmp is memory
   IRONKV_SERVER_REQUIREPASS: ${IRONKV_PASSWORD:?choose a password for clients}
   IRONKV_CLUSTER_SECRET: ${IRONKV_CLUSTER_SECRET:?choose a secret for the nodes, 16 characters or more}
   IRONKV_HTTP_TOKEN: ${IRONKV_HTTP_TOKEN:?choose a token for metrics and console}
@@ -38,7 +53,7 @@ services:
     environment:
       <<: *environment
       IRONKV_NODE_ID: node1
-    volumes: ["node1:/data", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
+    volumes: ["node1:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
     ports: ["127.0.0.1:6379:6379", "127.0.0.1:8379:8379"]
   node2:
     <<: *node
@@ -47,7 +62,7 @@ services:
       <<: *environment
       IRONKV_NODE_ID: node2
       IRONKV_HTTP_PORT: "8381"
-    volumes: ["node2:/data", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
+    volumes: ["node2:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
     ports: ["127.0.0.1:6381:6379", "127.0.0.1:8381:8381"]
   node3:
     <<: *node
@@ -56,8 +71,18 @@ services:
       <<: *environment
       IRONKV_NODE_ID: node3
       IRONKV_HTTP_PORT: "8383"
-    volumes: ["node3:/data", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
+    volumes: ["node3:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
     ports: ["127.0.0.1:6383:6379", "127.0.0.1:8383:8383"]
+
+  # The proxy is on this machine's network, because it follows the addresses that the nodes announce.
+  proxy:
+    <<: *node
+    network_mode: host
+    depends_on: [node1, node2, node3]
+    entrypoint: ["ironkv", "proxy"]
+    command: ["--port", "6378", "--http-port", "8378", "127.0.0.1:6379", "127.0.0.1:6381", "127.0.0.1:6383"]
+    environment:
+      IRONKV_HTTP_PORT: "8378" # for the health check of the image
 
   # The program `ironkv` on this machine's network, where the announced addresses of the nodes are valid.
   ctl:
@@ -67,7 +92,9 @@ services:
     network_mode: host
     entrypoint: ["ironkv"]
     environment:
+      <<: *bucket
       IRONKV_PASSWORD: ${IRONKV_PASSWORD:?choose a password for clients}
+    volumes: ["archive:/archive"]
 
   prometheus:
     image: prom/prometheus:v3.5.0
@@ -101,5 +128,6 @@ volumes:
   node1:
   node2:
   node3:
+  archive:
   prometheus:
   grafana:

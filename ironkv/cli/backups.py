@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from ironkv import exit_status
-from ironkv.admin.archive import bucket, encryption
+from ironkv.admin.archive import bucket, encryption, histories
 from ironkv.admin.archive.backup_file import Reader
-from ironkv.admin.archive.catalog import Catalog
+from ironkv.admin.archive.catalog import shown_time
 from ironkv.admin.archive.encryption import Keys
-from ironkv.admin.archive.objects import Archive
-from ironkv.admin.archive.shards import folder_of
+from ironkv.admin.archive.histories import History
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
+from ironkv.config import archive_url
 
 SUFFIX: Final = ".backup"
 """End of the names of the files in the backup of a sharded cluster."""
@@ -26,7 +27,7 @@ SUFFIX: Final = ".backup"
 def url(text: str) -> str:
     """Check the URL of an archive."""
     try:
-        return bucket.normalized(text)
+        return archive_url.normalized(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
@@ -82,17 +83,51 @@ def opened(path: Path | None, keys: Keys = ()) -> Iterator[Reader]:
         yield Reader(plain, name)
 
 
-def listed(location: str, keys: Keys = ()) -> tuple[Archive, Catalog]:
-    """Open and list an archive. Raises Refused if there is none, and OSError."""
-    archive = Archive(bucket.Bucket(location), identities=keys)
-    catalog = archive.catalog()
-    if archive.description is None and not (catalog.segments or catalog.snapshots):
+def add_history(parser: argparse.ArgumentParser, text: str, *, required: bool = False) -> None:
+    parser.add_argument("--history", default="", required=required, metavar="ID", help=text)
+
+
+def listed(location: str, keys: Keys = ()) -> list[History]:
+    """Return the histories of an archive, the oldest first. Raises Refused if there is none, and OSError."""
+    found = histories.read_histories(bucket.Bucket(location), keys)
+    if not found:
         raise Refused(f"{location} holds no archive", exit_status.NO_INPUT)
-    return archive, catalog
+    return found
 
 
-def further_shards(url: str, first: Catalog, keys: Keys = ()) -> Iterator[tuple[str, Archive, Catalog]]:
-    """Open and list the archives of the shards after the first one, and yield them with the shards' names."""
-    for name, cluster_id in first.shards:
-        archive = Archive(bucket.Bucket(folder_of(url, name, cluster_id)), identities=keys)
-        yield name, archive, archive.catalog()
+def named(found: Sequence[History], cluster_id: str) -> History:
+    """Return the history with an id. Raises Refused."""
+    for each in found:
+        if each.id == cluster_id:
+            return each
+    raise Refused(f"the archive has no history {cluster_id}, only {', '.join(each.id for each in found)}")
+
+
+def chosen_history(
+    options: argparse.Namespace, location: str, keys: Keys, index: int, time_ms: int
+) -> History:
+    """Return the history from which to restore a point. If that is not clear, list all and raise Refused."""
+    found = listed(location, keys)
+    if options.history:
+        return named(found, options.history)
+    try:
+        chosen = histories.choose(found, index, time_ms)
+    except histories.ChoiceNeeded as doubt:
+        for each in found:
+            print(summary(each), file=sys.stderr)
+        raise Refused(f"{doubt}: choose one with --history ID") from None
+    if len(found) > 1 and not options.quiet:
+        print(f"restoring {summary(chosen)}", file=sys.stderr)
+    return chosen
+
+
+def summary(history: History) -> str:
+    """Return one line that says where a history comes from, and how far it reaches."""
+    parts = []
+    if (origin := history.origin) is not None:
+        point = f"entry {origin.entry} ({shown_time(origin.time_ms)})"
+        parts.append(f"restored from {origin.cluster_id} at {point}")
+        parts.append(f"started at {shown_time(origin.continued_ms)}")
+    end = history.end
+    parts.append("no snapshot yet" if end is None else f"last write at {shown_time(end.time_ms)}")
+    return f"history {history.id or 'unknown'}: {', '.join(parts)}"

@@ -251,6 +251,13 @@ class EventClasses(Changeable):
 
 
 READ_AT_START: Final = (
+    "archive.url",
+    "archive.uploader",
+    "archive.keep_days",
+    "archive.snapshot_every_s",
+    "archive.interval_ms",
+    "archive.recipients",
+    "archive.recipients_file",
     "audit.file",
     "audit.max_size",
     "http.bind",

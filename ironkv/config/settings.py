@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final, Literal, get_args
 import msgspec
 from msgspec import Meta, Struct, field
 
+from ironkv.config import archive_url
 from ironkv.config.validation import (
     DEFAULT,
     IS_SIZE,
@@ -233,6 +234,16 @@ class JournalSection(Struct):
     max_archive_backlog: Annotated[Size, Meta(ge=0, le=1 << 46)] = 1 << 30
 
 
+class ArchiveSection(Struct):
+    url: str = ""
+    uploader: Literal["node", "external"] = "node"
+    keep_days: Annotated[int, Meta(ge=0, le=36_500)] = 7
+    snapshot_every_s: Annotated[int, Meta(ge=1, le=2**31 - 1)] = 86_400
+    interval_ms: Annotated[int, Meta(ge=10, le=30_000)] = 1_000
+    recipients: str = ""
+    recipients_file: FileName = ""
+
+
 class SnapshotSection(Struct):
     after_journal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 40)] = 128 << 20
     after_entries: Annotated[int, Meta(ge=1_000, le=1 << 40)] = 1_000_000
@@ -373,6 +384,7 @@ class Settings(Struct, dict=True):
     raft: RaftSection = field(default_factory=RaftSection)
     limits: LimitsSection = field(default_factory=LimitsSection)
     journal: JournalSection = field(default_factory=JournalSection)
+    archive: ArchiveSection = field(default_factory=ArchiveSection)
     snapshot: SnapshotSection = field(default_factory=SnapshotSection)
     disk: DiskSection = field(default_factory=DiskSection)
     slowlog: SlowlogSection = field(default_factory=SlowlogSection)
@@ -512,7 +524,21 @@ def http_port_of(port: int) -> int:
 
 def _problems_of(settings: Settings) -> list[Problem]:
     values = msgspec.to_builtins(settings)
-    return [Problem(path, f"must be {rule}", value_at(values, path)) for path, rule in _conflicts(settings)]
+    found = [Problem(path, f"must be {rule}", value_at(values, path)) for path, rule in _conflicts(settings)]
+    return [*found, *_problems_of_archive(settings.archive)]
+
+
+def _problems_of_archive(archive: ArchiveSection) -> Iterator[Problem]:
+    """Yield the problems without their values: a wrong URL may hold a password, and a key may be private."""
+    try:
+        if archive.url:
+            archive_url.normalized(archive.url)
+    except ValueError as error:
+        yield Problem(("archive", "url"), str(error))
+    keys = archive.recipients.split(",") if archive.recipients else []
+    if not all(key.strip().startswith(("age1", "ssh-")) for key in keys):
+        text = "must be public keys of age (age1...) or SSH in one string, separated by commas"
+        yield Problem(("archive", "recipients"), text)
 
 
 def _conflicts_among_valid(tree: Tree, invalid: Sequence[Problem]) -> list[Problem]:

@@ -8,7 +8,7 @@ from typing import Final
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.acl.commands import AclCommands
 from ironkv.features.acl.protected_mode import ProtectedMode
-from ironkv.features.admin.archive import Archives
+from ironkv.features.admin.archive import Archives, UploaderGate
 from ironkv.features.admin.client_list import ClientList
 from ironkv.features.admin.config import ConfigCommands
 from ironkv.features.admin.connection_commands import ConnectionCommands
@@ -72,6 +72,7 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
+from ironkv.replication.lineage import Lineage
 from ironkv.replication.priority import Priority
 from ironkv.server.loading import LoadingGate
 from ironkv.server.server import Server
@@ -83,6 +84,7 @@ GATES: Final = (
     FromSentinel,  # answers INFO, and refuses all that changes something
     NotLoggedIn,  # with open discovery: answers SENTINEL
     Guard,  # NOAUTH, NOPERM
+    UploaderGate,  # NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG
     Subscriptions,  # RESP2: only the commands of subscribers
     LoadingGate,  # LOADING
@@ -117,6 +119,7 @@ class Features:
         self.feature_level = FeatureLevel(server.group)
         self.comparison = ReplicaComparison(server.group)
         self.priority = Priority(server.group)
+        self.lineage = Lineage(server.group)
         self.info = Info(server)
         self.memory = NodeMemory(server)
         self.rate_limits = RateLimits(server)
@@ -153,8 +156,7 @@ class Features:
         self.command_logs = CommandLogs(server)
         self.latency = LatencyMonitor(server)
         self.debug = Debug(server)
-        self.snapshots = Snapshots(server, self.comparison)
-        self.archives = Archives(server)
+        self.snapshots = Snapshots(server, self.comparison, self.lineage)
         self.sync = Sync(server)
         self.shutdown = Shutdown(server, scripts, stop)
         self.roles = Roles(server)
@@ -171,6 +173,7 @@ class Features:
                 authorizer.stale_logins,
             ),
         )
+        self.archives = Archives(server, self.lineage, self.shards.unjoined)
         self.access_report = AccessReport(server, authorizer.accounts)
         self.shard_status = ShardStatus(server, self.shards)
         self.cluster = ClusterCommands(server, self.shard_status.views)

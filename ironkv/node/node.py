@@ -19,6 +19,7 @@ from ironkv.node.features import GATES, WRAPPERS, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
 from ironkv.node.ports import NodePorts, cluster_secret
+from ironkv.node.uploader_supervisor import UploaderSupervisor
 from ironkv.replication.group import Group
 from ironkv.replication.peers.probes import CpuTimer
 from ironkv.replication.recovery import recover
@@ -65,6 +66,7 @@ class Node:
         self.server = Server(self.group, statistics, GATES, WRAPPERS)
         self.features = Features(self.server, script_activity or ScriptActivity(), self.stop)
         self._listener = Listener(self.server)
+        self._uploader = UploaderSupervisor(self.server, self.features.archives)
         self._ports = NodePorts(self.server)
         self.certificates = self._ports.certificates
         self.busy_signal = BusySignal(self.server, self.features.scripts.runner)
@@ -105,6 +107,7 @@ class Node:
 
     async def _start(self) -> None:
         cluster = self.settings.cluster
+        self._uploader.start()
         if cluster.enabled:
             await self._ports.open_cluster_port(self.group.links)
         await self._ports.open_client_ports(self._listener)
@@ -134,9 +137,11 @@ class Node:
         sd_notify("STOPPING=1")
         if not self.group.loading:
             await hand_over(self.group, self.features)
+            await self._uploader.finish()
 
     async def _stop(self) -> None:
         self._ports.stop_accepting()
+        self._uploader.close()
         self._listener.close_clients()
         self._cpu_timer.stop()
         self.certificates.close()

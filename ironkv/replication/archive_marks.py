@@ -6,12 +6,16 @@ the node reports the age of the oldest of them. So an uploader that has died sho
 Marks are not replicated state, because an entry for each upload would itself have to be uploaded. The node
 that gets a report passes it on to the others, and each keeps its marks in the file `archives`. A mark that is
 lost or stale only makes the node keep more and report a larger lag, until the next report a second later.
+
+An uploader also reports why it fails, and that objects were lost. A dead uploader reports nothing, and one
+that never ran has no mark. So a node also counts the time without a report, for each mark and for the
+archive that its settings name.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -30,6 +34,10 @@ log = logging.getLogger(__name__)
 FILE: Final = "archives"
 MARKS_MAX: Final = 8
 SAVE_EVERY_S: Final = 5.0
+SILENT_S: Final = 60.0
+"""Seconds without a report after which an archive counts as not written."""
+NOTHING: Final = -1
+"""Value of `Mark.needed` for an archive that has only ever failed. The journal keeps no entry for it."""
 READ_BYTES: Final = 1 << 20
 READ_ENTRIES: Final = 4_096
 """Maximum bytes and entries of one read, which then takes a few milliseconds."""
@@ -46,6 +54,10 @@ class Mark(msgspec.Struct):
     """Timestamp of the first batch after `uploaded`; 0 if none is known."""
     gap_ms: int = 0
     """Time at which the archive last began anew after a gap; 0 if it never did."""
+    loss_ms: int = 0
+    """Time at which an uploader last found objects to be lost; 0 if none did."""
+    failure: str = ""
+    """Reason why the uploader fails; empty from its next report of progress on."""
 
 
 class ArchiveStatus(NamedTuple):
@@ -55,19 +67,33 @@ class ArchiveStatus(NamedTuple):
     """Age of the oldest committed write that the archive lacks; 0 if it lacks none."""
     gap_s: int
     """Unix time of the last gap; 0 without one."""
+    loss_s: int
+    """Unix time of the last loss of objects; 0 without one."""
+    problem: str
+    """Reason why the archive is not being written; empty if it is."""
+    is_configured: bool
+    """Whether `archive.url` names it."""
 
 
 class ArchiveMarks:
     """Marks of this node, by the names of their archives."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, configured_name: Callable[[], str]) -> None:
+        """`configured_name` returns the name of the archive that the settings demand; empty for none."""
         self._group = group
+        self._configured_name = configured_name
+        self._silent_s: dict[str, float] = {}
+        """Seconds without a report, by name. Only the time counts in which this node knew a leader."""
+        self._own_failure = ""
+        self._is_own_failure_lasting = False
         self._file = group.persistence.directory.path / FILE
         self.marks = self._load()
         self._saved = msgspec.json.encode(self.marks)
         group.persistence.archived = self._may_trim_to
         group.channel.on((messages.ARCHIVED,), lambda peer, message: self._set(*message[1:]))
+        group.channel.on((messages.ARCHIVE_TROUBLE,), lambda peer, message: self._set_trouble(*message[1:]))
         group.cron.every(SAVE_EVERY_S, self._save)
+        group.cron.every(1.0, self._count_silence)
 
     def _load(self) -> dict[str, Mark]:
         try:
@@ -99,11 +125,51 @@ class ArchiveMarks:
 
     def report(self, name: str, *progress: int) -> None:
         """Set a mark on all reachable nodes. `progress` is (uploaded, needed), or empty to remove it."""
-        group = self._group
         self._set(name, *progress)
+        self._tell_peers(feature_level.ARCHIVE_MARKS, [messages.ARCHIVED, name, *progress])
+
+    def report_trouble(self, name: str, reason: str, *, is_loss: bool) -> None:
+        """Record on all reachable nodes that an archive has lost objects, or else why its uploader fails."""
+        self._set_trouble(name, is_loss, reason)
+        self._tell_peers(feature_level.ARCHIVE_HISTORIES, [messages.ARCHIVE_TROUBLE, name, is_loss, reason])
+
+    def note_own_failure(self, reason: str, *, is_lasting: bool = False) -> None:
+        """Record why this node's own uploader fails. Unless it `is_lasting`, the next progress ends that.
+
+        This makes no mark, so a mistyped `archive.url` leaves nothing behind once it is corrected.
+        """
+        self._own_failure = reason
+        self._is_own_failure_lasting = is_lasting
+
+    def _tell_peers(self, level: int, message: messages.Message) -> None:
+        group = self._group
         for peer in group.reachable():
-            if group.links.feature_levels.get(peer, 0) >= feature_level.ARCHIVE_MARKS:
-                group.channel.send(peer, [messages.ARCHIVED, name, *progress])
+            if group.links.feature_levels.get(peer, 0) >= level:
+                group.channel.send(peer, message)
+
+    def _set_trouble(self, name: str, is_loss: bool, reason: str) -> None:
+        """Note a loss or a failure. Raises TypeError if a peer's message is malformed."""
+        if type(name) is not str or type(reason) is not str:
+            raise TypeError("not the trouble of an archive")
+        if not self.has_room_for(name):
+            return
+        mark = self.marks.setdefault(name, Mark(0, NOTHING))
+        if is_loss:
+            mark.loss_ms = self._group.clock_us() // 1000
+        elif mark.failure == reason:
+            return
+        else:
+            mark.failure = reason
+        self._save()
+
+    def _count_silence(self) -> None:
+        group = self._group
+        # A node that is cut off hears no reports, although the archive may be complete.
+        if not group.loading and group.driver.core.leader is not None:
+            self._silent_s = {name: self._silent_s.get(name, 0.0) + 1.0 for name in self._names()}
+
+    def _names(self) -> list[str]:
+        return sorted({*self.marks, self._configured_name()} - {""})
 
     def has_room_for(self, name: str) -> bool:
         return name in self.marks or len(self.marks) < MARKS_MAX
@@ -124,6 +190,10 @@ class ArchiveMarks:
                 mark.gap_ms = self._group.clock_us() // 1000
             mark.uploaded = uploaded
             mark.needed = needed
+            mark.failure = ""
+            self._silent_s.pop(name, None)
+            if name == self._configured_name() and not self._is_own_failure_lasting:
+                self._own_failure = ""
         if len(self.marks) != count:
             self._save()
 
@@ -166,15 +236,24 @@ class ArchiveMarks:
 
     def status(self) -> list[ArchiveStatus]:
         """Return the state of each archive; of none while the node loads."""
-        if self._group.loading or not self.marks:
+        if self._group.loading:
             return []
+        return [self._status_of(name) for name in self._names()]
+
+    def _status_of(self, name: str) -> ArchiveStatus:
         now_ms = self._group.clock_us() // 1000
-        found = []
-        for name, mark in sorted(self.marks.items()):
+        is_configured = name == self._configured_name()
+        mark = self.marks.get(name) or Mark(0, NOTHING)
+        if mark.needed != NOTHING:
             mark.since_ms = mark.since_ms or self._first_stamp_after(mark.uploaded, now_ms)
-            lag_s = max(now_ms - mark.since_ms, 0) / 1000 if mark.since_ms else 0.0
-            found.append(ArchiveStatus(name, mark.uploaded, lag_s, mark.gap_ms // 1000))
-        return found
+        lag_s = max(now_ms - mark.since_ms, 0) / 1000 if mark.since_ms else 0.0
+        problem = mark.failure
+        if is_configured and self._own_failure:
+            problem = self._own_failure
+        elif not problem and (silent_s := self._silent_s.get(name, 0.0)) > SILENT_S:
+            problem = f"no uploader has reported for {silent_s:.0f} s"
+        times = mark.gap_ms // 1000, mark.loss_ms // 1000
+        return ArchiveStatus(name, mark.uploaded, lag_s, *times, problem, is_configured)
 
     def _first_stamp_after(self, index: int, now_ms: int) -> int:
         """Return the timestamp of the oldest batch after entry `index` that this node has; 0 if none exists.

@@ -34,6 +34,9 @@ docs/internals/forwarding.md shows the messages of one request.
         TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
         ARCHIVED* name, uploaded, needed   An uploader has reported. The name alone removes the mark.
+        ARCHIVE_TROUBLE* name, is_loss, reason   An uploader has failed, or has found objects to be lost.
+    between any two nodes (`lineage`)
+        ORIGINS* ancestry             The cluster's id and its origins, as JSON.
     between any two nodes that support feature level 4 (`features.health.exchange`)
         ASK_FACTS  number
         FACTS    number, facts        Reply: the sender's INFO fields, settings and members, as JSON.
@@ -87,6 +90,8 @@ CHOSEN: Final = 33
 TRANSFERRED: Final = 34
 AUDIT: Final = 48
 ARCHIVED: Final = 64
+ARCHIVE_TROUBLE: Final = 65
+ORIGINS: Final = 66
 ASK_FACTS: Final = 112
 FACTS: Final = 113
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)

@@ -45,7 +45,7 @@ OFFLINE = {
     "cluster start": "n1 --dir new --port {port}", "cluster stop": "n1", "cluster restart": "n1",
     "cluster status": "", "cluster test": "", "cluster logs": "n1",
     "archive run": "file:///dev/null/archive --once", "archive list": "file:///dev/null/archive",
-    "archive verify": "file:///dev/null/archive",
+    "archive verify": "file:///dev/null/archive", "archive delete": "file:///dev/null/archive --history 1 -y",
     "config print": "junk", "config convert": "junk new",
 }  # fmt: skip
 LINES = {name: f"{words} -p {{port}}" for name, words in ONLINE.items()} | OFFLINE

@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.archive import backup_file, histories
+from ironkv.admin.archive import backup_file, shard_histories
 from ironkv.admin.archive.bucket import Bucket
 from ironkv.admin.archive.catalog import Point
 from ironkv.admin.archive.objects import Archive
-from ironkv.admin.archive.shards import folder_of
 from ironkv.cli.__main__ import main
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.one_shard import rejoined
 from ironkv.cli.online.import_target import temporary_name
+from ironkv.config.archive_url import folder_of
 from ironkv.message_pack import pack_fast
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -291,8 +291,8 @@ def test_logs_that_version_0_3_has_archived_are_ordered_by_their_uploads(
         backup = io.BytesIO(backup_of(two, entry, tmp_path / "scratch" / name, made_ms))
         for write in archive.snapshot_parts(Point(entry, 1, written_ms), backup, is_start=not is_trimmed):
             write()
-        folders.append(histories.Folder(archive, archive.catalog()))
+        folders.append(shard_histories.Folder(archive, archive.catalog()))
     later, dead = folders
-    assert histories.in_use(folders, 50) is later
-    assert histories.in_use(folders, 20) is dead
-    assert histories.in_use(folders, 40) is (later if is_trimmed else dead)
+    assert shard_histories.in_use(folders, 50) is later
+    assert shard_histories.in_use(folders, 20) is dead
+    assert shard_histories.in_use(folders, 40) is (later if is_trimmed else dead)

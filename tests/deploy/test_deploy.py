@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
+from ironkv.cli.parser import parse
 from ironkv.config import settings as config
 from ironkv.config import sources
 from ironkv.testing import Cluster
@@ -35,14 +36,17 @@ def compose() -> dict[str, Any]:
 
 def services() -> dict[str, Any]:
     """Return the compose services that are nodes."""
-    return {name: each for name, each in compose()["services"].items() if "profiles" not in each}
+    return {name: each for name, each in compose()["services"].items() if name.startswith("node")}
 
 
 @pytest.mark.parametrize("name", ["node1", "node2", "node3"])
 def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
     service = services()[name]
     assert service["command"] == ["--config", "/etc/ironkv/cluster.toml"]
-    environment = {**image_environment(), **service["environment"]}
+    given = {
+        name: re.sub(r"\$\{\w+:-(.*)\}", r"\1", text or "") for name, text in service["environment"].items()
+    }
+    environment = {**image_environment(), **given}
     wanted = {name: text for name, text in environment.items() if ":?" in text}
     assert {name: text.split(":?")[0] for name, text in wanted.items()} == {
         "IRONKV_SERVER_REQUIREPASS": "${IRONKV_PASSWORD",
@@ -63,6 +67,14 @@ def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
     assert Path(settings.node.data_dir) == Path("/data")
     assert f"{name}:/data" in service["volumes"]
     assert service["read_only"]
+    assert (settings.archive.url, "archive:/archive" in service["volumes"]) == ("file:///archive", True)
+
+
+def test_compose_proxy_names_the_published_ports() -> None:
+    proxy = compose()["services"]["proxy"]
+    options = parse([*proxy["entrypoint"][1:], *proxy["command"]])
+    assert [port for _, port in options.nodes] == [6379, 6381, 6383]
+    assert str(options.http_port) == proxy["environment"]["IRONKV_HTTP_PORT"]
 
 
 def test_compose_builds_the_image_once() -> None:
@@ -116,7 +128,7 @@ def test_dockerfile_passes_hadolint() -> None:
     assert (done.returncode, done.stdout) == (0, "")
 
 
-@pytest.mark.parametrize("name", ["ironkv@.service", "ironkv-proxy.service"])
+@pytest.mark.parametrize("name", sorted(each.name for each in UNIT.parent.glob("*.service")))
 def test_systemd_accepts_the_unit_and_its_restrictions(tmp_path: Path, name: str) -> None:
     analyze = SYSTEMD_ANALYZE.require()
     unit = tmp_path / name.replace("@", "@shard1-node1")

@@ -213,11 +213,14 @@ def test_single_founder_joins_once_there_are_other_nodes() -> None:
     assert all('join = "ironkv.ironkv.svc:6379"' in file for file in more.values())
 
 
-def test_restored_cluster_needs_a_new_archive() -> None:
-    values = {"founders": 1, "replicas": 1, "restore": {"from": "s3://b/p"}}
-    assert one(objects(REQUIRED | values | {"archive": {"url": "s3://b/p2"}}), "Deployment")
-    with pytest.raises(helm().HelmRenderError, match="new prefix"):
-        objects(REQUIRED | values | {"archive": {"url": "s3://b/p/"}})
+def test_restored_cluster_keeps_its_archive_and_its_nodes_expect_the_uploads() -> None:
+    values = {"founders": 1, "replicas": 1, "restore": {"from": "s3://b/p", "history": "0123456789abcdef"}}
+    found = objects(REQUIRED | values | {"archive": {"url": "s3://b/p"}})
+    assert one(found, "Deployment")
+    (restoring,) = one(found, "StatefulSet")["spec"]["template"]["spec"]["initContainers"]
+    assert "--history=0123456789abcdef" in restoring["command"]
+    (settings,) = one(found, "ConfigMap")["data"].values()
+    assert 'uploader = "external"\nurl = "s3://b/p"' in settings
 
 
 def test_restore_from_an_archive_needs_no_volume() -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import shutil
 import signal
 import socket
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from ironkv.admin.client.connection import ErrorReply, Reply
 from ironkv.admin.local.cluster import Sections
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
+from tests.admin.archive.test_absent_nodes import wait_until_uploaded
 from tests.cluster.conftest import CALM
 from tests.features.migration.source_server import PASSWORD as SOURCE_PASSWORD
 from tests.features.migration.source_server import running_source
@@ -237,6 +239,49 @@ def rejected_clients(directory: Path) -> Iterator[Node]:
 def different_settings(directory: Path) -> Iterator[Node]:
     with healthy(directory) as cluster:
         call(cluster.nodes[1], "CONFIG", "SET", "timeout", 300)
+        yield cluster.nodes[0]
+
+
+# -- archives
+
+
+@sick("error", "archive", "is not archived")
+def unusable_bucket(directory: Path) -> Iterator[Node]:
+    (directory / "file").touch()
+    settings = {**SETTINGS, "archive": {"url": f"file://{directory}/file/archive"}}
+    with Cluster(3, parent=directory, settings=settings) as cluster:
+        yield cluster.followers()[0]
+        (directory / "file").unlink()
+        wait_until_healthy(cluster.nodes[0])
+
+
+@sick("error", "archive", "was not restored from it")
+def empty_cluster_at_the_archive_of_another(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1, archive={"url": f"file://{directory}/archive"}) as cluster:
+        node = cluster.nodes[0]
+        wait_until_uploaded(node)
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        cluster.start()
+        yield node
+
+
+@sick("error", "archive", "was emptied")
+def emptied_bucket(directory: Path) -> Iterator[Node]:
+    url = f"file://{directory}/archive"
+    with healthy(directory, 1, archive={"url": url}) as cluster:
+        node = cluster.nodes[0]
+        wait_until_uploaded(node)
+        (directory / "archive").rename(directory / "away")
+        yield node
+        assert main(["archive", "forget", url, "-p", str(node.port)]) == 0
+        wait_until_healthy(node)
+
+
+@sick("error", "archive", "there is none for shard2")
+def shard_without_archive(directory: Path) -> Iterator[Node]:
+    with ShardedCluster(2, 1, parent=directory, settings=SETTINGS) as cluster:
+        call(cluster.nodes[0], "IRONKV", "ARCHIVED", "s3://backups/shop", 1 << 40, 1 << 40)
         yield cluster.nodes[0]
 
 

@@ -87,9 +87,10 @@ class ShardOperator(Operator):
             return value in info(self.shop.call("INFO", section, pod=pod)).get(field, "")
 
         until(lambda: all(has(each, "raft", "raft_role", "leader") for each in SUFFIXES[1:]), "the leaders")
-        until(
-            lambda: all(has(each, "persistence", "ironkv_archive0", "name=") for each in SUFFIXES), "archives"
-        )
+        for suffix in SUFFIXES:
+            until(partial(has, suffix, "persistence", "ironkv_archive0", "name="), "the mark of an archive")
+            is_empty = partial(has, suffix, "persistence", "ironkv_archive0", "uploaded_index=0,")
+            until(lambda is_empty=is_empty: not is_empty(), "its first snapshot")
 
     def shrink_to_two_shards(self) -> None:
         with pytest.raises(RuntimeError, match="ironkv-shard3 is still part of the cluster"):

@@ -310,9 +310,7 @@ class Operator:
             "restore.from": "s3://backups/shop", "restore.identitySecret": "age", "clusterName": "heir",
             "founders": 1, "replicas": 1,
         }  # fmt: skip
-        with pytest.raises(RuntimeError, match="new prefix"):
-            heir.install(values | self._archive("shop"))
-        heir.install(values | self._archive("heir"))
+        heir.install(values | self._archive("shop"))
         heir.upgrade({"restore.from": "", "replicas": 3})
         heir.wait_for_voters(3)
         for pod in heir.pods():

@@ -35,6 +35,7 @@ COMPARISON: Final = ("tests/replication/test_comparison.py",)
 ORDERS: Final = ("tests/replication/test_membership.py",)
 HISTORIES: Final = ("tests/features/shards/test_histories.py", SHARDS)
 RESTORES: Final = ("tests/admin/archive/test_histories.py",)
+LINEAGES: Final = ("tests/admin/archive/test_restored_clusters.py",)
 UPLOADS: Final = ("tests/admin/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
@@ -1646,14 +1647,14 @@ PLANTS: Final = (
     # -- shards: histories (docs/decisions/0042-histories.md), and the archive
     Plant(
         "V4: a restore orders the logs of a shard by the time of their last writes",
-        "admin/archive/histories.py",
+        "admin/archive/shard_histories.py",
         "key=lambda each: (each.place, each.seen_ms))",
         "key=lambda each: each.folder.catalog.ranges[0].begin.time_ms)",
         RESTORES,
     ),
     Plant(
         "V4: --at takes a history from the time of its last write on",
-        "admin/archive/histories.py",
+        "admin/archive/shard_histories.py",
         "        return at_ms < later.seen_ms\n",
         "        return at_ms < later.folder.catalog.ranges[0].begin.time_ms\n",
         RESTORES,
@@ -1713,6 +1714,20 @@ PLANTS: Final = (
         "return source.is_shard or not source.cluster_id",
         "return source.is_shard and self._first.position is not None",
         UPLOADS,
+    ),
+    Plant(
+        "archive: a restore takes the newest of two histories that went on side by side",
+        "admin/archive/histories.py",
+        "if each.ran_beside(last)]",
+        "if False]",
+        LINEAGES,
+    ),
+    Plant(
+        "archive: a new uploader does not notice an emptied bucket",
+        "admin/archive/uploader.py",
+        "uploaded = max(uploaded, self.maintenance.uploaded)",
+        "uploaded = self.maintenance.uploaded",
+        LINEAGES,
     ),
     Plant(
         "V9: the uploader waits for a frozen node",

@@ -132,7 +132,7 @@ backup:
 
 archive:
   # Continuous backup to s3://BUCKET/PREFIX, gs://... or az://... (docs/guides/archive.md). Empty: none. A restored
-  # cluster needs a new prefix.
+  # cluster can keep the URL. A change restarts the nodes, which report an error if nothing is uploaded there.
   url: ""
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   existingSecret: ""
@@ -167,6 +167,8 @@ restore:
   claim: ""
   # For an archive: the last entry or time to restore. Default: the newest.
   at: ""
+  # For an archive whose histories went on side by side: the id of the one to restore, as a string.
+  history: ""
   # For an encrypted source: a Secret whose key `identity` has the private key.
   identitySecret: ""
 

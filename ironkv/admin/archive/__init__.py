@@ -3,8 +3,9 @@
 It reaches the nodes as a client does, and runs in a process of its own (docs/decisions/0034).
 
 Guarantees
-    An archive holds the committed log of one cluster, with snapshots. No object ever changes its meaning, so
-    uploaders may be killed or run side by side. A reader returns exactly what the cluster committed, or
+    An archive holds the committed log of a cluster, with snapshots, and in other folders those of the
+    clusters that were restored from it. No object ever changes its meaning, so uploaders may be killed or
+    run side by side. A reader returns exactly what the cluster committed, or
     names the object that is missing, damaged or foreign.
 
 Reading order
@@ -13,10 +14,12 @@ Reading order
     catalog                   the names of the objects, and what can be restored from them
     objects                   the contents of the objects: writing, checking and reading
     source                    the nodes
-    uploader                  the process `ironkv archive`, which uploads the new entries each second
+    histories                 the folder of each restored cluster, and which one a restore takes
+    uploader                  uploads the new entries each second
     maintenance               joins segments, takes snapshots and deletes old objects, beside the uploader
     verification              replays an archive, and compares it with the cluster's digests
     shards                    an archive for each shard
     restore_points            how the states of the shards fit together in a restore
-    histories                 which of the folders of a shard a restore takes
+    shard_histories           which of the folders of a shard a restore takes
+    child                     the uploader as a child process of a node
 """

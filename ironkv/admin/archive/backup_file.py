@@ -2,7 +2,7 @@
 
 file    = "IRONKV BACKUP 1\\n" | frame …
 frame   = length u32 | crc32 u32 | body                    (big-endian; the crc covers the body)
-bodies  = msgpack {manifest, cluster, version, made_ms}    first body
+bodies  = msgpack {manifest, cluster, version, made_ms}    first body; from version 0.4 on also ancestry
           msgpack [key, record, key, record, …]            any number, with the records of the images table
           msgpack {records, sha256}                        last body: record count, hash of all bodies before
 """
@@ -18,6 +18,7 @@ from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+import msgspec
 from isal.isal_zlib import crc32
 
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
@@ -26,6 +27,7 @@ from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import GROUPS, sharding_in
 from ironkv.state.tables.sharding import Sharding
+from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import (
     EXTRAS,
     Group,
@@ -57,6 +59,7 @@ class Header:
     """Version of the node that was backed up."""
     made_ms: int
     """Wall-clock time in ms. It only tells people when the backup was made."""
+    ancestry: Ancestry = Ancestry()  # noqa: RUF009
 
 
 class Writer:
@@ -73,6 +76,7 @@ class Writer:
                 "cluster": header.cluster,
                 "version": header.version,
                 "made_ms": header.made_ms,
+                "ancestry": msgspec.json.encode(header.ancestry),
             }
         )
 
@@ -127,8 +131,9 @@ class Reader:
     def _header(self, plain: Any) -> Header:
         try:
             manifest = Manifest.unpacked(plain["manifest"])
-            return Header(manifest, plain["cluster"], plain["version"], plain["made_ms"])
-        except (TypeError, LookupError) as error:
+            ancestry = msgspec.json.decode(plain.get("ancestry", b"{}"), type=Ancestry)
+            return Header(manifest, plain["cluster"], plain["version"], plain["made_ms"], ancestry)
+        except (TypeError, LookupError, msgspec.MsgspecError) as error:
             raise Fault(f"{self.name} does not begin with a backup header") from error
 
     def records(self) -> Iterator[list[Record]]:
@@ -150,11 +155,13 @@ def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> tuple[Ma
     """Let a node take a snapshot, and write it as a backup. Raises ErrorReply, ProtocolFault, OSError."""
     report("waiting for the snapshot", None)
     begun = _begin(client)
-    if not isinstance(begun, list) or len(begun) != 3:
+    if not isinstance(begun, list) or len(begun) not in (3, 4):
         raise ProtocolFault(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
-    packed, cluster, version = begun
+    packed, cluster, version, *more = begun
     manifest = Manifest.unpacked(packed)
-    writer = Writer(out, Header(manifest, cluster.decode(), version.decode(), time.time_ns() // 1_000_000))
+    ancestry = msgspec.json.decode(more[0], type=Ancestry) if more else Ancestry()
+    made_ms = time.time_ns() // 1_000_000
+    writer = Writer(out, Header(manifest, cluster.decode(), version.decode(), made_ms, ancestry))
     after = b""
     extras: list[Record] = []
     while True:
@@ -184,12 +191,21 @@ def read_sharding(reader: Reader) -> Sharding | None:
     return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
 
 
+def is_of_older_version(error: ErrorReply) -> bool:
+    """Return whether an error is that of a node of version 0.3, for a form of a command that it lacks."""
+    return "wrong number of arguments" in str(error)
+
+
 def _begin(client: Client) -> Any:
     deadline = time.monotonic() + TIMEOUT_S
+    options = ["WITHANCESTRY"]
     while True:
         try:
-            return client.call("IRONKV", "BACKUP")
+            return client.call("IRONKV", "BACKUP", *options)
         except ErrorReply as error:
+            if options and is_of_older_version(error):
+                options = []
+                continue
             if "in progress" not in str(error) or time.monotonic() > deadline:
                 raise
         time.sleep(0.2)

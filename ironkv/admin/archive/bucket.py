@@ -13,12 +13,12 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import unquote
 
 from ironkv.admin.archive.encryption import optional
+from ironkv.config.archive_url import normalized
 from ironkv.storage.flush import flush, sync_directory
 
-SCHEMES: Final = ("s3", "gs", "az", "file")
 ENDPOINTS: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
 SMALL_BYTES: Final = 1 << 20
 SMALL_TIMEOUT: Final = timedelta(seconds=20)
@@ -48,31 +48,13 @@ class Missing(BucketError, FileNotFoundError):
     """Error: an object or the bucket does not exist."""
 
 
-def is_url(text: str) -> bool:
-    return re.match("[a-z0-9]+://", text) is not None
-
-
-def normalized(url: str) -> str:
-    """Return the URL as the nodes know it. Raises ValueError, without the URL: it may hold a password."""
-    parts = urlsplit(url)
-    is_local = parts.scheme == "file"
-    if parts.scheme not in SCHEMES or not is_url(url) or (not is_local and not parts.netloc):
-        raise ValueError(
-            "must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH"
-        )
-    if is_local and (parts.netloc or not parts.path.strip("/")):
-        raise ValueError("must name an absolute path, as in file:///backups/shop")
-    if "@" in parts.netloc or parts.query or parts.fragment:
-        raise ValueError("must not contain credentials or options: these come from environment variables")
-    return f"{parts.scheme}://{parts.netloc}{quote(unquote(parts.path).rstrip('/'))}"
-
-
 class Bucket:
     """Objects below a URL, by their relative names. All methods raise BucketError. Threads may share it."""
 
     def __init__(self, url: str, *, create: bool = False) -> None:
         """With `create`, make a missing directory. A bucket must exist."""
         self.url = normalized(url)
+        self._creates = create
         self._library = optional("obstore")
         stores = optional("obstore.store")
         self._directory = Path(unquote(self.url.removeprefix("file://"))) if url.startswith("file:") else None
@@ -102,7 +84,7 @@ class Bucket:
             reason = getattr(error, "strerror", None) or str(error).partition("\n\nDebug source")[0]
             if "No CA certificates" in str(error):  # the reason itself only says "builder error"
                 reason = "this system has no certificate authorities: install ca-certificates"
-            text = f"{self.where(name)}: {' '.join(reason.split())}"
+            text = f"{self.where(name)}: {_for_display(reason)}"
             if isinstance(error, FileNotFoundError | errors.NotFoundError) or "404 Not Found" in reason:
                 raise Missing(text) from None
             denials = PermissionError | errors.PermissionDeniedError | errors.UnauthenticatedError
@@ -114,6 +96,8 @@ class Bucket:
         with self._explained(""):
             if self._directory is None:
                 found = self._library.list(self._small).collect()
+            elif self._creates and not self._directory.exists():  # it was deleted, and `put` makes it again
+                found = []
             else:  # it may be a mount point, whose lost+found only root can read
                 found = []
                 for each in self._directory.iterdir():
@@ -145,6 +129,18 @@ class Bucket:
 
     def _store_for(self, size: int) -> Any:
         return self._small if size <= SMALL_BYTES else self._large
+
+
+def _for_display(reason: str) -> str:
+    """Return the library's text as one line, without the parts that may hold credentials.
+
+    The nodes show it in INFO. The query of a URL may have a token, and the store's XML the key's id.
+    """
+    line = re.sub(r"(https?://[^\s?]+)\?\S+", r"\1", " ".join(reason.split()))
+    text, is_xml, document = line.partition("<?xml")
+    if not is_xml:
+        return line
+    return text + ": ".join(re.findall(r"<(?:Code|Message)>([^<]*)", document))
 
 
 def _options(timeout: timedelta) -> dict[str, Any]:

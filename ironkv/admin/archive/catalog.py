@@ -19,19 +19,25 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
+from ironkv.config.archive_url import SHARDS
 from ironkv.errors import Fault
 
 DESCRIPTION: Final = "archive.json"
-SHARDS: Final = "shards/"
-"""Folder with the archives of further shards (`admin.archive.shards`)."""
+HISTORIES: Final = "histories/"
+"""Folder with the archives of later histories (`admin.archive.histories`)."""
 UNLIMITED: Final = 1 << 62
 
 _SEGMENT: Final = re.compile(r"log/(\d{16})-(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)", re.ASCII)
 _OF_SHARD: Final = re.compile(rf"{SHARDS}[^/]+/[0-9a-f]{{16}}/.")
+_OF_HISTORY: Final = re.compile(rf"{HISTORIES}([0-9a-f]{{16}})/.")
 _PART: Final = re.compile(
     r"snapshots/(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)-(start|periodic)-([0-9a-f]{8})/(\d{6})-of-(\d{6})",
     re.ASCII,
 )
+_NESTED: Final = re.compile(
+    rf"(.+/)(?:{re.escape(DESCRIPTION)}|{_SEGMENT.pattern}|{_PART.pattern})", re.ASCII | re.DOTALL
+)
+"""Object of an archive in a folder below this one, and that folder."""
 
 
 class OutOfReach(OSError):
@@ -106,15 +112,35 @@ class Range:
         return self.segments[-1].end if self.segments else self.begin
 
 
+def _own(sizes: Mapping[str, int]) -> dict[str, int]:
+    """Return the objects of a listing without those in the folders of other archives."""
+    others = {
+        name: _NESTED.fullmatch(name)
+        for name in sizes
+        if not (_SEGMENT.fullmatch(name) or _PART.fullmatch(name))
+    }
+    folders = tuple({found[1] for found in others.values() if found})
+    return {
+        name: size
+        for name, size in sizes.items()
+        if name not in others
+        or not (name.startswith(folders) or _OF_SHARD.match(name) or _OF_HISTORY.match(name))
+    }
+
+
 class Catalog:
     """Objects of an archive at one moment."""
 
     def __init__(self, sizes: Mapping[str, int], known: int = 0) -> None:
         """`sizes` has the bytes of each object. `known` is an entry that the archive is known to have had."""
         folders = {tuple(name.split("/")[1:3]) for name in sizes if _OF_SHARD.match(name)}
+        if SHARDS + DESCRIPTION in sizes:  # another archive lives there, and these are its later histories
+            folders = {each for each in folders if f"{each[0]}/" != HISTORIES}
         self.shards = sorted(folders)
         """Name and cluster id of each further shard. Their objects count nowhere else here."""
-        sizes = {name: size for name, size in sizes.items() if not _OF_SHARD.match(name)}
+        self.histories = sorted({found[1] for name in sizes if (found := _OF_HISTORY.match(name))})
+        """Cluster id of each later history. The same holds for their objects."""
+        sizes = _own(sizes)
         self.size = sum(sizes.values())
         self.objects = len(sizes)
         self.segments: list[Segment] = []

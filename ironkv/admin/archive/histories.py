@@ -1,83 +1,215 @@
-"""Histories in an archive: which of the folders of a shard was in use at a given time.
+"""Histories of a cluster in one archive: where each is written, and which one a restore takes.
 
-The time of a folder's last write says nothing about that, because a restore sets it back. The state in the
-folder's snapshots says where its history stands (docs/decisions/0042-histories.md).
+    URL/                        the history with which the archive began
+    URL/histories/CLUSTER-ID/   each later one: a cluster that was restored or recovered from an earlier one
+    URL/shards/NAME/CLUSTER-ID/ further shards. The id of its map says to which history a folder belongs
+
+Each folder is a complete archive of one log, and only the uploaders of that log ever write or delete there.
+So histories cannot mix, and retention cannot touch the points of another history (docs/decisions/0051).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ironkv.admin.archive import backup_file
-from ironkv.admin.archive.catalog import Catalog, OutOfReach, Snapshot
+from msgspec.structs import replace
+
+from ironkv.admin.archive.bucket import Bucket, Unavailable
+from ironkv.admin.archive.catalog import DESCRIPTION, HISTORIES, UNLIMITED, Catalog, OutOfReach, Point
+from ironkv.admin.archive.encryption import Keys
 from ironkv.admin.archive.objects import Archive
-from ironkv.errors import Fault
+from ironkv.admin.archive.source import WrongCluster
+from ironkv.config.archive_url import folder_of
+from ironkv.storage.origins import Origin
 
 
-class Folder(NamedTuple):
-    """Archive of one history of a shard. It has at least one snapshot."""
+class ShardFolder(NamedTuple):
+    """Archive of one log of a further shard."""
 
+    name: str
     archive: Archive
     catalog: Catalog
 
 
-class _Standing(NamedTuple):
-    """Place of a folder among the folders with the same shard name."""
+@dataclass(slots=True)
+class History:
+    """Archive of a cluster, or of its first shard, with the archives of its further shards."""
 
-    place: int
-    """Version of the map with which its history has begun, or a later one that it has had."""
-    seen_ms: int
-    """Earliest time at which the history is known to have been in use."""
-    is_beginning: bool
-    """Whether the history has begun at that time. Otherwise the objects before it were deleted."""
-    map_id: bytes
-    folder: Folder
+    archive: Archive
+    catalog: Catalog
+    shards: list[ShardFolder] = field(default_factory=list)
+
+    @property
+    def id(self) -> str:
+        """Id of the cluster; empty if archive.json is lost and no object was read yet."""
+        return self.archive.cluster_id
+
+    @property
+    def map_id(self) -> str:
+        return _map_id(self.archive)
+
+    @property
+    def origin(self) -> Origin | None:
+        """Point from which the cluster was restored; None if it has begun empty."""
+        return self.archive.origins[0] if self.archive.origins else None
+
+    @property
+    def began_ms(self) -> int:
+        """Unix time at which the restored cluster first ran; 0 if it was not restored."""
+        return self.origin.continued_ms if self.origin else 0
+
+    @property
+    def end(self) -> Point | None:
+        """Newest point of any of its shards; None if it has no snapshot yet."""
+        ends = [self.catalog.end, *(each.catalog.end for each in self.shards)]
+        return max(filter(None, ends), key=lambda each: each.time_ms, default=None)
+
+    def ran_beside(self, later: History) -> bool:
+        """Return whether this history was still in use after a later one had begun.
+
+        An idle cluster has no write to show that. But its uploader notes the histories that it has seen.
+        """
+        described = self.archive.description
+        has_seen = described is not None and later.id in described.seen
+        return has_seen or (self.end is not None and self.end.time_ms > later.began_ms)
+
+    def has_entry(self, index: int) -> bool:
+        return any(one.begin.entry <= index <= one.end.entry for one in self.catalog.ranges)
 
 
-def in_use(folders: Sequence[Folder], at_ms: int) -> Folder:
-    """Return the folder of the history that a shard had at a time, or else that of its earliest history.
+class ChoiceNeeded(OutOfReach):
+    """Error: only the operator can know which history is the right one. The message says why."""
 
-    Raises Fault, OutOfReach, BucketError.
+
+def _map_id(archive: Archive) -> str:
+    return archive.description.map_id if archive.description else ""
+
+
+def _is_encrypted(history: History) -> bool:
+    return history.archive.description is not None and history.archive.description.encrypted
+
+
+def read_histories(root: Bucket, identities: Keys = ()) -> list[History]:
+    """List all histories of an archive, in the order in which they began. Raises BucketError, Fault."""
+    first = Archive(root, identities=identities)
+    listing = first.catalog()
+    found = []
+    if first.description is not None or listing.segments or listing.snapshots:
+        found.append(History(first, listing))
+    for cluster_id in listing.histories:
+        archive = Archive(Bucket(f"{root.url}/{HISTORIES}{cluster_id}"), identities=identities)
+        archive.cluster_id = cluster_id
+        found.append(History(archive, archive.catalog()))
+    found.sort(key=lambda each: each.began_ms)
+    by_map = {each.map_id: each for each in found}
+    for name, cluster_id in listing.shards if found else ():
+        archive = Archive(Bucket(folder_of(root.url, name, cluster_id)), identities=identities)
+        folder = ShardFolder(name, archive, archive.catalog())
+        # Version 0.3 has recorded no map, and had only one history. A folder of an unknown map goes to the
+        # newest history, whose restore then names it instead of silently passing over its writes.
+        map_id = _map_id(archive)
+        owner = by_map.get(map_id, found[-1]) if map_id else found[0]
+        owner.shards.append(folder)
+    return found
+
+
+# -- writing
+
+
+def folder_for(
+    root: Bucket, cluster_id: str, origins: tuple[Origin, ...], recipients: Keys
+) -> tuple[Bucket, tuple[Origin, ...]]:
+    """Return the folder of a cluster's history, and the origins to record there.
+
+    Raises WrongCluster if the cluster may not write to this archive, and BucketError, Fault.
     """
-    if len(folders) == 1:
-        return folders[0]
-    standings = sorted(map(_standing, folders), key=lambda each: (each.place, each.seen_ms))
-    newest = standings.pop()
-    for other in standings:
-        if other.map_id != newest.map_id:
-            urls = " and ".join(each.folder.archive.bucket.url for each in (other, newest))
-            raise OutOfReach(f"{urls} are shards of different clusters: move the foreign one away")
-    while standings and _had_not_begun(newest, standings[-1], at_ms):
-        newest = standings.pop()
-    return newest.folder
+    histories = read_histories(root)
+    for each in histories:
+        if not each.id and each.catalog.ranges:  # the objects tell whose archive it is
+            each.archive.part_frame(each.catalog.ranges[-1].snapshots[-1], 1)
+        elif not each.id and each.catalog.segments:  # an uploader went on after the bucket was emptied
+            each.archive.segment_frames(each.catalog.segments[-1])
+        if each.id == cluster_id:
+            return Bucket(each.archive.bucket.url, create=True), origins
+    if not histories:
+        if Catalog(root.sizes()).size:
+            raise WrongCluster(f"{root.url} is neither empty nor an archive: choose a new prefix")
+        return root, origins
+    by_id = {each.id: each for each in histories}
+    parent = next((by_id[each.cluster_id] for each in origins if each.cluster_id in by_id), None)
+    if parent is None:
+        raise WrongCluster(
+            f"{root.url} is the archive of cluster {histories[-1].id or 'unknown'}, and cluster {cluster_id} "
+            "was not restored from it. If this cluster has lost its data, replace it by `ironkv restore "
+            f"{root.url}`. A cluster that is meant to be new needs a new prefix"
+        )
+    _must_stay_encrypted(root, parent, recipients)
+    # A clock that is behind must not put a history in front of the one from which it was restored.
+    nearest = replace(origins[0], continued_ms=max(origins[0].continued_ms, parent.began_ms + 1))
+    return Bucket(f"{root.url}/{HISTORIES}{cluster_id}", create=True), (nearest, *origins[1:])
 
 
-def _had_not_begun(later: _Standing, earlier: _Standing, at_ms: int) -> bool:
-    if later.is_beginning:
-        return at_ms < later.seen_ms
-    # Its beginning is unknown, so only a write proves that the earlier history was still in use.
-    return at_ms <= earlier.folder.catalog.ranges[-1].end.time_ms
+def admit_shard(root: Bucket, map_id: str, origins: Sequence[Origin], recipients: Keys) -> None:
+    """Check that a further shard without a folder may get one. Raises WrongCluster, BucketError, Fault.
+
+    This does not wait for the first shard, which may be down, unless nothing else can tell.
+    """
+    histories = read_histories(root)
+    if not histories or not map_id:
+        return
+    ancestors = {each.cluster_id for each in origins}
+    for each in reversed(histories):
+        logs = {each.id, *(folder.archive.cluster_id for folder in each.shards)}
+        if each.map_id == map_id or ancestors & logs:
+            _must_stay_encrypted(root, each, recipients)
+            return
+    if all(each.map_id for each in histories):
+        raise WrongCluster(
+            f"{root.url} is the archive of another sharded cluster, from which this one was not restored. "
+            "A cluster that is meant to be new needs a new prefix"
+        )
+    raise Unavailable(
+        f"{root.url} does not know this sharded cluster yet: is its first shard archived there?"
+    )
 
 
-def _standing(folder: Folder) -> _Standing:
-    """Read the oldest snapshot of a folder that is not damaged."""
-    *older, newest = (snapshot for one in folder.catalog.ranges for snapshot in one.snapshots)
-    for snapshot in older:
-        try:
-            return _standing_at(folder, snapshot)
-        except Fault:  # `archive verify` reports it, and later points do not need it
-            continue
-    return _standing_at(folder, newest)
+def _must_stay_encrypted(root: Bucket, history: History, recipients: Keys) -> None:
+    if _is_encrypted(history) and not recipients:
+        raise not_encrypting(root.url)
 
 
-def _standing_at(folder: Folder, snapshot: Snapshot) -> _Standing:
-    reader = folder.archive.backup(snapshot)
-    sharding = backup_file.read_sharding(reader)
-    if sharding is None:
-        raise Fault(f"{reader.name} is not the snapshot of a shard")
-    if (history := sharding.history_of(sharding.token)) is not None:
-        return _Standing(history.place, history.began_ms, True, sharding.map.id, folder)
-    # The original log of a shard has no record, and version 0.3 has made none for a rejoin either. But each
-    # such log began with the newest map, and its first snapshot was uploaded after the one before had ended.
-    return _Standing(sharding.map.version, reader.header.made_ms, snapshot.is_start, sharding.map.id, folder)
+def not_encrypting(url: str) -> WrongCluster:
+    """Return the error for an uploader that would add plain data to an encrypted archive."""
+    return WrongCluster(f"{url} is encrypted: name a public key with archive.recipients or --recipient")
+
+
+def deletions(history: History) -> Iterator[tuple[Bucket, str]]:
+    """Yield the objects of a history, and none of another one or of an archive below its prefix.
+
+    The description of the first shard comes last, so an interrupted deletion can be repeated.
+    """
+    folders = [(each.archive, each.catalog) for each in history.shards]
+    for archive, catalog in [*folders, (history.archive, history.catalog)]:
+        parts = [snapshot.part(number) for snapshot in catalog.snapshots for number in snapshot.sizes]
+        for name in [*parts, *(segment.name for segment in catalog.segments), DESCRIPTION]:
+            yield archive.bucket, name
+
+
+# -- reading
+
+
+def choose(histories: Sequence[History], index: int = UNLIMITED, time_ms: int = UNLIMITED) -> History:
+    """Return the history that has an entry, or was in use at a time or last. Raises ChoiceNeeded."""
+    if index < UNLIMITED:
+        having = [each for each in histories if each.has_entry(index)]
+        if len(having) > 1:
+            raise ChoiceNeeded(f"{len(having)} histories have an entry {index}")
+        return having[0] if having else histories[-1]
+    *earlier, last = [each for each in histories if each.began_ms <= time_ms] or histories[:1]
+    if rivals := [each.id for each in earlier if each.ran_beside(last)]:
+        raise ChoiceNeeded(f"the histories {', '.join(rivals)} and {last.id} went on side by side")
+    if earlier and not last.catalog.ranges:
+        raise ChoiceNeeded(f"the history {last.id} was in use, but has no snapshot")
+    return last

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from ironkv.admin.archive.bucket import BucketError, Missing
-from ironkv.admin.archive.catalog import Catalog, Segment, Snapshot
+from ironkv.admin.archive.catalog import DESCRIPTION, UNLIMITED, Catalog, Segment, Snapshot
 from ironkv.admin.archive.objects import OBJECT_BYTES, Archive, Frame
 from ironkv.admin.archive.source import NodeError, Source
 from ironkv.errors import Fault
@@ -23,6 +23,8 @@ from ironkv.errors import Fault
 log = logging.getLogger(__name__)
 
 EVERY_S: Final = 60.0
+PROBE_EVERY_S: Final = 5.0
+"""Interval in which archive.json is read. An idle cluster would not notice an empty or absent bucket."""
 RETRY_S: Final = 1.0
 COMPLAIN_EVERY: Final = 30
 """Failed attempts between two lines in the log."""
@@ -66,14 +68,13 @@ class ArchiveMaintenance:
         self, archive: Archive, source: Source, policy: RetentionPolicy, stopping: threading.Event
     ) -> None:
         self._archive = archive
-        self._bucket = archive.bucket
         self.source = source
         self._policy = policy
         self._stopping = stopping
         self.uploaded = 0
         """Newest entry that the uploader takes for uploaded."""
-        self.found_loss = threading.Event()
-        """Set if the archive is not as the uploader has left it. The uploader then looks at it again."""
+        self.in_doubt = threading.Event()
+        """Set if the archive may not be as the uploader has left it. The uploader then looks at it again."""
         self.wait_for_entries: Callable[[], object] = self._pause
         """Lets `uploaded` advance. Without the thread, that is the uploader's own step."""
         self._damaged: set[Segment | Snapshot] = set()
@@ -106,11 +107,21 @@ class ArchiveMaintenance:
             while not self._stopping.is_set():
                 for error in self.do_chores(time.time_ns() // 1_000_000):
                     log.warning("maintenance has failed, and is repeated in a minute: %s", error)
-                self._stopping.wait(EVERY_S)
+                due = time.monotonic() + EVERY_S
+                while (left_s := due - time.monotonic()) > 0:
+                    if self._stopping.wait(min(left_s, PROBE_EVERY_S)):
+                        return
+                    self._probe()
         except Stopped:
             pass
         except BaseException as error:
             self._error = error
+
+    def _probe(self) -> None:
+        try:
+            self._archive.bucket.get(DESCRIPTION)
+        except BucketError:
+            self.in_doubt.set()
 
     def do_chores(self, now_ms: int) -> list[Exception]:
         """Do all that is due at this Unix time. Return the errors of the bucket and of the nodes."""
@@ -119,12 +130,13 @@ class ArchiveMaintenance:
         try:
             catalog = archive.catalog()
         except BucketError as error:
+            self.in_doubt.set()
             return [error]
         described = archive.description
         is_ours = described is not None and described.cluster_id == archive.cluster_id
         if not is_ours or catalog.end is None or catalog.end.entry < uploaded:
-            log.error("%s has lost objects, or another cluster writes to it", self._bucket.url)
-            self.found_loss.set()
+            log.error("%s has lost objects, or another cluster writes to it", self._archive.bucket.url)
+            self.in_doubt.set()
             return []
         errors: list[Exception] = []
         for chore in (self._describe, self._join_segments, self._take_snapshot, self._delete_old):
@@ -135,7 +147,25 @@ class ArchiveMaintenance:
         return errors
 
     def _describe(self, catalog: Catalog, now_ms: int) -> None:
-        self._archive.describe(catalog.ranges[-1].end.entry)
+        """Record the newest entry, and the other histories that exist now (`History.ran_beside`)."""
+        archive = self._archive
+        has_entry = catalog.ranges[-1].end.entry
+        archive.describe(has_entry)
+        whole = catalog if archive.bucket.url == archive.root.url else Catalog(archive.root.sizes())
+        others = tuple(each for each in whole.histories if each != archive.cluster_id)
+        described = archive.description
+        # An uploader outside the nodes also runs while they are dead.
+        if others and described and others != described.seen and self._is_cluster_alive():
+            archive.describe(has_entry, seen=others)
+
+    def _is_cluster_alive(self) -> bool:
+        try:
+            if self.source.read(UNLIMITED).is_current:
+                return True
+        except NodeError:
+            pass  # the uploader reports it
+        self.source.switch()
+        return False
 
     # -- small segments
 
@@ -149,7 +179,7 @@ class ArchiveMaintenance:
                 if len(run) > 1:
                     self._archive.put_joined(run, frames)
                 for segment in replaced:
-                    self._bucket.delete(segment.name)
+                    self._archive.bucket.delete(segment.name)
 
     def _runs(self, catalog: Catalog, now_ms: int) -> Iterator[list[Segment]]:
         for one in catalog.ranges:
@@ -242,7 +272,7 @@ class ArchiveMaintenance:
         names += [segment.name for segment in catalog.segments if segment.end.entry <= base]
         if names and self._is_whole(old[-1]):
             for name in names:
-                self._bucket.delete(name)
+                self._archive.bucket.delete(name)
             log.info("deleted %d objects: the archive now begins with %s", len(names), old[-1].point)
 
     def _is_whole(self, snapshot: Snapshot) -> bool:

@@ -28,6 +28,7 @@ from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.machine import entry_codec
+from ironkv.storage.origins import Ancestry, Origin
 
 FORMAT: Final = 1
 MAGIC: Final = b"IRONKV ARCHIVE %d\n" % FORMAT
@@ -46,6 +47,10 @@ class Description(msgspec.Struct):
     """An entry that the archive has, at most a minute behind the newest. It reveals a lost end of the log."""
     map_id: str = ""
     """Id of the map of a sharded cluster. It tells whose archive this is while the first shard is down."""
+    origins: tuple[Origin, ...] = ()
+    """Point from which the cluster was restored, and those from which its ancestors were."""
+    seen: tuple[str, ...] = ()
+    """Ids of the other histories that the archive had while this cluster ran."""
 
 
 class Frame(msgspec.Struct, array_like=True):
@@ -71,13 +76,27 @@ class Archive:
     """Archive in a bucket. Methods raise BucketError, and Fault with the name of an object that is wrong."""
 
     def __init__(self, bucket: Bucket, *, recipients: Keys = (), identities: Keys = ()) -> None:
+        self.root = bucket
+        """The URL that the operator has named. A later history has a folder below it."""
         self.bucket = bucket
+        """Folder with the objects."""
         self.recipients = recipients
         self._identities = identities
         self.cluster_id = ""
         """Id of the cluster, from archive.json or else from the first object that is read."""
+        self.origins: tuple[Origin, ...] = ()
         self.description: Description | None = None
         """Content of archive.json at the last call of `catalog`; None if it is missing or damaged."""
+
+    def enter(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...]) -> None:
+        """Use the folder of a cluster's history from now on. Call `catalog` next."""
+        self.bucket = folder
+        self.cluster_id = cluster_id
+        self.origins = origins
+        self.description = None
+
+    def ancestry(self) -> Ancestry:
+        return Ancestry(self.cluster_id, self.origins)
 
     def catalog(self) -> Catalog:
         """List the objects."""
@@ -88,6 +107,8 @@ class Archive:
             raise Fault(f"{self.bucket.url} has format {description.format}, this ironkv reads {FORMAT}")
         self.description = description
         self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
+        if description is not None and description.origins:
+            self.origins = description.origins
         known = description.has_entry if description else 0
         catalog = Catalog(self.bucket.sizes(), known)
         # A listing is not atomic: it may miss both some segments and the one that replaces them meanwhile.
@@ -95,11 +116,14 @@ class Archive:
 
     # -- writing
 
-    def describe(self, has_entry: int, map_id: str = "") -> None:
-        """Write archive.json, if that changes it. Without `map_id`, the recorded one stays."""
-        if not map_id and self.description is not None:
-            map_id = self.description.map_id
-        description = Description(FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id)
+    def describe(self, has_entry: int, map_id: str = "", seen: Sequence[str] = ()) -> None:
+        """Write archive.json, if that changes it. Without `map_id` or `seen`, the recorded ones stay."""
+        if (before := self.description) is not None:
+            map_id = map_id or before.map_id
+            seen = seen or before.seen
+        description = Description(
+            FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id, self.origins, tuple(seen)
+        )
         if description != self.description:
             self.bucket.put(DESCRIPTION, msgspec.json.encode(description) + b"\n")
             self.description = description

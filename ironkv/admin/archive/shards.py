@@ -1,6 +1,6 @@
 """Archive of a sharded cluster: one archive for each shard, and an uploader for each of them.
 
-    URL/                        the first shard, so the archive goes on when a cluster gets its first shards
+    URL/, URL/histories/ID/     the first shard, so the archive goes on when a cluster gets its first shards
     URL/shards/NAME/CLUSTER-ID/ each further shard
 
 A shard that was recovered, or removed and added again, has a new log and so a new folder.
@@ -21,7 +21,9 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.admin.archive.bucket import Bucket, BucketError
-from ironkv.admin.archive.catalog import SHARDS, UNLIMITED
+from ironkv.admin.archive.catalog import UNLIMITED, Catalog
+from ironkv.admin.archive.encryption import Keys
+from ironkv.admin.archive.histories import admit_shard
 from ironkv.admin.archive.maintenance import RetentionPolicy
 from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.source import NodeError, Source, WrongCluster
@@ -29,6 +31,7 @@ from ironkv.admin.archive.uploader import COMPLAIN_EVERY_S, Uploader
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.client.shards import ShardingStatus
+from ironkv.config.archive_url import folder_of
 
 log = logging.getLogger(__name__)
 
@@ -42,9 +45,13 @@ MakeSource: TypeAlias = Callable[[Sequence[Access], str], Source]
 T = TypeVar("T")
 
 
-def folder_of(url: str, shard: str, cluster_id: str) -> str:
-    """Return the URL of a further shard's archive."""
-    return f"{url}/{SHARDS}{shard}/{cluster_id}"
+def open_shard_folder(root: Bucket, name: str, source: Source, recipients: Keys) -> Bucket:
+    """Return the folder of a further shard, whose node `source` has read. Raises as `admit_shard` does."""
+    url = folder_of(root.url, name, source.cluster_id)
+    if (name, source.cluster_id) not in Catalog(root.sizes()).shards:
+        _, origins = source.ask_about(url)
+        admit_shard(root, source.map_id, origins, recipients)
+    return Bucket(url, create=True)
 
 
 class ShardNodes(NamedTuple):
@@ -196,13 +203,8 @@ class Uploaders:
         first = self._first.archive
         nodes = self._make_source(shard.seeds, name)
         cluster_id = log_of(nodes, shard.history)
-        owner = "" if first.description is None else first.description.map_id
-        if owner and nodes.map_id not in ("", owner):
-            raise WrongCluster(
-                f"{first.bucket.url} is the archive of another sharded cluster than that of {nodes.address}. "
-                "A new or restored cluster needs a new prefix"
-            )
-        bucket = Bucket(folder_of(first.bucket.url, name, cluster_id), create=True)
+        with closing(nodes):
+            bucket = open_shard_folder(first.root, name, nodes, first.recipients)
 
         def make_source() -> Source:
             source = self._make_source(shard.seeds, name)

@@ -8,15 +8,18 @@ one is silent, and uses whichever answers first, as in "Happy Eyeballs" (RFC 830
 from __future__ import annotations
 
 import errno
+import socket
 import ssl
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from tempfile import TemporaryFile, gettempdir
 from typing import IO, Final, NamedTuple
+
+import msgspec
 
 from ironkv.admin.archive import backup_file
 from ironkv.admin.archive.bucket import BucketError
@@ -28,6 +31,7 @@ from ironkv.admin.client.shards import ShardingStatus
 from ironkv.message_pack import Mismatch
 from ironkv.raft.messages import Entry
 from ironkv.state.tables.migration import NO_EXPIRY_MS
+from ironkv.storage.origins import Ancestry, Origin
 
 ANSWER_S: Final = 5.0
 """Seconds after which a request fails, even if no other node answers."""
@@ -45,6 +49,28 @@ class NodeError(Unreachable):
 
 class WrongCluster(OSError):
     """Error: the nodes and the archive do not belong together. An operator must decide what to do."""
+
+
+class OtherCluster(WrongCluster):
+    """Error: a node is of another cluster than those before it, as after a restore at the same addresses."""
+
+    def __init__(self, message: str, node: Access) -> None:
+        super().__init__(message)
+        self.node = node
+
+
+@dataclass(frozen=True, slots=True)
+class ParentNode(Access):
+    """The node that has started this process. It leads to no other member (`node.uploader_supervisor`)."""
+
+    control: socket.socket | None = None
+
+    def connect(self, host: str = "", port: int = 0, name: str = "", timeout: float = 10.0) -> Client:
+        assert self.control is not None
+        mine, theirs = socket.socketpair()
+        with theirs:
+            socket.send_fds(self.control, [b"."], [theirs.fileno()])
+        return Client(self.host, self.port, timeout, connected=mine)
 
 
 class EntriesReply(NamedTuple):
@@ -75,11 +101,12 @@ def _greet(node: Access, context: ssl.SSLContext | None) -> Future[_Greeted]:
         try:
             client = replace(node, context=context).connect(timeout=ANSWER_S)
             members = []
-            with suppress(ErrorReply):  # NOPERM: the seeds must do
-                members = [
-                    replace(node, host=each["host"], port=each["port"], name=each["id"])
-                    for each in maps(client.call("RAFT", "MEMBERS"))
-                ]
+            if not isinstance(node, ParentNode):
+                with suppress(ErrorReply):  # NOPERM: the seeds must do
+                    members = [
+                        replace(node, host=each["host"], port=each["port"], name=each["id"])
+                        for each in maps(client.call("RAFT", "MEMBERS"))
+                    ]
             future.set_result(_Greeted(node, client, members))
         except Exception as error:
             if client is not None:
@@ -147,7 +174,8 @@ class Source:
 
     @property
     def address(self) -> str:
-        return f"{self.nodes[0].host}:{self.nodes[0].port}"
+        node = self.nodes[0]
+        return node.host if isinstance(node, ParentNode) else f"{node.host}:{node.port}"
 
     def close(self) -> None:
         if self._client is not None:
@@ -200,6 +228,23 @@ class Source:
         except (OSError, ErrorReply, ProtocolFault) as error:
             raise self._failed(error) from None
 
+    def ask_about(self, archive: str) -> tuple[int, tuple[Origin, ...]]:
+        """Return the newest entry that the node takes for uploaded to an archive, and its origins."""
+        try:
+            match self._connected().call("IRONKV", "ARCHIVED", archive):
+                case [int(uploaded), bytes(packed)]:
+                    return uploaded, msgspec.json.decode(packed, type=Ancestry).origins
+            raise ProtocolFault("not a reply to IRONKV ARCHIVED")
+        except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
+            if isinstance(error, ErrorReply) and backup_file.is_of_older_version(error):
+                return 0, ()
+            raise self._failed(error) from None
+
+    def tell(self, archive: str, what: str, reason: str) -> None:
+        """Tell the nodes that an archive has FAILED or LOST objects, if they can be reached and know that."""
+        with suppress(NodeError):
+            self.call("IRONKV", "ARCHIVED", archive, what, reason)
+
     def read(self, first: int) -> EntriesReply:
         """Return some committed entries from `first` on; none if the node does not have that one."""
         match self.call("IRONKV", "ENTRIES", first):
@@ -207,10 +252,8 @@ class Source:
                 self._check_shard(shard)
                 self.cluster_id = self.cluster_id or cluster_id.decode()
                 if cluster_id.decode() != self.cluster_id:
-                    raise WrongCluster(
-                        f"{self.address} is now of cluster {cluster_id.decode()}, the archive of "
-                        f"{self.cluster_id}. A new or restored cluster needs a new prefix"
-                    )
+                    text = f"{self.address} is now of cluster {cluster_id.decode()}, not of {self.cluster_id}"
+                    raise OtherCluster(text, self.nodes[0])
                 with suppress(ValueError, Mismatch):
                     return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
         raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))

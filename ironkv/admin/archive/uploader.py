@@ -7,20 +7,25 @@ point (`replication.archive_marks`). If they no longer have them, the archive be
 from __future__ import annotations
 
 import logging
+import signal
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
-from ironkv.admin.archive.bucket import BucketError
+from ironkv.admin.archive import histories
+from ironkv.admin.archive.bucket import BucketError, Unavailable
 from ironkv.admin.archive.catalog import UNLIMITED, Catalog, Point
 from ironkv.admin.archive.maintenance import ArchiveMaintenance, RetentionPolicy, Stopped, persistently
 from ironkv.admin.archive.objects import OBJECT_BYTES, Archive, stamp_of
-from ironkv.admin.archive.source import NodeError, Source, WrongCluster
+from ironkv.admin.archive.source import NodeError, OtherCluster, Source, WrongCluster
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
+from ironkv.storage.origins import Origin
 
 log = logging.getLogger(__name__)
 
@@ -28,6 +33,15 @@ INTERVAL_S: Final = 1.0
 RETRY_MAX_S: Final = 5.0
 """Maximum seconds between two attempts while the bucket fails. Each one reads the entries again."""
 COMPLAIN_EVERY_S: Final = 30.0
+TELL_AFTER_S: Final = 5.0
+"""Seconds for which the bucket may be unavailable before the nodes report that as an error."""
+
+
+def on_termination(stop: Callable[[], None]) -> None:
+    """Call `stop` on SIGTERM and Ctrl-C."""
+    for number in (signal.SIGTERM, signal.SIGINT):
+        # In a thread, because the handler may interrupt code that holds the lock of an event.
+        signal.signal(number, lambda *_: threading.Thread(target=stop).start())
 
 
 class Uploader:
@@ -40,17 +54,15 @@ class Uploader:
         self.maintenance = ArchiveMaintenance(archive, make_source(), policy, self.stopping)
         self.position: Point | None = None
         """Newest point of the archive; None if it has none."""
-        self._found: Catalog | None = archive.catalog()
-        """Listing from which the next round continues; None to continue from `position`."""
+        self.has_resumed = False
+        """Whether the folder of the nodes' history was found. Otherwise the next round looks for it."""
+        self._name = archive.root.url
+        """Name of the archive's mark on the nodes."""
+        archive.catalog()
         self._stamp_ms = 0
         """Timestamp of the entry at `position`; 0 if it has none, or if it is not known."""
         self._checked = 0
         """Number of the last connection whose node was found to have the archive's log."""
-
-    @property
-    def has_resumed(self) -> bool:
-        """Whether the archive was found to be empty or that of the nodes."""
-        return self._found is None
 
     def run(self, interval_s: float = INTERVAL_S) -> None:
         """Upload until `stopping` is set. Raises WrongCluster, a rejected login, or any unexpected error."""
@@ -70,6 +82,9 @@ class Uploader:
                     if began >= complain_at:
                         log.warning("not uploading for %.0f s: %s", time.monotonic() - failing_since, error)
                         complain_at = began + COMPLAIN_EVERY_S
+                    is_brief = time.monotonic() - failing_since < TELL_AFTER_S
+                    if isinstance(error, BucketError) and not (is_brief and isinstance(error, Unavailable)):
+                        self.source.tell(self._name, "FAILED", str(error))
                     waited = min((began - failing_since) / 4, RETRY_MAX_S)
                     pause_s = max(interval_s / 4, waited if isinstance(error, BucketError) else 0.0)
                     continue
@@ -103,9 +118,18 @@ class Uploader:
 
         Raises BucketError, WrongCluster, Stopped, and NodeError if no node can serve.
         """
-        if self.maintenance.found_loss.is_set():
-            self._found = self.archive.catalog()
-            self.maintenance.found_loss.clear()
+        try:
+            return self._upload()
+        except WrongCluster as refusal:
+            # The process ends now. Without a word to the nodes, nothing but its log would show that.
+            if not isinstance(refusal, OtherCluster):
+                self.source.tell(self._name, "FAILED", str(refusal))
+            raise
+
+    def _upload(self) -> bool:
+        if self.maintenance.in_doubt.is_set():
+            self.maintenance.in_doubt.clear()
+            self.has_resumed = False
         tried: set[str] = set()
         failures: list[NodeError] = []
         trimmed: Access | None = None
@@ -113,8 +137,8 @@ class Uploader:
         while self.source.address not in tried:
             tried.add(self.source.address)
             try:
-                if self._found is not None:
-                    self._resume(self._found)
+                if not self.has_resumed:
+                    self._resume()
                     before = self.position
                 if self.position is None:
                     return self._begin()
@@ -128,39 +152,51 @@ class Uploader:
             raise max(failures, key=is_rejected_login)
         catalog = self.archive.catalog()
         if catalog.end != before:  # another node still had entries, or another uploader has gone on
-            self._found = catalog
+            self.has_resumed = False
             return False
         self.source.nodes.appendleft(trimmed)
         return self._begin()
 
-    def _resume(self, catalog: Catalog) -> None:
-        """Continue from the end of the archive, unless it is that of another cluster."""
+    def _resume(self) -> None:
+        """Continue from the end of the nodes' history in the archive, or prepare a folder for it."""
         archive = self.archive
-        url = self.archive.bucket.url
-        self.source.read(UNLIMITED)
+        source = self.source
+        source.read(UNLIMITED)
+        # The node is asked before the bucket is listed, because another uploader may advance both.
+        uploaded, origins = source.ask_about(self._name)
+        uploaded = max(uploaded, self.maintenance.uploaded)
+        catalog = self._enter_history(origins)
+        url = archive.bucket.url
         described = archive.description
-        if described is None and not archive.cluster_id:  # the objects tell whose archive it is
-            if catalog.ranges:
-                archive.part_frame(catalog.ranges[-1].snapshots[-1], 1)
-            elif catalog.size:
-                raise WrongCluster(f"{url} is neither empty nor an archive: choose a new prefix")
-        owner = described.cluster_id if described else archive.cluster_id
-        if owner not in ("", self.source.cluster_id):
-            raise WrongCluster(
-                f"{url} is the archive of cluster {owner}, but {self.source.address} is of cluster "
-                f"{self.source.cluster_id}. A new or restored cluster needs a new prefix"
-            )
         if described is not None and described.encrypted and not archive.recipients:
-            raise WrongCluster(f"{url} is encrypted: name a public key with --recipient")
-        archive.cluster_id = self.maintenance.source.cluster_id = self.source.cluster_id
-        archive.describe(described.has_entry if described else 0, self.source.map_id)
+            raise histories.not_encrypting(url)
+        self.maintenance.source.cluster_id = source.cluster_id
+        if uploaded > (catalog.end.entry if catalog.end else 0):
+            left = f"it ends with {catalog.end}" if catalog.end else "nothing can be restored"
+            loss = f"{url} has lost objects: it had entry {uploaded}, and now {left}"
+            log.error("%s", loss)
+            source.tell(self._name, "LOST", loss)
+        archive.describe(described.has_entry if described else 0, source.map_id)
         for problem in catalog.problems():
             log.error("%s: %s", url, problem)
         self._move_to(catalog.end)
-        self._found = None
+        self.has_resumed = True
         self._checked = 0
         if self.position is not None:
             log.info("continuing %s after %s", url, self.position)
+
+    def _enter_history(self, origins: tuple[Origin, ...]) -> Catalog:
+        """Let the archive use the folder of the nodes' history, and list that. Raises WrongCluster."""
+        archive = self.archive
+        cluster_id = self.source.cluster_id
+        catalog = archive.catalog()
+        owner = archive.description.cluster_id if archive.description else archive.cluster_id
+        if owner == cluster_id:
+            archive.cluster_id = cluster_id
+            return catalog
+        folder, origins = histories.folder_for(archive.root, cluster_id, origins, archive.recipients)
+        archive.enter(folder, cluster_id, origins)
+        return archive.catalog()
 
     def _move_to(self, position: Point | None, stamp_ms: int = 0) -> None:
         self.position = position
@@ -207,11 +243,12 @@ class Uploader:
     def _forked(self, position: Point) -> WrongCluster:
         return WrongCluster(
             f"the log of {self.source.address} does not have {position}, with which the archive ends. "
-            "Were the nodes' disks set back to an older copy? Such a cluster needs a new prefix"
+            "Were the nodes' disks set back to an older copy? Such a cluster needs a new prefix, or a "
+            "history of its own, which `ironkv recover` gives it"
         )
 
     def _report(self, needed: int) -> None:
-        self.source.call("IRONKV", "ARCHIVED", self.archive.bucket.url, self.maintenance.uploaded, needed)
+        self.source.call("IRONKV", "ARCHIVED", self._name, self.maintenance.uploaded, needed)
 
     def _begin(self) -> bool:
         """Begin the archive with a snapshot, or begin it again after a gap."""
@@ -229,7 +266,17 @@ class Uploader:
         point, file = self.source.snapshot()
         with file:
             for write in self.archive.snapshot_parts(point, file, is_start=True):
-                persistently(write, self.stopping)
+                persistently(partial(self._write_part, write, reading.applied), self.stopping)
         log.info("%s can be restored from %s on", self.archive.bucket.url, point)
         self._move_to(point)
         return False
+
+    def _write_part(self, write: Callable[[], None], needed: int) -> None:
+        """Write a part of the first snapshot. That may take long, so the nodes hear how it goes."""
+        try:
+            write()
+        except BucketError as error:
+            self.source.tell(self._name, "FAILED", str(error))
+            raise
+        with suppress(NodeError):
+            self._report(needed)

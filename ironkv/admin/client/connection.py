@@ -137,10 +137,16 @@ class Client(ReplyReader):
         timeout: float = 10.0,
         context: ssl.SSLContext | None = None,
         server_name: str = "",
+        *,
+        connected: socket.socket | None = None,
     ) -> None:
+        """Connect to the host and port, unless `connected` is a socket that leads to the server already."""
         super().__init__()
-        self.socket = socket.create_connection((host, port), timeout)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if connected is None:
+            connected = socket.create_connection((host, port), timeout)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket = connected
+        self.socket.settimeout(timeout)
         if context is not None:
             self.socket = context.wrap_socket(self.socket, server_hostname=server_name or host)
         self._keeps_waiting: Callable[[float], bool] | None = None

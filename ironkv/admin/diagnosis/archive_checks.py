@@ -1,46 +1,104 @@
-"""Checks of the archives that the nodes know (`ironkv archive`)."""
+"""Checks of the archives that the nodes know, or that their settings demand."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
-from ironkv.admin.diagnosis.findings import SINCE, Finding, Level, fine, trouble
+from ironkv.admin.diagnosis.findings import SINCE, Finding, Level, advice, fine, trouble
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields
 from ironkv.system.units import duration
 
 LAG_S: Final = 60
 """Lag in seconds above which an archive is in trouble."""
-GAP_SHOWN_S: Final = 86_400
+SHOWN_S: Final = 86_400
+"""Seconds for which a gap or a loss of objects is reported, although the uploader has begun again."""
+BACKUP_COUNTS_S: Final = 7 * 86_400
+"""Seconds for which a backup file counts as a known backup."""
+
+
+class _ArchiveView(NamedTuple):
+    """What one node reports about one archive."""
+
+    node: NodeStatus
+    mark: dict[str, str]
+    problem: str
+
+    def number(self, name: str) -> float:
+        """Return a field; 0 if the node's version lacks it."""
+        return float(self.mark.get(name, 0))
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
-    views: dict[str, list[tuple[NodeStatus, dict[str, str]]]] = {}
+    views: dict[str, list[_ArchiveView]] = {}
     for node in nodes:
-        for name, text in node.info.items():
-            if name.removeprefix("ironkv_archive").isdigit():
-                mark = fields(text)
-                views.setdefault(mark["name"], []).append((node, mark))
+        for field, text in node.info.items():
+            if field.removeprefix("ironkv_archive").isdigit():
+                view = _ArchiveView(node, fields(text), node.info.get(f"{field}_problem", ""))
+                views.setdefault(view.mark["name"], []).append(view)
     for name, seen in sorted(views.items()):
-        node, mark = max(seen, key=lambda each: float(each[1]["lag_seconds"]))
-        lag_s = float(mark["lag_seconds"])
-        uploaded = int(mark["uploaded_index"])
-        if lag_s > LAG_S:
-            yield trouble(
-                "archive",
-                f"{name} lacks the writes of the last {duration(lag_s)}, according to {node.id}. Check that "
-                "`ironkv archive` runs, and read its log. If this archive is no longer wanted, run "
-                f"`ironkv archive forget {name}`",
-            )
-        elif not uploaded:
-            yield fine("archive", f"{name} waits for its first snapshot")
-        else:
-            behind = f"is {lag_s:.1f} s behind" if lag_s else "has every write"
-            yield fine("archive", f"{name} {behind}, up to entry {uploaded:,}")
-        gap_s = max(int(each["last_gap_time"]) for _, each in seen)
-        if gap_s and node.received_us / 1e6 - gap_s < GAP_SHOWN_S:
-            text = (
-                f"{name} fell too far behind, and began again at {SINCE}. `ironkv archive list` shows the "
-                "gap, which cannot be restored. Raise journal.max_archive_backlog to bridge longer outages"
-            )
-            yield Finding(Level.WARNING, "archive", text, gap_s)
+        yield _progress(name, seen)
+        yield from _missing_points(name, seen)
+
+
+def advise(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Give one line of advice if no node of any shard knows of an archive or of a recent backup."""
+
+    def knows_backup(node: NodeStatus) -> bool:
+        age_s = node.received_us / 1e6 - node.number("ironkv_last_backup_time")
+        return "ironkv_archive0" in node.info or age_s < BACKUP_COUNTS_S
+
+    # A node of version 0.3 does not know whether it was backed up.
+    if nodes and all("ironkv_last_backup_time" in node.info and not knows_backup(node) for node in nodes):
+        yield advice("backup", "no backup is known. Set archive.url on the nodes (docs/guides/archive.md)")
+
+
+def _progress(name: str, seen: Sequence[_ArchiveView]) -> Finding:
+    # The leader knows why its own uploader fails, while the other nodes only notice the silence.
+    failing = sorted((each for each in seen if each.problem), key=lambda each: each.node.role != "leader")
+    if failing:
+        reason = failing[0].problem.rstrip(".")
+        text = f"the cluster is not archived to {name}, according to {failing[0].node.id}: {reason}"
+        return trouble("archive", f"{text}. {_remedy(name, seen)}")
+    worst = max(seen, key=lambda each: each.number("lag_seconds"))
+    lag_s = worst.number("lag_seconds")
+    uploaded = int(worst.mark["uploaded_index"])
+    if lag_s > LAG_S:
+        text = f"{name} lacks the writes of the last {duration(lag_s)}, according to {worst.node.id}"
+        return trouble("archive", f"{text}. {_remedy(name, seen)}")
+    if not uploaded:
+        return fine("archive", f"{name} waits for its first snapshot")
+    behind = f"is {lag_s:.1f} s behind" if lag_s else "has every write"
+    return fine("archive", f"{name} {behind}, up to entry {uploaded:,}")
+
+
+def _remedy(name: str, seen: Sequence[_ArchiveView]) -> str:
+    configured = [each for each in seen if each.number("configured")]
+    if not configured:
+        return (
+            "Check that `ironkv archive` runs, and read its log. If this archive is no longer wanted, run "
+            f"`ironkv archive forget {name}`"
+        )
+    if lacking := [each.node.id for each in seen if not each.number("configured")]:
+        return f"Only the leader uploads, so set archive.url on {', '.join(lacking)} as well"
+    return "The log of the leader, or of `ironkv archive` if you run that, has the details"
+
+
+def _missing_points(name: str, seen: Sequence[_ArchiveView]) -> Iterator[Finding]:
+    now_s = max(each.node.received_us for each in seen) / 1e6
+    loss_s = int(max(each.number("last_loss_time") for each in seen))
+    if loss_s and now_s - loss_s < SHOWN_S:
+        yield trouble(
+            "archive",
+            f"{name} was emptied or has lost objects, as its uploader found at {SINCE}. Earlier points may "
+            "be gone: `ironkv archive list` shows what is left. Find out what deletes objects, such as a "
+            f"lifecycle rule. Then `ironkv archive forget {name}` ends this error, and uploads go on",
+            loss_s,
+        )
+    gap_s = int(max(each.number("last_gap_time") for each in seen))
+    if gap_s and now_s - gap_s < SHOWN_S:
+        text = (
+            f"{name} fell too far behind, and began again at {SINCE}. `ironkv archive list` shows the "
+            "gap, which cannot be restored. Raise journal.max_archive_backlog to bridge longer outages"
+        )
+        yield Finding(Level.WARNING, "archive", text, gap_s)

@@ -46,7 +46,7 @@ ACROSS_SHARDS: Final[tuple[Callable[[AllShards], Iterable[Finding]], ...]] = (
     shard_checks.judge,
     setting_checks.judge_shards,
 )
-WHOLE_CLUSTER: Final[tuple[NodesCheck, ...]] = (proxy_checks.judge,)
+WHOLE_CLUSTER: Final[tuple[NodesCheck, ...]] = (proxy_checks.judge, archive_checks.advise)
 """Checks that run once, and get the loaded nodes of all shards."""
 
 

@@ -242,6 +242,6 @@ def _archives(cluster: AllShards) -> Iterator[Finding]:
         yield trouble(
             "archive",
             f"other shards have an archive, but there is none for {', '.join(missing)}, so the cluster "
-            "cannot be restored from it. Read the log of `ironkv archive`, and check that it reaches all "
-            "shards",
+            "cannot be restored from it. Set archive.url on the nodes of every shard, or check that "
+            "`ironkv archive` reaches all of them",
         )

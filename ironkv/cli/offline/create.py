@@ -31,6 +31,7 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.directory import locked, release, write_identity
 from ironkv.storage.journal import Journal
+from ironkv.storage.origins import Ancestry, Origin, shown_id, write_origins
 from ironkv.storage.snapshots.capture import Capture
 from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
 from ironkv.storage.snapshots.store import Chunk, Manifest, Record, SnapshotStore
@@ -39,7 +40,7 @@ BATCH: Final = 32
 """Snapshot chunks in one transaction."""
 COPY_BYTES: Final = 4 << 20
 """Bytes of a snapshot that are copied in one transaction. Each transaction waits for the disk."""
-PARTS: Final = ("identity", "journal.mark", "journal", "snapshots")
+PARTS: Final = ("identity", "origins", "journal.mark", "journal", "snapshots")
 """Files and folders with a node's data."""
 SCRATCH: Final = "create.new"
 """Folder for temporary files in the first directory. The next run removes one that a crash has left."""
@@ -75,6 +76,13 @@ def of_history(members: Configuration, sharding: Sharding | None) -> Configurati
     return members if history is None or not members.voters else replace(members, cluster_id=history.id)
 
 
+def origins_after(source: Ancestry, manifest: Manifest) -> tuple[Origin, ...]:
+    """Return the origins of a new cluster that begins with a snapshot of the cluster `source`."""
+    if cluster_id := manifest.membership[1].cluster_id:  # a node that runs alone has none there
+        source = Ancestry(shown_id(cluster_id), source.origins)
+    return source.continued_at(manifest.index, manifest.stamp_ms)
+
+
 @contextlib.contextmanager
 def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
     """Provide an empty folder for temporary files in the first data directory. Raises OSError."""
@@ -106,10 +114,12 @@ def build(
     report: Report,
     members: Configuration,
     beside: Path | None = None,
+    source: Ancestry | None = None,
 ) -> Manifest:
     """Make the directories of a new cluster whose state is that of `machine`. Raises OSError, Fault.
 
-    The directory of the file `beside` need not be empty: a node may take over the `dir` of Redis.
+    The directory of the file `beside` need not be empty: a node may take over the `dir` of Redis. `source` is
+    the cluster that had the state, if any had it.
     """
     home = beside and os.path.realpath(beside.absolute().parent)
     shared = [path for path in nodes.values() if os.path.realpath(path) == home]
@@ -118,9 +128,10 @@ def build(
         if taken := [part for part in PARTS if os.path.lexists(path / part)]:
             raise FileExistsError(f"{path} already holds data of a node: {', '.join(taken)}")
     with scratch_in(nodes) as scratch:
-        source = scratch / "snapshots"
-        manifest = write_snapshot(source, machine, term, report)
-        lay_out(nodes, cluster, members, source, manifest, report)
+        snapshots = scratch / "snapshots"
+        manifest = write_snapshot(snapshots, machine, term, report)
+        origins = () if source is None else origins_after(source, manifest)
+        lay_out(nodes, cluster, members, snapshots, manifest, report, origins)
     return manifest
 
 
@@ -131,6 +142,7 @@ def lay_out(
     source: Path,
     manifest: Manifest,
     report: Report,
+    origins: tuple[Origin, ...] = (),
 ) -> None:
     """Make the directories from the snapshot in the LMDB environment `source`.
 
@@ -148,7 +160,10 @@ def lay_out(
             _write_parts(path, members, source, manifest)
             verify_parts(path, manifest.index, manifest.digest, report)
         for name, path in nodes.items():
-            write_identity(path, name, cluster, members, secrets.randbits(62))
+            incarnation = secrets.randbits(62)
+            if origins:
+                write_origins(path, incarnation, origins)
+            write_identity(path, name, cluster, members, incarnation)
     except (IronKVError, OSError, lmdb.Error):
         for path in begun:
             remove_parts(path)

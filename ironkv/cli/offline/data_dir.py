@@ -24,6 +24,7 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.directory import FORMAT, first_of, locked, release
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import AFTER_A_LOSS, Journal
+from ironkv.storage.origins import Ancestry, read_origins, shown_id
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.store import Manifest, SnapshotStore
 
@@ -76,6 +77,14 @@ class OfflineNode:
         if self.snapshots is not None:
             self.snapshots.close()
         release(self._locks)
+
+    def ancestry(self) -> Ancestry:
+        """Return the origins, and the id of a node that ran alone. The id of a cluster is in its state."""
+        incarnation = self.identity.get("birth")
+        if type(incarnation) is not int:
+            return Ancestry()
+        cluster_id = "" if self.first.voters else shown_id(incarnation)
+        return Ancestry(cluster_id, read_origins(self.path, incarnation))
 
     @property
     def manifests(self) -> list[Manifest]:

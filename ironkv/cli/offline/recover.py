@@ -96,7 +96,9 @@ def run(options: argparse.Namespace) -> int:
         one_shard.begin_history(machine.keyspace, options)
         alone = of_history(Configuration(frozenset({name})), machine.keyspace.sharding)
         with output.progress(options.quiet) as report:
-            manifest = build(machine, node.last_term, {name: into}, options.cluster, report, alone)
+            manifest = build(
+                machine, node.last_term, {name: into}, options.cluster, report, alone, source=node.ancestry()
+            )
     if options.json:
         as_json({**facts, "directory": str(into), "digest": manifest.digest.hex()})
     else:

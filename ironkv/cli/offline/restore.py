@@ -16,7 +16,6 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
-from ironkv.admin.archive.bucket import is_url
 from ironkv.admin.archive.catalog import UNLIMITED
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
@@ -34,6 +33,7 @@ from ironkv.cli.offline.restore_steps import (
     write_shards,
 )
 from ironkv.cli.output import Report, as_json, counted, line
+from ironkv.config.archive_url import is_url
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.store import Manifest
 
@@ -47,6 +47,9 @@ The new cluster needs another name, so that no node of the old cluster can join 
 nodes' ids accordingly. A single --into makes a node that runs alone. An archive is restored to its newest
 point, or to --at (an entry or a time). For a file, --journal names the data directory of a stopped node. Its
 entries after the backup that are known to be committed are added, up to --at.
+
+The new cluster can keep the archive's URL, where it begins a history of its own. A restore takes the history
+that was in use last, or at the time of --at. If two went on side by side, it lists them and needs --history.
 
 All shards of a sharded cluster are restored together, from the folder of `ironkv backup`, an archive, or a
 folder with a backup file or a stopped node's directory for each shard. Then --into has the form SHARD/ID=DIR,
@@ -92,6 +95,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--accept-loss", action="store_true",
         help="for all shards: use an earlier history of a shard if the archive lacks its current one",
     )  # fmt: skip
+    backups.add_history(parser, "with a URL: the history to restore, if several went on side by side")
     backups.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -104,6 +108,8 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--journal is for a backup file: an archive has its own log")
     if options.at is not None and not (is_archive or options.journal):
         raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
+    if options.history and not is_archive:
+        raise WrongUsage("--history is for an archive")
     must_be_empty(options.into)
     limit = options.at or NEWEST
     if restore_shards.is_wanted(options):
@@ -120,9 +126,9 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
     """Open the backup or the archive of one shard, and the journal. Raises Refused, Fault, OSError."""
     keys = backups.identities(options)
     if isinstance(options.file, str):
-        archive, catalog = backups.listed(options.file, keys)
-        section = sections_of_archive(archive, catalog, limit)[-1]
-        for problem in catalog.problems():  # none of them concerns this point
+        history = backups.chosen_history(options, options.file, keys, *limit)
+        section = sections_of_archive(history.archive, history.catalog, limit)[-1]
+        for problem in history.catalog.problems():  # none of them concerns this point
             print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
     else:
         section = ReplaySection(partial(backups.opened, options.file, keys))
@@ -144,7 +150,7 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     """Return the new cluster for one log. If it is the log of a shard, the options say what it becomes."""
     if not (options.rejoin or options.unsharded):
         refuse_shard = partial(one_shard.check, options=options)
-        return NewShard(options.cluster, options.into, section, options.joinable, refuse_shard)
+        return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
 
     def adapted(report: Report) -> tuple[StateMachine, int]:
         machine, term = replay(section, report)
@@ -152,7 +158,7 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
         one_shard.begin_history(machine.keyspace, options)
         return machine, term
 
-    return NewShard(options.cluster, options.into, adapted, options.joinable or options.rejoin)
+    return NewShard(options.cluster, options.into, section, adapted, options.joinable or options.rejoin)
 
 
 def _print(options: argparse.Namespace, shard: NewShard, manifest: Manifest) -> None:

@@ -19,9 +19,10 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from ironkv.admin.archive import histories, restore_points
+from ironkv.admin.archive import restore_points, shard_histories
 from ironkv.admin.archive.catalog import UNLIMITED, Catalog, OutOfReach, shown_time
 from ironkv.admin.archive.encryption import Keys
+from ironkv.admin.archive.histories import History
 from ironkv.admin.archive.objects import Archive
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
@@ -103,7 +104,7 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
     with ExitStack() as stack:
         report = stack.enter_context(output.progress(options.quiet))
         if isinstance(options.file, str):
-            logs = _of_archives(options.file, keys, at_ms)
+            logs = _of_archives(backups.chosen_history(options, options.file, keys, *limit), at_ms)
         elif at_ms != UNLIMITED:
             raise WrongUsage("--at needs an archive, if all shards are restored")
         elif options.file is not None and options.file.is_dir():
@@ -127,12 +128,12 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
     return 0
 
 
-def check_newest(url: str, keys: Keys, report: Report) -> dict[str, str]:
-    """Return the folder that a restore of an archive's newest point takes for each shard.
+def check_newest(history: History, report: Report) -> dict[str, str]:
+    """Return the folder that a restore of a history's newest point takes for each shard.
 
     Raises Refused or OutOfReach if that point cannot be restored.
     """
-    found = _first_pass(_of_archives(url, keys, UNLIMITED), report)
+    found = _first_pass(_of_archives(history, UNLIMITED), report)
     if replaced := _replaced(found, UNLIMITED):
         raise Refused(replaced[0])
     _choose(found, report)
@@ -169,21 +170,20 @@ def _of_folder(folder: Path, keys: Keys, stack: ExitStack) -> list[ShardLog]:
     return logs
 
 
-def _of_archives(url: str, keys: Keys, at_ms: int) -> list[ShardLog]:
+def _of_archives(history: History, at_ms: int) -> list[ShardLog]:
     """Return the log of each shard that existed at a time, from the history that it had then."""
-    first, listing = backups.listed(url, keys)
-    by_name: dict[str, list[histories.Folder]] = {}
-    for name, archive, catalog in backups.further_shards(url, listing, keys):
+    by_name: dict[str, list[shard_histories.Folder]] = {}
+    for name, archive, catalog in history.shards:
         if catalog.ranges:
-            by_name.setdefault(name, []).append(histories.Folder(archive, catalog))
+            by_name.setdefault(name, []).append(shard_histories.Folder(archive, catalog))
         elif problems := catalog.problems():
             raise Refused(f"{archive.bucket.url}: {problems[0]}")
-    chosen = [histories.Folder(first, listing)]
+    chosen = [shard_histories.Folder(history.archive, history.catalog)]
     for folders in by_name.values():
         if any(each.catalog.ranges[0].begin.time_ms <= at_ms for each in folders):
-            chosen.append(histories.in_use(folders, at_ms))
+            chosen.append(shard_histories.in_use(folders, at_ms))
     # A later history also proves that the uploader has outlived this time.
-    catalogs = [listing, *(each.catalog for folders in by_name.values() for each in folders)]
+    catalogs = [history.catalog, *(each.catalog for folders in by_name.values() for each in folders)]
     end_ms = max(catalog.end.time_ms if catalog.end else 0 for catalog in catalogs)
     if end_ms < at_ms < UNLIMITED and end_ms:
         raise OutOfReach(f"--at is after the archive, which ends at {shown_time(end_ms)}: omit it for that")
@@ -378,7 +378,9 @@ def _second_pass(
 
     shards = dict(zip(names, new_map.shards, strict=True))
     plans = [
-        NewShard(shard.name, into[old], partial(make_state, old, shard), joinable=True)
+        NewShard(
+            shard.name, into[old], found[old].log.sections[-1], partial(make_state, old, shard), joinable=True
+        )
         for old, shard in shards.items()
     ]
     return [

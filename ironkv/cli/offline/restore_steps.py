@@ -20,12 +20,21 @@ from ironkv.admin.archive.catalog import UNLIMITED, Catalog, Snapshot
 from ironkv.admin.archive.objects import Archive, stamp_of
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
-from ironkv.cli.offline.create import founders, lay_out, of_history, remove_parts, scratch_in, write_snapshot
+from ironkv.cli.offline.create import (
+    founders,
+    lay_out,
+    of_history,
+    origins_after,
+    remove_parts,
+    scratch_in,
+    write_snapshot,
+)
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.sharding import Sharding
+from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 
 OpenBackup: TypeAlias = Callable[[], AbstractContextManager[Reader]]
@@ -56,6 +65,17 @@ class ReplaySection(NamedTuple):
     last: int = 0
     """Entry at which the section ends at the latest."""
     entries: Callable[[], Iterable[Entry]] = tuple
+    archive: Archive | None = None
+    """Archive that has it, if any."""
+
+    def ancestry(self) -> Ancestry:
+        """Return the ancestry of the cluster whose log this is. Raises Fault, OSError."""
+        if self.archive is not None:  # the snapshots of version 0.3 name no cluster id of a single node
+            return self.archive.ancestry()
+        if isinstance(self.start, OfflineNode):
+            return self.start.ancestry()
+        with self.start() as reader:
+            return reader.header.ancestry
 
 
 def section_of_directory(node: OfflineNode) -> ReplaySection:
@@ -79,6 +99,7 @@ def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> lis
             first,
             last,
             lambda: _until(archive.entries(catalog, first, last), limit),
+            archive,
         )
 
     ends = [*(each.point.entry for each in snapshots[1:]), last]
@@ -153,8 +174,10 @@ class NewShard(NamedTuple):
     """Its `cluster.name`."""
     nodes: dict[str, Path]
     """Directory of each node by its id."""
-    state: ReplaySection | MakeState
-    """A section whose last state is taken as it is, or a function that makes the state."""
+    source: ReplaySection
+    """Log from which its state comes."""
+    make_state: MakeState | None = None
+    """Function that makes the state; None to take the last state of `source` as it is."""
     joinable: bool = False
     """Whether a single node is to be a cluster that other nodes can join."""
     check: Callable[[Sharding | None], None] = lambda sharding: None
@@ -178,11 +201,12 @@ def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShar
         for shard in shards:
             with scratch_in(shard.nodes) as scratch:
                 snapshots = scratch / "snapshots"
-                manifest = _make_snapshot(shard.state, snapshots, report)
+                manifest = _make_snapshot(shard.make_state or shard.source, snapshots, report)
                 sharding = _sharding_in(snapshots, manifest)
                 shard.check(sharding)
                 members = of_history(founders(shard.nodes, joinable=shard.joinable), sharding)
-                lay_out(shard.nodes, shard.name, members, snapshots, manifest, report)
+                origins = origins_after(shard.source.ancestry(), manifest)
+                lay_out(shard.nodes, shard.name, members, snapshots, manifest, report, origins)
             for path in shard.nodes.values():
                 undo.callback(remove_parts, path)
             written.append(WrittenShard(manifest, sharding))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import logging
-import signal
 import ssl
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -16,25 +15,26 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from ironkv import exit_status
-from ironkv.admin.archive import verification
+from ironkv.admin.archive import histories, verification
 from ironkv.admin.archive.bucket import Bucket
 from ironkv.admin.archive.catalog import Catalog, OutOfReach, Point, shown_time
-from ironkv.admin.archive.encryption import Keys
+from ironkv.admin.archive.histories import History
 from ironkv.admin.archive.maintenance import RetentionPolicy
 from ironkv.admin.archive.objects import Archive
-from ironkv.admin.archive.shards import ShardFinder, Uploaders, folder_of, log_of
-from ironkv.admin.archive.source import Source
-from ironkv.admin.archive.uploader import INTERVAL_S
+from ironkv.admin.archive.shards import ShardFinder, Uploaders, log_of
+from ironkv.admin.archive.source import OtherCluster, Source
+from ironkv.admin.archive.uploader import INTERVAL_S, on_termination
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.shards import status_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.arguments import add_command
-from ironkv.cli.failure import Refused
+from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.offline import restore_shards
 from ironkv.cli.offline.restore_steps import NEWEST, NewShard, sections_of_archive, write_shards
 from ironkv.cli.online import connection_options
 from ironkv.cli.output import counted, line, size
+from ironkv.config.archive_url import folder_of
 from ironkv.system import log_format
 
 log = logging.getLogger(__name__)
@@ -45,7 +45,8 @@ examples:
   ironkv archive list s3://backups/shop
   ironkv archive verify s3://backups/shop --identity key.txt
 
-`ironkv archive URL` is short for `ironkv archive run URL`, and `ironkv restore URL` makes data directories \
+Nodes with the setting archive.url run the uploader themselves. `ironkv archive URL` is short for \
+`ironkv archive run URL`, and `ironkv restore URL` makes data directories \
 from an archive. A URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH. \
 Credentials come from the usual environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL."""
 
@@ -67,8 +68,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     running = add_command(actions, "run", "Upload each committed write within a second or two", run)
     listing = add_command(actions, "list", "Show the points that can be restored", show)
     verifying = add_command(actions, "verify", "Check that an archive restores the cluster's data", verify)
-    forgetting = add_command(actions, "forget", "Tell the nodes that an archive is no longer written", forget)
-    for each in (running, listing, verifying, forgetting):
+    forgetting = add_command(actions, "forget", "Make the nodes forget an archive and its errors", forget)
+    deleting = add_command(actions, "delete", "Delete one history of an archive", delete)
+    for each in (running, listing, verifying, forgetting, deleting):
         each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
     running.epilog = RUN_EPILOG
     verifying.epilog = VERIFY_EPILOG
@@ -97,7 +99,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     backups.add_identities(verifying)
     arguments.add_quiet(verifying)
-    for each in (parser, listing, verifying, forgetting):
+    backups.add_history(verifying, "verify only this history (default: all)")
+    backups.add_history(deleting, "the history, as `ironkv archive list` names it", required=True)
+    deleting.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+    for each in (parser, listing, verifying, forgetting, deleting):
         arguments.add_json(each)
     for each in (running, forgetting):
         connection_options.add_options(each)
@@ -114,7 +119,7 @@ def run(options: argparse.Namespace) -> int:
     first = connection_options.access_from(options)
     keys = backups.recipients(options)
     seeds = [first, *(replace(first, host=host, port=port) for host, port in options.node)]
-    archive = Archive(Bucket(options.archive, create=True), recipients=keys)
+    bucket = Bucket(options.archive, create=True)
     options.askpass = False  # it has been asked
     policy = RetentionPolicy(options.snapshot_every, options.keep_days)
     context = first.context
@@ -127,16 +132,44 @@ def run(options: argparse.Namespace) -> int:
             log.warning("keeping the old certificates: %s", error)
         return context
 
-    uploader = Uploaders(archive, seeds, lambda nodes, shard: Source(nodes, renewed, shard), policy)
+    def uploaders_from(nodes: Sequence[Access]) -> Uploaders:
+        archive = Archive(bucket, recipients=keys)
+        return Uploaders(archive, nodes, lambda seeds, shard: Source(seeds, renewed, shard), policy)
+
+    uploaders = uploaders_from(seeds)
     log_format.begin("info", "json" if options.json else "text")
-    with closing(uploader):
-        if options.once:
-            uploader.run_once()
-            return 0
-        for number in (signal.SIGTERM, signal.SIGINT):
-            # In a thread, because the handler may interrupt code that holds the event's lock.
-            signal.signal(number, lambda *_: threading.Thread(target=uploader.stopping.set).start())
-        uploader.run(options.interval)
+    if options.once:
+        with closing(uploaders):
+            uploaders.run_once()
+        return 0
+    is_terminated = threading.Event()
+
+    def terminate() -> None:
+        is_terminated.set()
+        uploaders.stopping.set()
+
+    on_termination(terminate)
+    while not is_terminated.is_set():
+        try:
+            with closing(uploaders):
+                uploaders.run(options.interval)
+            break
+        except OtherCluster as change:
+            # A restored cluster has taken the addresses. The archive decides whether it may continue there.
+            log.warning("%s", change)
+            is_terminated.wait(options.interval)
+            uploaders = uploaders_from([change.node, *(each for each in seeds if each != change.node)])
+    return 0
+
+
+def delete(options: argparse.Namespace) -> int:
+    history = backups.named(backups.listed(options.archive), options.history)
+    objects = [*histories.deletions(history)]
+    confirm(options, f"Delete {counted(len(objects), 'object')} of {backups.summary(history)}?")
+    for bucket, name in objects:
+        bucket.delete(name)
+    text = f"{options.archive}: deleted the history {history.id}"
+    output.result(options, text, url=options.archive, history=history.id, objects=len(objects))
     return 0
 
 
@@ -147,7 +180,7 @@ def forget(options: argparse.Namespace) -> int:
             known += bool(client.call("IRONKV", "FORGET-ARCHIVE", url))
     if not known:
         raise Refused(f"this node does not know {options.archive}: `ironkv doctor` names the archives")
-    text = f"{options.archive}: the nodes no longer keep entries for it; its objects remain"
+    text = f"{options.archive}: the nodes forget it until an uploader reports again; its objects remain"
     output.result(options, text, url=options.archive)
     return 0
 
@@ -175,20 +208,39 @@ def _marks(access: Access, url: str) -> Iterator[tuple[Access, str]]:
             yield source.nodes[0], folder_of(url, name, cluster_id)
 
 
-def _each_shard(
-    options: argparse.Namespace, keys: Keys, work: Callable[[Archive, Catalog], dict[str, Any]]
+def _each_history(
+    options: argparse.Namespace, found: Sequence[History], work: Callable[[History], dict[str, Any]]
 ) -> dict[str, Any]:
+    """Do some work for each history. Return the facts of the newest, with the problems and facts of all."""
+    results = []
+    problems = []
+    for history in found:
+        origin = history.origin
+        if not options.json and (len(found) > 1 or origin is not None):
+            line(backups.summary(history))
+        facts = work(history)
+        if origin is not None:
+            point = {"index": origin.entry, "time": shown_time(origin.time_ms)}
+            facts["restored_from"] = {"cluster_id": origin.cluster_id, **point}
+            facts["started"] = shown_time(origin.continued_ms)
+        results.append(facts)
+        prefix = f"history {history.id}: " if len(found) > 1 else ""
+        problems += [prefix + problem for problem in facts["problems"]]
+    return {**results[-1], "problems": problems, "histories": results}
+
+
+def _each_shard(history: History, work: Callable[[Archive, Catalog], dict[str, Any]]) -> dict[str, Any]:
     """Do some work for the archive of each shard. Return the facts of the first, with those of the others."""
-    archive, catalog = backups.listed(options.archive, keys)
-    facts = work(archive, catalog)
-    for name, archive, its in backups.further_shards(options.archive, catalog, keys):
-        facts.setdefault("shards", []).append({"shard": name, **work(archive, its)})
+    facts = work(history.archive, history.catalog)
+    for name, archive, catalog in history.shards:
+        facts.setdefault("shards", []).append({"shard": name, **work(archive, catalog)})
         facts["problems"] += (f"{name}: {problem}" for problem in facts["shards"][-1]["problems"])
     return facts
 
 
 def show(options: argparse.Namespace) -> int:
-    facts = _each_shard(options, (), partial(_show, options))
+    found = backups.listed(options.archive)
+    facts = _each_history(options, found, lambda history: _each_shard(history, partial(_show, options)))
     if options.json:
         output.as_json(facts)
     return exit_status.FAILED if facts["problems"] else 0
@@ -210,7 +262,16 @@ def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> di
 
 
 def verify(options: argparse.Namespace) -> int:
-    keys = backups.identities(options)
+    found = backups.listed(options.archive, backups.identities(options))
+    if options.history:
+        found = [backups.named(found, options.history)]
+    facts = _each_history(options, found, partial(_verify_history, options))
+    if options.json:
+        output.as_json(facts)
+    return exit_status.FAULT if facts["problems"] else 0
+
+
+def _verify_history(options: argparse.Namespace, history: History) -> dict[str, Any]:
     is_sharded = False
 
     def work(archive: Archive, catalog: Catalog) -> dict[str, Any]:
@@ -219,19 +280,17 @@ def verify(options: argparse.Namespace) -> int:
         is_sharded |= is_shard
         return facts
 
-    facts = _each_shard(options, keys, work)
+    facts = _each_shard(history, work)
     if is_sharded and not facts["problems"]:
-        _verify_together(options, keys, facts)
-    if options.json:
-        output.as_json(facts)
-    return exit_status.FAULT if facts["problems"] else 0
+        _verify_together(options, history, facts)
+    return facts
 
 
-def _verify_together(options: argparse.Namespace, keys: Keys, facts: dict[str, Any]) -> None:
+def _verify_together(options: argparse.Namespace, history: History, facts: dict[str, Any]) -> None:
     """Check that the newest points of all shards fit together, and add the result to `facts`."""
     try:
         with output.progress(options.quiet) as report:
-            facts["newest"] = restore_shards.check_newest(options.archive, keys, report)
+            facts["newest"] = restore_shards.check_newest(history, report)
     except (Refused, OutOfReach) as error:
         facts["problems"].append(str(error))
         if not options.json:

@@ -21,6 +21,7 @@ from ironkv.server.client import Client
 from ironkv.server.client_line import line_of
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.feature import Feature, reports
+from ironkv.server.own_connection import OwnConnection
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, State
 from ironkv.state.commands.acl.permissions import Denial, Permissions, Reason, permissions_of
@@ -269,8 +270,8 @@ class Authorizer(Feature, Observer):
 
 
 def _is_unrestricted(client: Client, user: User | None) -> bool:
-    """Return whether a client may do everything. The console may, because it has its own token."""
-    return isinstance(client, ConsoleClient) or (user is not None and user.unrestricted)
+    """Return whether a client needs no guard. The console has a token, and an own connection a gate."""
+    return isinstance(client, ConsoleClient | OwnConnection) or (user is not None and user.unrestricted)
 
 
 def _may_listen(client: Client, user: User) -> bool:

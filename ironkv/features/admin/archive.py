@@ -1,29 +1,66 @@
-"""The commands of `ironkv archive`: it reads committed entries, and reports how far it has uploaded them."""
+"""The commands of an uploader: it reads committed entries, and reports how far it has uploaded them."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
-from ironkv.errors import CommandError
+from ironkv.config import archive_url
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.features.shards.unjoined import Unjoined
 from ironkv.replication.archive_marks import MARKS_MAX, ArchiveMarks
+from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.own_connection import OwnConnection
 from ironkv.server.server import Fields, Server
+from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import Args
+from ironkv.state.commands.table import Args, Command
 
 _NAME: Final = re.compile(rb"[!-+\--~]{1,1024}")
+REASON_MAX: Final = 500
+"""Maximum bytes of a reason that the nodes keep."""
+
+
+class UploaderGate(Gate):
+    """Gate of the uploader that the node has started. It may read the data, but change nothing."""
+
+    survives_reset = True
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return command if command.for_uploader else CommandError("NOPERM the uploader may not run this")
 
 
 class Archives(Feature):
     """IRONKV ENTRIES, IRONKV ARCHIVED and IRONKV FORGET-ARCHIVE, and their fields of INFO."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, lineage: Lineage, unjoined: Unjoined) -> None:
         super().__init__(server)
-        self.marks = ArchiveMarks(server.group)
+        self._lineage = lineage
+        self._unjoined = unjoined
+        url = self.settings.archive.url
+        self._url = archive_url.normalized(url) if url else ""
+        self.marks = ArchiveMarks(server.group, self.configured_name)
+
+    @property
+    def further_shard(self) -> str:
+        """Name of this node's shard; empty for the first one, and without shards."""
+        sharding = self.keyspace.sharding
+        return "" if sharding is None or sharding.is_first else sharding.name
+
+    def configured_name(self) -> str:
+        """Return the name of the archive that `archive.url` demands for this node's log; empty for none.
+
+        An empty cluster that waits to become a shard has none. It would claim the first shard's folder.
+        """
+        if not self._url or self._unjoined.refuses:
+            return ""
+        if shard := self.further_shard:
+            return archive_url.folder_of(self._url, shard, self._lineage.cluster_id)
+        return self._url
 
     @serves("IRONKV|ENTRIES")
     def entries(self, client: Client, args: Args) -> Reply:
@@ -38,7 +75,7 @@ class Archives(Feature):
         future = ReplyFuture()
 
         def confirmed(is_current: bool) -> None:
-            if not (cluster_id := self._cluster_id()):
+            if not (cluster_id := self._lineage.cluster_id):
                 future.resolve(CommandError("TRYAGAIN the cluster has no id yet"))
                 return
             entries = self.marks.packed_entries(first)
@@ -46,25 +83,35 @@ class Archives(Feature):
             sharding = self.keyspace.sharding
             shard = []
             if sharding is not None:
-                shard = [b"" if sharding.is_first else sharding.name.encode(), sharding.map.id]
-            future.resolve([b"%016x" % cluster_id, int(is_current), *bounds, entries, *shard])
+                shard = [self.further_shard.encode(), sharding.map.id]
+            future.resolve([cluster_id.encode(), int(is_current), *bounds, entries, *shard])
 
         group.confirm(confirmed)
         return future
 
-    def _cluster_id(self) -> int:
-        """Return a number that no other log has, not even that of a cluster restored from this one."""
-        if self.settings.cluster.enabled:
-            return self.group.machine.membership[1].cluster_id
-        return self.group.persistence.directory.incarnation
-
     @serves("IRONKV|ARCHIVED")
     def archived(self, client: Client, args: Args) -> Reply:
-        """Set the mark of an archive on all reachable nodes: IRONKV ARCHIVED name uploaded needed."""
+        """Set the mark of an archive on all reachable nodes, or return it.
+
+        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason]
+
+        With the name alone, the reply is [newest uploaded entry or 0, the cluster's ancestry as JSON].
+        """
         name = _name(args[2])
-        if not self.marks.has_room_for(name):
+        marks = self.marks
+        if len(args) == 3:
+            return [marks.marks[name].uploaded if name in marks.marks else 0, self._lineage.packed()]
+        if len(args) != 5:
+            raise SyntaxFault
+        what = args[3].upper()
+        if what == b"FAILED" and isinstance(client, OwnConnection):
+            marks.note_own_failure(_reason(args[4]))
+        elif not marks.has_room_for(name):
             raise CommandError(f"ERR the cluster has {MARKS_MAX} archives: see `ironkv archive forget`")
-        self.marks.report(name, _index(args[3]), _index(args[4]))
+        elif what in (b"FAILED", b"LOST"):
+            marks.report_trouble(name, _reason(args[4]), is_loss=what == b"LOST")
+        else:
+            marks.report(name, _index(args[3]), _index(args[4]))
         return OK
 
     @serves("IRONKV|FORGET-ARCHIVE")
@@ -79,13 +126,23 @@ class Archives(Feature):
     def _persistence(self) -> Fields:
         for number, each in enumerate(self.marks.status()):
             progress = f"uploaded_index={each.uploaded},lag_seconds={each.lag_s:.1f}"
-            yield f"ironkv_archive{number}", f"name={each.name},{progress},last_gap_time={each.gap_s}"
+            times = f"last_gap_time={each.gap_s},last_loss_time={each.loss_s}"
+            configured = f"configured={int(each.is_configured)}"
+            yield f"ironkv_archive{number}", f"name={each.name},{progress},{times},{configured}"
+            if each.problem:
+                yield f"ironkv_archive{number}_problem", each.problem
 
 
 def _name(text: bytes) -> str:
     if not _NAME.fullmatch(text):
         raise CommandError("ERR the name of an archive must be printable ASCII without spaces or commas")
     return text.decode()
+
+
+def _reason(text: bytes) -> str:
+    """Return a text as one line of printable characters, which cannot forge a field of INFO."""
+    shown = text[:REASON_MAX].decode("utf-8", "replace")
+    return "".join(each if each.isprintable() else " " for each in shown).strip() or "unknown reason"
 
 
 def _index(text: bytes) -> int:

@@ -6,22 +6,33 @@ trimmed.
 
 from __future__ import annotations
 
+import contextlib
+import os
+
 from ironkv.errors import OUT_OF_MEMORY, CommandError, SyntaxFault
 from ironkv.replication.comparison import ReplicaComparison
+from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args
 
 
 class Snapshots(Feature):
     """Commands that take and read snapshots, and INFO's section `persistence`."""
 
-    def __init__(self, server: Server, comparison: ReplicaComparison) -> None:
+    def __init__(self, server: Server, comparison: ReplicaComparison, lineage: Lineage) -> None:
         super().__init__(server)
         self._comparison = comparison
+        self._lineage = lineage
+        self._backup_file = self.group.persistence.directory.path / "last-backup"
+        self._last_backup_s = 0
+        """Unix time at which a client last read a backup of this node to its end; 0 if none did."""
+        with contextlib.suppress(OSError):
+            self._last_backup_s = int(self._backup_file.stat().st_mtime)
 
     @serves("SAVE")
     def save(self, client: Client, args: Args) -> Reply:
@@ -67,8 +78,22 @@ class Snapshots(Feature):
 
     @serves("IRONKV|BACKUP")
     def backup(self, client: Client, args: Args) -> Reply:
-        """Take a snapshot of all applied entries. Once it is on disk, return [manifest, cluster, version]."""
-        return self.group.persistence.backup()
+        """Take a snapshot of all applied entries: IRONKV BACKUP [WITHANCESTRY].
+
+        Once it is on disk, the reply is [manifest, cluster, version]. The option adds the cluster's ancestry
+        as JSON, which the tools of version 0.3 would reject.
+        """
+        if len(args) == 2:
+            return self.group.persistence.backup()
+        if len(args) > 3 or args[2].upper() != b"WITHANCESTRY":
+            raise SyntaxFault
+        future = ReplyFuture()
+
+        def taken(reply: Reply) -> None:
+            future.resolve([*reply, self._lineage.packed()] if isinstance(reply, list) else reply)
+
+        self.group.persistence.backup().then(taken)
+        return future
 
     @serves("IRONKV|RECORDS")
     def records(self, client: Client, args: Args) -> Reply:
@@ -76,7 +101,25 @@ class Snapshots(Feature):
 
         The records follow the key `after`. The reply is empty at the end.
         """
-        return self.group.persistence.backup_records(integer(args[2]), args[3])
+        future = ReplyFuture()
+
+        def read(reply: Reply) -> None:
+            future.resolve(reply)
+            if reply == []:
+                self._note_backup()
+
+        self.group.persistence.backup_records(integer(args[2]), args[3]).then(read)
+        return future
+
+    def _note_backup(self) -> None:
+        """Remember a backup, also across a restart. Only a line of advice depends on it."""
+        now_s = self._last_backup_s = int(self.group.scheduler.wall_ms() / 1000)
+
+        def write() -> None:
+            self._backup_file.touch()
+            os.utime(self._backup_file, (now_s, now_s))
+
+        self.group.persistence.in_thread(write, lambda error: None)
 
     @reports("persistence")
     def _persistence(self) -> Fields:
@@ -114,6 +157,7 @@ class Snapshots(Feature):
         yield "ironkv_snapshot_last_took_ms", snapshot.last_took_ms
         yield "ironkv_snapshot_last_bytes_written", snapshot.last_bytes_written
         yield "ironkv_snapshot_longest_slice_ms", snapshot.longest_slice_ms
+        yield "ironkv_last_backup_time", self._last_backup_s
         yield "ironkv_replica_difference", self._comparison.remark or "no"
         yield "ironkv_failed_effects", self.group.machine.failed_effects
         yield "ironkv_replicas_equal_index", self._comparison.equal_index

@@ -23,6 +23,7 @@ from ironkv.errors import CommandError
 from ironkv.resp.parser import wire_size
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
+from ironkv.server.own_connection import OwnConnection
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import State
 from ironkv.state.commands.table import Args, RejectedName, meant_by
@@ -133,6 +134,8 @@ class RateLimits(Feature):
         if len(requests) <= advance.commands and size <= advance.bytes and client.authenticated:
             advance.commands -= len(requests)
             advance.bytes -= size
+            return requests
+        if isinstance(client, OwnConnection):  # a limit for applications must not stop the archive
             return requests
         rates = self.rates
         now_s = time.monotonic()

@@ -366,8 +366,12 @@ def _archives(stats: Stats) -> Iterator[Metric]:
         ),
         ("uploaded_index", "uploaded", "Index of the newest entry that the archive can restore."),
         ("gap_timestamp_seconds", "gap_s", "Unix time at which the archive began again after a gap, or 0."),
+        ("loss_timestamp_seconds", "loss_s", "Unix time at which objects were found to be deleted, or 0."),
+        ("failing", "problem", "1 if the uploader fails, is refused, or has not reported for a minute."),
     ):
         values = {each["name"]: each[field] for each in stats["archives"]}
+        if field == "problem":
+            values = {archive: int(bool(problem)) for archive, problem in values.items()}
         if values:
             yield _labelled(GaugeMetricFamily, f"archive_{name}", what, "archive", values)
 

@@ -34,6 +34,8 @@ class Traits:
     """Whether it may have to wait until the state is known to be current, although it is no READ."""
     reports_roles: bool = False
     """Whether a loading node serves this administrative command, because INFO reports the same."""
+    for_uploader: bool = False
+    """Whether the uploader that a node has started may send it (`features.admin.archive`)."""
 
     # -- users
     for_every_user: bool = False

@@ -57,6 +57,8 @@ FAIR_SESSIONS: Final = 4
 """Level from which the user that holds most sessions or kept replies loses first (`tables.sessions`)."""
 JSON: Final = 4
 """Level from which a key may hold a JSON document (`state.types.json`)."""
+ARCHIVE_HISTORIES: Final = 4
+"""Level of nodes that tell each other of their origins, and of failures and losses of archives."""
 SLOW_CLOCK: Final = 4
 """Level from which a cluster clock may run slowly. An older node would undo that when it is elected."""
 LEVEL = 4

@@ -5,14 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from ironkv.admin.archive.objects import unpack_entries
 from ironkv.admin.diagnosis import archive_checks
 from ironkv.admin.diagnosis.findings import Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.config.settings import Settings
 from ironkv.node.http import metrics
 from ironkv.node.http.node_stats import collect_stats
+from ironkv.replication import archive_marks
+from ironkv.storage.origins import Ancestry, Origin, write_origins
+from ironkv.storage.snapshots.store import Manifest
 from tests.node.virtual import Cluster, Maker, VirtualNode, clusters
 
 NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
@@ -53,10 +58,13 @@ def write_and_trim(cluster: Cluster) -> None:
     cluster.advance(1000)
 
 
-def findings(node: VirtualNode) -> list[tuple[Level, str]]:
+def status_of(node: VirtualNode) -> NodeStatus:
     info = {name: str(value) for name, value in node.features.info.fields("persistence")}
-    status = NodeStatus(node.id, "h", 1, info, received_us=int(node.wall_ms() * 1000))
-    return [(each.level, each.text) for each in archive_checks.judge([status])]
+    return NodeStatus(node.id, "h", 1, info, received_us=int(node.wall_ms() * 1000))
+
+
+def findings(node: VirtualNode) -> list[tuple[Level, str]]:
+    return [(each.level, each.text) for each in archive_checks.judge([status_of(node)])]
 
 
 def test_lag_is_zero_when_idle_and_grows_on_every_node_without_the_uploader(cluster: Cluster) -> None:
@@ -153,3 +161,85 @@ def test_bad_reports_and_a_damaged_file_do_no_harm(make: Maker) -> None:
     (cluster.path / "node1" / "archives").write_text("{")
     cluster.boot().elect()
     assert lags(cluster) == [[]]
+
+
+def problems(cluster: Cluster) -> list[list[str]]:
+    return [
+        [each.problem for each in node.features.archives.marks.status()] for node in cluster.nodes.values()
+    ]
+
+
+def test_configured_archive_that_nobody_writes_is_an_error_on_an_idle_cluster(
+    make: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(archive_marks, "SILENT_S", 2.0)
+    cluster = make()
+    settings_of = cluster._settings
+
+    def with_url(name: str) -> Settings:
+        settings = settings_of(name)
+        settings.archive.url = "s3://b/p/"
+        return settings
+
+    monkeypatch.setattr(cluster, "_settings", with_url)
+    leader = cluster.boot().elect()
+    assert findings(leader) == [(Level.FINE, "s3://b/p waits for its first snapshot")]
+    for _ in range(2):  # before the first report, and after the last
+        cluster.advance(4000)
+        for node in cluster.nodes.values():
+            ((level, text),) = findings(node)
+            assert (level, "no uploader has reported" in text) == (Level.TROUBLE, True)
+            assert b'ironkv_archive_failing{archive="s3://b/p"} 1' in metrics.render(collect_stats(node))[0]
+        report(leader)
+        assert problems(cluster) == [[""]] * 3
+
+
+def test_failure_lasts_until_the_next_report_and_a_loss_beyond_it(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    request = [b"IRONKV", b"ARCHIVED", b"s3://b/p", b"FAILED", b"denied\r\nloading:1"]
+    assert leader.client().call(*request) == b"OK"
+    write_and_trim(cluster)
+    assert problems(cluster) == [["denied  loading:1"]] * 3
+    assert leader.journal.first_index > 2, "an archive that has never begun keeps no entries"
+    uploaded = report(leader)
+    assert problems(cluster) == [[""]] * 3
+    assert leader.client().ask("IRONKV ARCHIVED s3://b/p")[0][0] == uploaded
+    leader.client().ask("IRONKV ARCHIVED s3://b/p LOST all")
+    report(leader)
+    for node in cluster.nodes.values():
+        assert [level for level, _ in findings(node)] == [Level.FINE, Level.TROUBLE]
+
+
+def test_origins_reach_the_other_nodes_and_end_with_the_journal(cluster: Cluster) -> None:
+    def origins() -> list[int]:
+        replies = (node.client().ask("IRONKV ARCHIVED a")[0][1] for node in cluster.nodes.values())
+        return [len(msgspec.json.decode(each, type=Ancestry).origins) for each in replies]
+
+    directory = cluster.nodes["node1"].persistence.directory
+    for incarnation, wanted in ((directory.incarnation + 1, 0), (directory.incarnation, 1)):
+        cluster.crash("node1")
+        write_origins(directory.path, incarnation, (Origin("0" * 16, 5, 1),))
+        cluster.boot("node1").elect()
+        cluster.advance(3000)
+        assert origins() == [wanted] * 3
+
+
+def test_cluster_gets_advice_until_it_has_a_backup(make: Maker) -> None:
+    def advised() -> list[Level]:
+        return [each.level for each in archive_checks.advise([*map(status_of, cluster.nodes.values())])]
+
+    cluster = make(1).boot()
+    client = cluster.elect().client()
+    client.ask("SET a 1")
+    assert advised() == [Level.ADVICE]
+    client.send("IRONKV BACKUP")
+    cluster.advance(500)
+    index = b"%d" % Manifest.unpacked(client.take()[0][0]).index
+    after = b""
+    assert advised() == [Level.ADVICE], "nobody has read the backup yet"
+    while records := client.call(b"IRONKV", b"RECORDS", index, after):
+        after = records[-2]
+    cluster.advance(100)
+    cluster.crash("node1")
+    cluster.boot().elect()
+    assert advised() == []

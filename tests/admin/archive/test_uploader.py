@@ -26,6 +26,8 @@ from ironkv.admin.archive.maintenance import DAY_MS, HOUR_MS, RetentionPolicy
 from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.uploader import Uploader
 from ironkv.admin.client.connection import Client, info
+from ironkv.config import sources
+from ironkv.config.settings import ConfigError
 from ironkv.testing import Cluster, Node, Server, wait_for
 from ironkv.testing.ports import free_ports
 from tests.admin.archive.helpers import (
@@ -137,7 +139,8 @@ def test_cluster_is_restored_from_s3_after_failures_of_leader_uploader_and_bucke
         assert ironkv("archive", "list", url, "--json").json["gaps"] == []
         assert ironkv("archive", "list", "s3://backups/other").status == 66
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-        assert ironkv("archive", "list", url).status == 77
+        denied = ironkv("archive", "list", url)
+        assert (denied.status, "AccessDenied: " in denied.err, "<" in denied.err) == (77, True, False)
 
 
 def test_any_point_is_restored_by_index_or_time(
@@ -312,7 +315,7 @@ def test_lack_of_temporary_space_is_named_and_stops_no_entry(
     assert_restores_the_node(url, node)
 
 
-def test_empty_restored_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_path: Path) -> None:
+def test_empty_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_path: Path) -> None:
     """rqlite#1561."""
     with Server() as node:
 
@@ -347,10 +350,6 @@ def test_empty_restored_or_set_back_cluster_cannot_write_to_the_archive(url: str
         assert_refused("set back")
         node.kill()
         shutil.rmtree(node.data_dir)
-        into = f"node1={node.data_dir}"
-        assert (
-            ironkv("restore", url, "--cluster", "ironkv-throwaway", "--same-name", "--into", into).status == 0
-        )
         node.start()
         assert_refused("is the archive of cluster")
         (tmp_path / "archive" / "archive.json").unlink()
@@ -496,6 +495,13 @@ def test_uploader_works_with_tls_and_the_permissions_of_the_guide(
 def test_wrong_url_is_refused(wrong: str) -> None:
     refused = ironkv("archive", wrong)
     assert (refused.status, "secret" in refused.err) == (64, False)
+
+
+def test_wrong_settings_are_refused_without_their_secrets() -> None:
+    wrong = {"IRONKV_ARCHIVE_URL": "s3://me:hidden@b/p", "IRONKV_ARCHIVE_RECIPIENTS": "AGE-SECRET-KEY-hidden"}
+    with pytest.raises(ConfigError, match=r"archive.url .*\narchive.recipients ") as refused:
+        sources.load([], wrong)
+    assert "hidden" not in str(refused.value)
 
 
 def test_chain_takes_the_fewest_of_overlapping_segments() -> None:

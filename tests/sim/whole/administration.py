@@ -64,6 +64,8 @@ SCENES: Final = (
     "| | A: IRONKV RECORDS <snapshot> zzz |",
     f"A: {_ARCHIVED} 1 1; INFO persistence | | C: {_ARCHIVED} 1 99999; INFO persistence | "
     "C: IRONKV FORGET-ARCHIVE s3://other; IRONKV ARCHIVED 'a b' 1 1; IRONKV ENTRIES -1",
+    f"A: {_ARCHIVED}; {_ARCHIVED} FAILED 'a b'; INFO persistence | | B: {_ARCHIVED} LOST x; {_ARCHIVED} 1 | "
+    "C: IRONKV BACKUP WITHANCESTRY; IRONKV BACKUP x; IRONKV FORGET-ARCHIVE s3://other",
     # the leadership and the members
     "A: FAILOVER ABORT; FAILOVER x; FAILOVER TIMEOUT 0; FAILOVER TO 10.0.0.1 7000 FORCE; "
     "FAILOVER TO 10.0.0.1 1; SHUTDOWN ABORT; SHUTDOWN ABORT NOW; SHUTDOWN x",

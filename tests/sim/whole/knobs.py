@@ -180,6 +180,7 @@ CONSTANTS: Final[Table] = {
     "features.migration.importer.RETRY_S": (0.0,),
     # archives
     "replication.archive_marks.MARKS_MAX": (1,),
+    "replication.archive_marks.SILENT_S": (1.0,),
     "replication.archive_marks.READ_BYTES": (1, 300),
     "replication.archive_marks.READ_ENTRIES": (1, 3),
 }

@@ -70,6 +70,8 @@ seccompProfile: {type: RuntimeDefault}
   "audit" (dict "file" "audit.log")
   "log" (dict "format" "json")
   "tls" $tls -}}
+{{- /* The Deployment uploads, so the nodes need no credentials. They report an error if it does not. */ -}}
+{{- with (.Values.archive).url }}{{ $_ := set $sections "archive" (dict "url" . "uploader" "external") }}{{ end -}}
 {{- $sections = mustMergeOverwrite $sections (deepCopy .Values.settings) -}}
 {{- with include "ironkv.shardSuffix" . }}{{ $_ := set $sections.cluster "name" (print $sections.cluster.name .) }}{{ end -}}
 {{- toJson $sections -}}

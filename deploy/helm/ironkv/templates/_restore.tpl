@@ -4,12 +4,6 @@
 {{- if not $isRemote }}{{ .Values.restore.claim | default (printf "%s-backup" (include "ironkv.fullname" .)) }}{{ end -}}
 {{- end -}}
 
-{{- define "ironkv.mustHaveNewArchive" -}}
-{{- if eq (trimSuffix "/" .Values.restore.from) (trimSuffix "/" .Values.archive.url) -}}
-{{- fail "archive.url is the archive of the old cluster, to which a restored one cannot write: give it a new prefix" -}}
-{{- end -}}
-{{- end -}}
-
 {{/* Volumes with the backup and with its key. */}}
 {{- define "ironkv.restoreVolumes" -}}
 {{- with include "ironkv.restoreClaim" . -}}
@@ -29,7 +23,6 @@
 {{- if ne (int .Values.replicas) 1 -}}
 {{- fail "restore.from fills a single node: set founders=1 and replicas=1. Once it serves, raise replicas and set restore.from=\"\"" -}}
 {{- end -}}
-{{- include "ironkv.mustHaveNewArchive" . -}}
 name: restore
 {{ include "ironkv.archiveContainer" . }}
 workingDir: /backup
@@ -47,6 +40,9 @@ command:
   - --joinable
   {{- with $restore.at }}
   - --at={{ if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end }}
+  {{- end }}
+  {{- with $restore.history }}
+  - {{ printf "--history=%s" . | quote }}
   {{- end }}
   {{- if $restore.identitySecret }}
   - --identity=/etc/ironkv/age/identity

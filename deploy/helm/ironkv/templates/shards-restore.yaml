@@ -9,7 +9,6 @@ pods meanwhile. The upgrade that clears restore.from starts them.
 {{- if ne (int .Values.founders) 1 }}
 {{- fail "restore.from fills a single node of each shard: set founders=1" }}
 {{- end }}
-{{- include "ironkv.mustHaveNewArchive" . }}
 {{- $names := prepend (include "ironkv.furtherShards" . | fromJsonArray) (include "ironkv.fullname" .) }}
 {{- $cluster := (include "ironkv.sections" . | fromJson).cluster.name }}
 {{- range $names }}
@@ -63,6 +62,9 @@ spec:
             {{- end }}
             {{- with $restore.at }}
             - --at={{ if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end }}
+            {{- end }}
+            {{- with $restore.history }}
+            - {{ printf "--history=%s" . | quote }}
             {{- end }}
             {{- if $restore.identitySecret }}
             - --identity=/etc/ironkv/age/identity

@@ -1,0 +1,39 @@
+"""The URL of an archive, in the one form in which nodes and uploaders name it to each other."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import quote, unquote, urlsplit
+
+SCHEMES: Final = ("s3", "gs", "az", "file")
+SHARDS: Final = "shards/"
+"""Folder with the archives of further shards (`admin.archive.shards`)."""
+
+
+def is_url(text: str) -> bool:
+    return re.match("[a-z0-9]+://", text) is not None
+
+
+def normalized(url: str) -> str:
+    """Return the URL as the nodes know it. Raises ValueError, without the URL: it may hold a password."""
+    forms = "must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH"
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        raise ValueError(forms) from None
+    is_local = parts.scheme == "file"
+    if parts.scheme not in SCHEMES or not is_url(url):
+        raise ValueError(forms)
+    if is_local and (parts.netloc or not parts.path.strip("/")):
+        raise ValueError("must name an absolute path, as in file:///backups/shop")
+    if "@" in parts.netloc or parts.query or parts.fragment:
+        raise ValueError("must not contain credentials or options: these come from environment variables")
+    if not is_local and not re.fullmatch(r"[\w.-]+", parts.netloc, re.ASCII):
+        raise ValueError(forms)
+    return f"{parts.scheme}://{parts.netloc}{quote(unquote(parts.path).rstrip('/'))}"
+
+
+def folder_of(url: str, shard: str, cluster_id: str) -> str:
+    """Return the URL of a further shard's archive."""
+    return f"{url}/{SHARDS}{shard}/{cluster_id}"
