@@ -20,6 +20,7 @@ from bench import (
     durable,
     failover,
     join_under_load,
+    json_documents,
     large_state,
     overload,
     restart,
@@ -35,7 +36,7 @@ from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
     "workloads", "durable", "memory", "commands", "throughput", "cost", "scripts", "state", "failover",
-    "replay", "connections", "collections", "search", "limits", "busy",
+    "replay", "connections", "collections", "json", "search", "limits", "busy",
 )  # fmt: skip
 
 
@@ -108,6 +109,8 @@ def _measure(section: str, report: Report, parent: Path, only: str, log: Callabl
         case "collections":
             size = 100_000 if quick else 1_000_000
             report.collections = collections.measure(parent, size, report.rounds, quick, log)
+        case "json":
+            report.json = json_documents.measure(parent, quick, log)
         case "search":
             report.search = search.measure(parent, 10_000 if quick else 100_000, is_wanted, log)
         case "limits":

@@ -83,6 +83,7 @@ class Report:
     replay: Replay | None = None
     connections: list[Crowd] = field(default_factory=list)
     collections: Collections | None = None
+    json: list[tuple[Target, float]] = field(default_factory=list)
     search: SearchFigures | None = None
     limits: Limits | None = None
     busy: dict[str, busy.Outcome] = field(default_factory=dict)
@@ -115,6 +116,7 @@ class Report:
             found.append((CONNECTED, max((c.asked for c in self.connections if c.is_clean), default=0)))
         if self.collections is not None:
             found += self.collections.stats()
+        found += self.json
         if self.search is not None:
             found += self.search.figures
         if self.limits is not None:

@@ -128,6 +128,9 @@ class ByProtocol:
         self.resp2 = resp2
         self.resp3 = resp3
 
+    def __repr__(self) -> str:
+        return f"ByProtocol({self.resp2!r}, {self.resp3!r})"
+
     def value_for(self, proto: int) -> Reply:
         return self.resp2 if proto == 2 else self.resp3
 

@@ -411,6 +411,12 @@ class Admission:
     def _in_flight(self) -> list[Growths]:
         """Return what each batch may add. Each item is examined once, and only if an estimate asks."""
         found = []
+        driver = self._group.driver
+        if driver.applied_term < driver.core.term:
+            # A new leader has not applied the last entries of the previous one, and they may hold anything.
+            inherited = Growths()
+            inherited.is_unknown = True
+            found.append(inherited)
         for batch in self._proposals.unresolved():
             if batch.items:
                 growths = batch.growths = batch.growths or Growths()

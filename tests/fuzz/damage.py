@@ -76,6 +76,15 @@ def good() -> dict[str, list[bytes]]:
             b"@place:[0 0 200 km]=>[KNN 2 @v $origin EPSILON 9 AS d]\nRETURN\n4\nd\n$..n\nAS\nn\nDIALECT\n3",
             b"@v:[VECTOR_RANGE 4 $origin]=>{$yield_distance_as: d} $word\nSCORER\nTFIDF\nFILTER\nn\n(0\n9",
         ],
+        "json_paths": [
+            b"$..a[0,-1]['a','b']",
+            b'.a[1:5:2].*["c\\" d"]',
+            b"$..[?(@.a[*] >= 1.5 && (@ != null || @.b == $.b.a.b))]",
+            b"$.a[?(@ =~ $.a[5].b || @ =~ 'a{1,2}(b|c)+$')]",
+            b"$..[?(@ == $.a || @..b < 'b')]..*",
+        ],
+        "json_texts": [b'{"a": [1e3, -0.5, 12345678901234567890123], "\\u00e9\\"[": [[true, null]]}'],
+        "json_cbor": [bytes.fromhex("a3616183f93e00f6390100616262c3bc6163d855489a99993e0000803f")],
         "payloads": [payload.dump(b"value")[:-10], b"\x01\x02\x01a\x01b", b"\x12\x01\x02\x0f" + bytes(8)],
     }
 

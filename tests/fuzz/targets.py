@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Final
+from unittest import mock
 from zlib import crc32
 
 from ironkv.config import settings as config
@@ -28,6 +29,11 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.types.json import cbor, nodes
+from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.path_parser import compile_path
+from ironkv.state.types.json.text import canonical, check_syntax, encode
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
 from tests.state.search import model
@@ -186,6 +192,39 @@ def search_queries(data: bytes) -> None:
         _searched_index().search(query, "PARAMS 4 word cat origin", model.ORIGIN, *options)
 
 
+JSON_TEXT: Final = b'{"a":[1,2.5,"ab",true,null,{"a":[[]],"b":"^a"}],"b":{"a":{"b":1}},"c d":""}'
+
+
+def json_paths(data: bytes) -> None:
+    """Compile a JSON path. It has the same matches in each form of a document."""
+    with contextlib.suppress(CommandError):
+        path = compile_path(data)
+        expected = [encode(value) for value in path.values(JsonDocument(JSON_TEXT).decoded())]
+        for split_bytes in (4, 30, nodes.SPLIT_BYTES):
+            with mock.patch.object(nodes, "SPLIT_BYTES", split_bytes):
+                matches = path.find(JsonDocument(JSON_TEXT), Effort.limited(0))
+                assert [nodes.text_of(node) for _, node in matches] == expected
+
+
+def json_texts(data: bytes) -> None:
+    """Make a client's JSON text canonical. The check before the log accepts all that the handler does."""
+    try:
+        text = canonical(data)
+    except CommandError:
+        with contextlib.suppress(CommandError):
+            check_syntax(data)
+        return
+    check_syntax(data)
+    assert canonical(text) == text
+
+
+def json_cbor(data: bytes) -> None:
+    """Read a JSON document as Redis 8.8 stores it."""
+    with contextlib.suppress(Corrupt):
+        text = encode(cbor.read_document(data))
+        assert canonical(text) == text
+
+
 TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
     "requests": requests,
     "frames": frames,
@@ -195,4 +234,7 @@ TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
     "settings": settings,
     "payloads": payloads,
     "search_queries": search_queries,
+    "json_paths": json_paths,
+    "json_texts": json_texts,
+    "json_cbor": json_cbor,
 }

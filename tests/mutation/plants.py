@@ -39,6 +39,7 @@ LINEAGES: Final = ("tests/admin/archive/test_restored_clusters.py",)
 UPLOADS: Final = ("tests/admin/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
+JSON: Final = ("tests/state/commands/json",)
 ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
@@ -1621,6 +1622,49 @@ PLANTS: Final = (
         "earlier = self._in_flight()",
         "earlier = []",
         COSTS,
+    ),
+    Plant(
+        "a new leader estimates without the entries that it has not applied",
+        "server/admission.py",
+        "if driver.applied_term < driver.core.term:",
+        "if False:",
+        JSON,
+    ),
+    # -- JSON
+    Plant(
+        "J1: JSON text is decoded before its depth is known",
+        "state/types/json/text.py",
+        "    check_depth(text)\n    try:\n        value =",
+        "    try:\n        value =",
+        JSON,
+    ),
+    Plant(
+        "J4: a JSON path is estimated on a document that writes in flight will change",
+        "state/commands/costs/json_estimates.py",
+        "if path.selectors and growth is not UNCHANGED:",
+        "if False:",
+        JSON,
+    ),
+    Plant(
+        "J4: a JSON value for many matches is charged once",
+        "state/commands/costs/json_estimates.py",
+        "memory = added * trial.count",
+        "memory = added",
+        JSON,
+    ),
+    Plant(
+        "a change of a split JSON document changes a block of the old one",
+        "state/types/json/nodes.py",
+        "return contents.copy()",
+        "return contents",
+        JSON,
+    ),
+    Plant(
+        "ACL rules may name JSON commands below their feature level",
+        "state/commands/acl/rules.py",
+        "        _check_level(word.lower(), level)\n",
+        "",
+        JSON,
     ),
     # -- between the nodes
     Plant(

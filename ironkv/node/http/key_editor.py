@@ -31,7 +31,7 @@ return reply
 """
 """Script for an edit with a condition. Each command is its number of words, and the words without the key."""
 
-Kind = Literal["string", "list", "hash", "set", "zset", "stream"]
+Kind = Literal["string", "list", "hash", "set", "zset", "stream", "ReJSON-RL"]
 Milliseconds = Annotated[int, Meta(ge=1)]
 Words = list[bytes]
 
@@ -39,8 +39,8 @@ Words = list[bytes]
 class Element(Struct):
     """Element of a value, in the same form for all types.
 
-    `name` is a list index, a hash field, a member, or a stream id. `value` is the string, the list element,
-    the field's value, or the score. `fields` are the fields and values of a stream entry.
+    `name` is a list index, a hash field, a member, or a stream id. `value` is the string, the JSON text, the
+    list element, the field's value, or the score. `fields` are the fields and values of a stream entry.
     """
 
     name: bytes = b""
@@ -61,7 +61,7 @@ class Add(Struct, tag="add", tag_field="do"):
 
 
 class Replace(Struct, tag="replace", tag_field="do"):
-    type: Literal["string", "list", "hash", "set", "zset"]
+    type: Literal["string", "list", "hash", "set", "zset", "ReJSON-RL"]
     old: Element
     new: Element
 
@@ -155,6 +155,7 @@ def _adding(kind: Kind, new: Element, *, at_head: bool = False) -> Words:
         "set": [b"SADD", new.name],
         "zset": [b"ZADD", b"NX", new.value, new.name],
         "stream": [b"XADD", new.name or b"*", *new.fields],
+        "ReJSON-RL": [b"JSON.SET", b"$", new.value],
     }[kind]
 
 
@@ -164,6 +165,8 @@ def _replacing(key: bytes, change: Replace) -> Words:
     match change.type:
         case "string":
             return [b"SET", key, new.value, b"IFEQ", old.value, b"KEEPTTL"]
+        case "ReJSON-RL":
+            return _guarded(key, [b"JSON.GET"], old.value, [b"JSON.SET", b"$", new.value])
         case "list":
             return _guarded(key, [b"LINDEX", old.name], old.value, [b"LSET", old.name, new.value])
         case "hash":

@@ -173,6 +173,27 @@ def test_editor_keeps_all_other_bytes(page: Page, node: Node, client: Client) ->
         assert (client.call("GET", key), client.call("PEXPIRETIME", key)) == (value + b"!", deadline)
 
 
+def test_json_document_is_created_shown_and_edited(page: Page, node: Node, client: Client) -> None:
+    client.call("SELECT", 8)
+    page.log_in(url(node, "/keys#db=8"), TOKEN)
+    page.click("#create")
+    for name, text in (("key", "doc"), ("type", "ReJSON-RL"), ("value", '{"n": 9007199254740993, "é": [1]}')):
+        page.enter(f"dialog [name={name}]", text)
+    confirm(page)
+    page.find("#value .badge", "json")
+    page.find("#value .json-literal", "9007199254740993")
+    client.call("EXPIRE", "doc", 3_600)
+
+    page.click("#edit")
+    page.find("dialog textarea", then="it.value = it.value.replace('    1', '2,')")
+    page.click("dialog [value=yes]")
+    page.find("dialog .error", "line 5")
+    page.find("dialog textarea", then="it.value = it.value.replace('2,', '2')")
+    confirm(page)
+    assert client.call("JSON.GET", "doc") == '{"n":9007199254740993,"é":[2]}'.encode()
+    assert client.call("TTL", "doc") != -1
+
+
 def test_key_is_created_edited_expired_and_deleted(page: Page, node: Node, client: Client) -> None:
     client.call("SELECT", 9)
     page.log_in(url(node, "/keys#db=9"), TOKEN)

@@ -6,6 +6,7 @@ The others only change the moving slots, which `checks` compares at each hand-ov
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from functools import cache
 from itertools import count
@@ -90,6 +91,10 @@ FORMS: Final[dict[str, tuple[Form, ...]]] = {
         Form("list", "XRANGE K - +", lambda replies: [fields[1] for _, fields in replies[0]]),
         Form("push", "XADD K * f V; XLEN K"),
     ),
+    "document": (
+        Form("list", "JSON.GET K", lambda replies: [b"%d" % each for each in json.loads(replies[0] or "[]")]),
+        Form("push", "JSON.SET K $ [] NX; JSON.ARRAPPEND K . V"),
+    ),
     "lasting": (Form("get", "GET K; PEXPIRETIME K", _with_deadline), Form("set", "SET K V PXAT V")),
     "lasting-field": (
         Form("get", "HGET K f; HPEXPIRETIME K FIELDS 1 f", _with_deadline),
@@ -107,14 +112,15 @@ NOISE: Final = (
     "BLMOVE Km Kl LEFT RIGHT 0.02", "SADD Ks V 1 2 3", "SPOP Ks 2", "SORT Ks STORE Kn", "ZADD Kz 1.5 V 2 a",
     "ZUNIONSTORE Ky 2 Kz Ks", "PFADD Kp V", "SETBIT Kq 70 1", "GEOADD Ko 1 2 V", "XADD Kx * f V",
     "XGROUP CREATE Kx g 0 MKSTREAM", "XREADGROUP GROUP g c STREAMS Kx >", "XREAD BLOCK 30 STREAMS Kx $",
-    "EVAL redis.call('set',ARGV[1],'x','px',20) 0 Ku",
+    "EVAL redis.call('set',ARGV[1],'x','px',20) 0 Ku", "JSON.SET Kj $ V", 'JSON.MERGE Kj $ {"a":[1,2]}',
+    "JSON.DEL Kj $..a",
 )  # fmt: skip
 """Commands whose replies are not judged. K stands for a hash tag."""
 LARGE: Final = (
     "SET Ka LONG", "SET Kb LONG PX 40", "RPUSH Kl MANY", "RPUSH Kl V LONG", "SADD Ks MANY", "SADD Ks LONG",
     "HSET Kh PAIRS", "HSET Kh LONG LONG", "HSETEX Kh PX 30 FIELDS COUNT PAIRS",
     "HSETEX Kh PXAT V FIELDS COUNT PAIRS", "ZADD Kz PAIRS", "ZADD Kz 1 LONG", "XADD Kx * PAIRS",
-    "XADD Kx * f LONG", "XREADGROUP GROUP g LONG STREAMS Kx >",
+    "XADD Kx * f LONG", "XREADGROUP GROUP g LONG STREAMS Kx >", 'JSON.SET Kj $ {"a":["LONG"],"b":"LONG"}',
 )  # fmt: skip
 """Further such commands, whose sizes a seed draws: a LONG string, MANY numbers, or COUNT PAIRS of these."""
 

@@ -18,6 +18,7 @@ simulated:
     callers     connections to the nodes, with requests and replies
     clients     clients, their commands, and the checks of the replies
     serial_clients  other clients, whose replies a real Redis judges (`tests.serial`)
+    documents   clients of JSON documents, whose replies a plain model judges
     archiver    reads the log from any node, as `ironkv archive` does, and moves its mark
     bystanders  clients that monitor, subscribe, pause, kill and break the protocol beside these
     subscribers checks of pub/sub across the nodes

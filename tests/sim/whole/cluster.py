@@ -27,6 +27,7 @@ from tests.node.exceptions import Unexpected
 from tests.sim.checks import Violation, must
 from tests.sim.whole import (
     administration,
+    documents,
     lifecycle,
     marked,
     scenes,
@@ -205,6 +206,7 @@ class Cluster:
         self.checks = Checks(self)
         self.computers = {name: Computer(self, name) for name in self.names}
         self.clients = [Client(self, number) for number in range(0 if self.is_serial else CLIENTS)]
+        self.document_clients = documents.clients_of(self, seed)
         self.serial = serial_clients.SerialClients(self) if self.is_serial else None
         self.proxies = Proxies(self) if is_proxied else None
         """A proxy with its clients. The serial oracle and the scenes would delete their keys."""
@@ -469,6 +471,8 @@ class Cluster:
                 self.world.after(300, self.proxies.start)
             if self.marked is not None:
                 self.world.after(700, self.marked.go_on)
+            for document_client in self.document_clients:
+                self.world.after(500, document_client.go_on)
             if self.serial is not None:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):
@@ -673,6 +677,8 @@ class Cluster:
         must(evictable(leader.process) <= CACHED_KEYS, "keys are not evicted after the storm")
         self.evicted = leader.process.keyspace.counters.evicted
         subscribers.check_counts(self, sorted(members.everybody))
+        for document_client in self.document_clients:
+            document_client.check_documents(leader.process.keyspace)
         self.checks.logs_match()
         self.checks.same_state()
         if self.searches is not None:

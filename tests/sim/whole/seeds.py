@@ -17,6 +17,8 @@ UNATTENDED: Final = frozenset(FAILED[: FAILED.index(1030) + 1])
 """Seeds that failed before runs had an administrator, or visitors of loading nodes."""
 UNMARKED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
 """Seeds that failed before runs had marked requests."""
+WITHOUT_JSON: Final = frozenset(FAILED[: FAILED.index(4700056) + 1])
+"""Seeds that failed before runs had JSON documents."""
 UNSIZED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
 """Seeds that failed before runs drew the sizes of values and of argument lists."""
 UNINDEXED: Final = frozenset(FAILED[: FAILED.index(4700056) + 1])

@@ -4,13 +4,15 @@ import { change } from "/console/api.js";
 import { decode, encode, escaped, isText, shown, unescaped } from "/console/bytes.js";
 import { labelled, openDialog, sentence, toast } from "/console/dialog.js";
 import { icon, make } from "/console/dom.js";
+import { JSON_TYPE } from "/console/key_tree.js";
 import { elsewhere } from "/console/shards.js";
+import { indented } from "/console/viewer.js";
 
 export const NOUNS = {
   string: ["byte", "bytes"], hash: ["field", "fields"], list: ["element", "elements"],
-  set: ["member", "members"], zset: ["member", "members"], stream: ["entry", "entries"],
+  set: ["member", "members"], zset: ["member", "members"], stream: ["entry", "entries"], [JSON_TYPE]: ["byte", "bytes"],
 };
-const TYPES = [["string", "String"], ["hash", "Hash"], ["list", "List"], ["set", "Set"], ["zset", "Sorted set"], ["stream", "Stream"]];
+const TYPES = [["string", "String"], ["hash", "Hash"], ["list", "List"], ["set", "Set"], ["zset", "Sorted set"], ["stream", "Stream"], [JSON_TYPE, "JSON"]];
 const UNITS = [[1, "seconds"], [60, "minutes"], [3600, "hours"], [86400, "days"]];
 
 const select = (name, choices) => make("select", { name }, choices.map(([value, label]) => make("option", { value }, label)));
@@ -62,6 +64,7 @@ class Inputs {
   // Return the controls for an element, and a function that reads it. `old` is the element to edit.
   element(type, old) {
     if (type === "stream") return this.entry();
+    if (type === JSON_TYPE) return this.document(old);
     const name = { hash: "Field", set: "Member", zset: "Member" }[type];
     const fixed = old && type !== "set";
     const parts = {
@@ -71,6 +74,11 @@ class Inputs {
     };
     const given = Object.entries(parts).filter(([, part]) => part);
     return [[name && fixed ? quote(old.name) : null, given.map(([, part]) => part)], () => Object.fromEntries(given.map(([what, part]) => [what, part.bytes()]))];
+  }
+
+  document(old) {
+    const text = this.add("JSON", "value", old ? indented(old.value) : "{}", { rows: old ? 16 : 8, required: true });
+    return [text, () => ({ value: text.bytes() })];
   }
 
   entry() {
@@ -151,7 +159,7 @@ export class KeyEditor {
   replace(type, old) {
     const inputs = new Inputs();
     const [controls, read] = inputs.element(type, old);
-    const what = { string: "value", list: `element ${old.name}`, zset: "score" }[type] ?? NOUNS[type][0];
+    const what = { string: "value", [JSON_TYPE]: "document", list: `element ${old.name}`, zset: "score" }[type] ?? NOUNS[type][0];
     this.open({
       title: `Edit ${what}`, action: "Save", notice: "Saved", wide: type !== "zset", body: [controls, type !== "zset" && inputs.option],
       edit: () => ({ do: "replace", type, old: packed(old), new: packed(read()) }),

@@ -15,7 +15,12 @@ const DEPTH_MAX = 12;
 const NAMES_BYTES = 1 << 20;
 const order = new Intl.Collator("en", { numeric: true }).compare;
 
-export const typeBadge = (type) => make("span", { class: `badge ${type ?? ""}` }, type ?? "");
+export const JSON_TYPE = "ReJSON-RL";
+
+export function typeBadge(type) {
+  const name = type === JSON_TYPE ? "json" : type ?? "";
+  return make("span", { class: `badge ${name}` }, name);
+}
 
 // Folder of keys with one prefix. It is divided when it is first opened. A prefix with only one key gets no folder.
 class Folder {

@@ -7,12 +7,14 @@ import { openDialog, sentence } from "/console/dialog.js";
 import { byId, figures, fill, icon, iconButton, make, segments, update } from "/console/dom.js";
 import { count, counted, duration, moment, size } from "/console/format.js";
 import { KeyEditor, NOUNS } from "/console/key_editor.js";
-import { typeBadge } from "/console/key_tree.js";
+import { JSON_TYPE, typeBadge } from "/console/key_tree.js";
 import { elsewhere } from "/console/shards.js";
 import { viewer } from "/console/viewer.js";
 
 const DATE_MAX_MS = 8.64e15;
 const FIELDS_SHOWN = 20;
+const EDITED_JSON_MAX = 256 << 10;
+const TEXT_TYPES = ["string", JSON_TYPE];
 const ORDERS = { zset: [[false, "Lowest first"], [true, "Highest first"]], stream: [[true, "Newest first"], [false, "Oldest first"]] };
 
 // A cell is {bytes, size}. It has fewer bytes than its size if the node has cut it off, and no size if it is missing.
@@ -113,7 +115,7 @@ export class ValuePane {
     const scrolled = keepScroll ? byId("value").querySelector(".body")?.scrollTop : 0;
     const focused = byId("value").contains(document.activeElement) && document.activeElement.ariaLabel;
     const rows = this.value.page.rows.map((cells) => cells.map(cellOf));
-    const [tools, content] = this.value.type === "string" ? this.string(rows[0][0].bytes) : [this.tools(), [this.groups(), this.table(rows)]];
+    const [tools, content] = TEXT_TYPES.includes(this.value.type) ? this.text(rows[0][0].bytes) : [this.tools(), [this.groups(), this.table(rows)]];
     const body = make("div", { class: "body" }, content);
     this.drawFacts();
     byId("value").replaceChildren(this.head(), this.facts, make("div", { class: "tools" }, tools), body, this.pager(rows));
@@ -121,11 +123,12 @@ export class ValuePane {
     if (focused) byId("value").querySelector(`[aria-label="${CSS.escape(focused)}"]`)?.focus();
   }
 
-  string(bytes) {
-    const { offset, next } = this.value.page;
-    const { buttons, text } = viewer(bytes, offset);
-    const edit = offset || next ? make("small", {}, `Only strings up to ${size(this.value.page_size)} can be edited here`)
-      : make("button", { id: "edit", onclick: () => this.editor.replace("string", { value: bytes }) }, icon("edit"), "Edit");
+  text(bytes) {
+    const { type, length, page } = this.value;
+    const { buttons, text } = viewer(bytes, page.offset ?? 0);
+    const [noun, maximum] = type === JSON_TYPE ? ["documents", EDITED_JSON_MAX] : ["strings", this.value.page_size];
+    const edit = page.offset || page.next || length > maximum ? make("small", {}, `Only ${noun} up to ${size(maximum)} can be edited here`)
+      : make("button", { id: "edit", onclick: () => this.editor.replace(type, { value: bytes }) }, icon("edit"), "Edit");
     return [[buttons, this.mayChange && edit], text];
   }
 
@@ -185,7 +188,7 @@ export class ValuePane {
     const { starts } = this;
     const indexed = page.offset !== null;
     const [one, many] = NOUNS[type];
-    const number = type === "string" ? rows[0][0].size : rows.length;
+    const number = TEXT_TYPES.includes(type) ? rows[0][0].bytes.length : rows.length;
     const isFirst = indexed ? page.offset === 0 : starts.length === 1;
     const single = isFirst && !page.next;
     const where = indexed ? `${sentence(many)} ${count(page.offset + 1)}–${count(page.offset + number)} of ${count(length)}`

@@ -1,6 +1,6 @@
 // Viewer of a string or an element: as text, as indented JSON, or in hexadecimal.
 
-import { decode, hex, isBinary, shown } from "/console/bytes.js";
+import { decode, encode, hex, isBinary, shown } from "/console/bytes.js";
 import { make, segments, update } from "/console/dom.js";
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"(\s*:)?|[[{]\s*[\]}]|[^\s"[\]{},]+|\S/g;
@@ -29,6 +29,9 @@ function json(bytes) {
     return make("span", { class: token[0] === '"' ? "json-text" : "json-literal" }, token);
   });
 }
+
+// Return the bytes of JSON text with line breaks and indentation, for an editor.
+export const indented = (bytes) => (isJson(bytes) ? encode(make("code", {}, json(bytes)).textContent) : bytes);
 
 function dump(bytes, offset) {
   const width = innerWidth < 760 ? 8 : 16;

@@ -159,8 +159,10 @@ def _sum_up_to_limit(sizes: Sizes, costs: Sequence[Callable[[], Cost]]) -> Cost:
 
 @cost_of("JSON.GET")
 def _get(sizes: Sizes, args: Args) -> Cost:
-    if len(args) == 2 or (len(args) == 3 and args[2][:1] in b"$."):
-        return _reading_text(sizes, args[1], _path_of(args))
+    if len(args) == 2:
+        return _reading_text(sizes, args[1], b".")
+    if len(args) == 3 and args[2][:1] in b"$.":
+        return _reading_text(sizes, args[1], args[2])
     texts, layout = parse_get(args)
     cost = _sum_up_to_limit(sizes, [partial(_reading_text, sizes, args[1], text) for text in {*texts}])
     if not any(layout):
@@ -169,7 +171,7 @@ def _get(sizes: Sizes, args: Args) -> Cost:
     size = cost.scratch + sum(map(len, texts))
     line_bytes = len(layout.newline) + len(layout.space) + DEPTH_MAX * len(layout.indent)
     reply_bytes = min(size * (1 + line_bytes), size + Effort.limited(size).held_max)
-    return Cost(cost.work + 200 * size + reply_bytes, 0, reply_bytes)
+    return Cost(cost.work + 400 * size + reply_bytes, 0, reply_bytes)
 
 
 @cost_of("JSON.MGET")

@@ -24,7 +24,7 @@ from ironkv.state.types.definitions.value_type import (
 )
 from ironkv.state.types.json import cbor
 from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.text import canonical, count_values, encode
+from ironkv.state.types.json.text import canonical, count_values, encode, trimmed
 
 AS_TEXT: Final = ModuleId("ReJSON-RL", 3)
 """The encoding of Redis up to 8.6, which is one string of JSON text. Later versions read it, too."""
@@ -53,7 +53,7 @@ def _read_text(source: ByteSource) -> JsonDocument:
 
 
 def _read_cbor(source: ByteSource) -> JsonDocument:
-    return JsonDocument(encode(cbor.read_document(_read_string(source))))
+    return JsonDocument(trimmed(encode(cbor.read_document(_read_string(source)))))
 
 
 def _count_in_text(source: ByteSource, size: int) -> int:

@@ -58,7 +58,8 @@ class JsonDocument(Struct, eq=False, gc=False):
 
     def text(self) -> bytes:
         """Return the canonical text."""
-        return text_of(self.root)
+        form = self._form
+        return form if isinstance(form, bytes) else text_of(self.root)
 
     def decoded(self) -> Decoded:
         """Return the document as new Python objects, which take five times its size, or more."""

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from ironkv.state.types.json.document import Location
 from ironkv.state.types.json.nodes import OBJECT, Member, Node, kind_of, with_members
-from ironkv.state.types.json.text import Decoded, encode
+from ironkv.state.types.json.text import Decoded, encode, trimmed
 
 DOCUMENT_BYTES_MAX: Final = 512 << 20
 """Maximum bytes of a document, as of a string."""
@@ -76,7 +76,7 @@ def outermost(locations: Iterable[Location]) -> list[Location]:
 def merged(node: Node | None, patch: Decoded) -> Node:
     """Return a value with a merge patch applied (RFC 7396)."""
     if type(patch) is not dict:
-        return encode(patch)
+        return trimmed(encode(patch))
     if node is None or kind_of(node) != OBJECT:
         node = b"{}"
 

@@ -28,7 +28,7 @@ import msgspec
 from msgspec import Raw, Struct
 
 from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.text import count_values, encode
+from ironkv.state.types.json.text import count_values, encode, trimmed
 
 SPLIT_BYTES: Final = 16 << 10
 """Bytes above which a container is split. A new block has up to a quarter of that, and may grow to half."""
@@ -139,7 +139,7 @@ def footprint_of(node: Node) -> int:
     """Estimate the bytes of memory that a node takes, in constant time."""
     if isinstance(node, bytes):
         return len(node)
-    return node.size + BLOCK_BYTES * max(len(node.blocks), 4 * node.size // SPLIT_BYTES)
+    return node.size + BLOCK_BYTES * max(len(node.blocks), node.size // (SPLIT_BYTES // 4))
 
 
 def split_if_large(node: Node, effort: Effort) -> Node:
@@ -173,7 +173,12 @@ def _joined(kind: int, blocks: list[Block]) -> Node:
 
 # -- opening and closing blocks
 
-_encode_opened: Final = msgspec.json.Encoder(enc_hook=lambda container: Raw(text_of(container))).encode
+_encode_members: Final = msgspec.json.Encoder(enc_hook=lambda container: Raw(text_of(container))).encode
+
+
+def _close(opened: _Opened) -> bytes:
+    """Return the text of a container with these members."""
+    return trimmed(_encode_members(opened))
 
 
 def _open(contents: _Contents) -> _Opened:
@@ -220,7 +225,7 @@ def _blocks_of(opened: _Opened) -> list[Block]:
 
 
 def _block_of_small(members: _Opened) -> Block:
-    text = _encode_opened(members)
+    text = _close(members)
     return Block(text, len(members), len(text) - 2, _listed_names(members) if type(members) is dict else "")
 
 
@@ -416,7 +421,7 @@ class _ObjectEdit:
     def finish(self) -> Node:
         """Return the changed object."""
         if isinstance(self._node, bytes):
-            return _encode_opened(self._between(0, self._count))
+            return _close(self._between(0, self._count))
         rewritten = {}
         for block in self._opened:
             is_last = block == len(self._node.blocks) - 1
@@ -433,7 +438,7 @@ def _with_indexes(node: Node, indexes: list[int], change: MemberChange) -> Node:
     if isinstance(node, bytes):
         opened = _open(node)
         _change_indexes(opened, 0, indexes, change)
-        return _encode_opened(opened)
+        return _close(opened)
     by_block: dict[int, list[int]] = {}
     for index in indexes:
         if index < node.starts[-1]:
@@ -475,7 +480,7 @@ def spliced(node: Node, start: int, stop: int, inserted: Sequence[bytes] = ()) -
     if isinstance(node, bytes):
         opened = _open(node)
         opened[start:stop] = map(Raw, inserted)
-        return _encode_opened(opened)
+        return _close(opened)
     count = len(node.blocks)
     first = min(bisect_right(node.starts, start), count) - 1
     last = min(bisect_right(node.starts, stop), count) - 1

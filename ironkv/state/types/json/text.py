@@ -112,7 +112,12 @@ def canonical(text: bytes) -> bytes:
             value = _with_integers_in_range(value)
     except (ValueError, OverflowError, msgspec.DecodeError):
         raise CommandError(_MALFORMED) from None
-    return encode(value)
+    return trimmed(encode(value))
+
+
+def trimmed(encoded: bytes) -> bytes:
+    """Return a copy of an encoder's result, for storing. The result itself holds up to 50 % more memory."""
+    return bytes(memoryview(encoded))
 
 
 def _with_integers_in_range(value: Decoded) -> Decoded:

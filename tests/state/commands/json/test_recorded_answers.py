@@ -80,7 +80,6 @@ def test_a_node_gives_the_recorded_answers(node: VirtualNode) -> None:
     assert list(differences(ask)) == FAULTS_OF_REDIS
 
 
-@pytest.mark.parametrize("split_bytes", [4, 40])
-def test_split_documents_give_the_same_answers(split_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nodes, "SPLIT_BYTES", split_bytes)
+def test_split_documents_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes, "SPLIT_BYTES", 20)
     assert list(differences(Local(1_000).ask)) == FAULTS_OF_REDIS

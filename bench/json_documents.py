@@ -1,0 +1,118 @@
+"""JSON on one node: commands beside those for strings, changes of a large document, and memory."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from statistics import median
+from typing import Final
+
+from bench.cost import Server
+from bench.driver import Driver, Request, chunk_of
+from bench.targets import Target
+from ironkv.admin.client.connection import Client, info
+from ironkv.testing import Cluster
+
+SETTING: Final = Target("processor time of JSON.SET of 1 kB, to SET", 2, 1.5, "", True)
+GETTING: Final = Target("processor time of JSON.GET of 1 kB, to GET", 1.5, 1.2, "", True)
+FIRST_CHANGE: Final = Target("the first small change in a document of 5 MB", 40, 20, " ms", True)
+LATER_CHANGE: Final = Target("a later small change in it", 1, 0.5, " ms", True)
+MEMORY: Final = Target("memory of a small document, beyond 1.15 × its text", 200, 150, " B", True)
+
+CLIENTS: Final = 50
+KEYS: Final = 1_000
+ROUNDS: Final = 5
+LARGE_RECORDS: Final = 62_000
+"""Records of a document of 5 MB."""
+
+Figures = list[tuple[Target, float]]
+
+
+def _document(records: int) -> bytes:
+    """Return a document with records of about 80 bytes."""
+    items = [
+        {"id": number, "name": f"customer {number}", "tags": ["a", "b"], "score": number / 4, "active": True}
+        for number in range(records)
+    ]
+    return json.dumps({"version": 1, "items": items}, separators=(",", ":")).encode()
+
+
+def measure(parent: Path, quick: bool, log: Callable[[str], None]) -> Figures:
+    """Measure all figures. Times are processor time of all threads of the node."""
+    with Cluster(1, parent=parent) as cluster:
+        leader = cluster.wait_for_leader()
+        process = leader.process()
+        assert process is not None
+        server = Server(leader.port, [process.pid])
+        with leader.connect(300) as client:
+            figures = _beside_strings(server, 2_000 if quick else 20_000, log)
+            figures += _large_document(server, client)
+            client.call("FLUSHALL")
+    with Cluster(1, parent=parent) as cluster, cluster.wait_for_leader().connect(300) as client:
+        figures.append((MEMORY, _bytes_beyond_text(client, 40_000 if quick else 200_000)))
+    return figures
+
+
+def _beside_strings(server: Server, count: int, log: Callable[[str], None]) -> Figures:
+    text = _document(13)
+    requests: dict[str, Callable[[int], Request]] = {
+        "SET": lambda number: ("SET", f"string:{number}", text),
+        "JSON.SET": lambda number: ("JSON.SET", f"document:{number}", "$", text),
+        "GET": lambda number: ("GET", f"string:{number}"),
+        "JSON.GET": lambda number: ("JSON.GET", f"document:{number}"),
+    }
+    found: dict[str, list[float]] = {name: [] for name in requests}
+    with Driver(server.port, CLIENTS) as driver:
+        for _ in range(ROUNDS):
+            for name, request in requests.items():
+                chunks = [chunk_of([request(number % KEYS)]) for number in range(count)]
+                began_us = server.processor_us()
+                driver.run(chunks)
+                found[name].append((server.processor_us() - began_us) / count)
+    each_us = {name: median(rounds) for name, rounds in found.items()}
+    log(", ".join(f"{name} {us:.1f} µs" for name, us in each_us.items()))
+    return [
+        (SETTING, each_us["JSON.SET"] / each_us["SET"]),
+        (GETTING, each_us["JSON.GET"] / each_us["GET"]),
+    ]
+
+
+def _large_document(server: Server, client: Client) -> Figures:
+    def each_ms(numbers: Sequence[int]) -> float:
+        began_us = server.processor_us()
+        for number in numbers:
+            client.call("JSON.SET", "large", f"$.items[{number}].score", 1)
+        return (server.processor_us() - began_us) / len(numbers) / 1000
+
+    text = _document(LARGE_RECORDS)
+    first_ms = []
+    for _ in range(3):
+        client.call("JSON.SET", "large", "$", text)
+        _wait_for_snapshot(client)
+        first_ms.append(each_ms([LARGE_RECORDS // 2]))
+    later_ms = each_ms(range(0, LARGE_RECORDS, 300))
+    return [(FIRST_CHANGE, median(first_ms)), (LATER_CHANGE, later_ms)]
+
+
+def _wait_for_snapshot(client: Client) -> None:
+    """Take a snapshot, so that no work for the earlier writes is left."""
+    while client.pipeline([["SAVE"]]) != ["OK"]:
+        time.sleep(0.1)
+
+
+def _bytes_beyond_text(client: Client, count: int) -> float:
+    """Return what each of the second `count` documents adds. The first ones fill the node's buffers."""
+    text = _document(2)
+    used = []
+    for start in (0, count):
+        for first in range(start, start + count, 500):
+            numbers = range(first, first + 500)
+            client.pipeline([["JSON.SET", f"document:{number}", "$", text] for number in numbers])
+        _wait_for_snapshot(client)
+        client.call("MEMORY", "PURGE")
+        time.sleep(1)  # the node measures its memory only now and then
+        fields = info(client.call("INFO", "memory"))
+        used.append(int(fields["used_memory"]) - int(fields["mem_not_counted_for_evict"]))
+    return (used[1] - used[0]) / count - 1.15 * len(text)

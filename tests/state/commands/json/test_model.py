@@ -1,0 +1,46 @@
+"""Long sequences of commands agree with a plain model, however the document is split into blocks."""
+
+from __future__ import annotations
+
+from random import Random
+
+import hiredis
+import pytest
+
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.slots import slot_of
+from ironkv.state.types.json import document, nodes
+from ironkv.state.types.json.document import JsonDocument
+from tests.profiles import scaled
+from tests.state.commands.json.model import FAILS, Model
+from tests.state.commands.local import Local
+
+KEY = b"key"
+SLOT = slot_of(KEY)
+
+
+@pytest.mark.parametrize("split_bytes", [4, 30, 100, 400, nodes.SPLIT_BYTES])
+def test_random_commands_agree_with_the_model(split_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes, "SPLIT_BYTES", split_bytes)
+    monkeypatch.setattr(nodes, "FEW_NAMES", 2)
+    monkeypatch.setattr(document, "CHUNK_BYTES", 50)
+    chance = Random(split_bytes)
+    local = Local(1_000)
+    model = Model()
+    reader = hiredis.Reader(replyError=lambda text: FAILS if "internal" not in text else text)
+    for _ in range(scaled(3_000, in_ci=600)):
+        call = model.draw(chance)
+        before = local.db.values[SLOT].get(KEY)
+        text_before = model.text()
+        reader.feed(local.ask(call.words(KEY)))
+        assert reader.gets() == model.run(call), (text_before, call)
+        assert local.do("JSON.GET key") == model.text(), (text_before, call)
+        assert (before and before.text()) == text_before, "a snapshot may still refer to the old document"
+        if (text := model.text()) is not None:
+            stored = local.db.values[SLOT][KEY]
+            assert stored.size == len(text)
+            assert [*stored.pieces(3)] == [*JsonDocument(text).pieces(3)], "the form is no part of the state"
+        if chance.random() < 0.02:  # as after a restart
+            image = list(slot_codec.encode_slot(local.db.values[SLOT], None))
+            local.db.values[SLOT].clear()
+            slot_codec.decode_slot(local.db, SLOT, image)
