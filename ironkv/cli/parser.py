@@ -44,6 +44,7 @@ GROUPS: Final = {
         Subcommand("members", "online.members", "List, add or remove nodes, or transfer leadership"),
         Subcommand("shards", "online.shards", "Show, add or remove shards, or move slots between them"),
         Subcommand("snapshot", "online.snapshot", "Take a snapshot now"),
+        Subcommand("watch", "online.watch", "Print the changes of keys as they happen"),
     ),
     "Move data": (
         Subcommand("backup", "online.backup", "Back up a running node to a file, or verify such a file"),

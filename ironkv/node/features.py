@@ -24,6 +24,7 @@ from ironkv.features.announcements import Announcements
 from ironkv.features.attachment import Attachment
 from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
+from ironkv.features.change_feeds import ChangeFeedReports
 from ironkv.features.cluster.cluster import ClusterCommands
 from ironkv.features.cluster.discovery import NotLoggedIn, OpenDiscovery
 from ironkv.features.cluster.raft import RaftCommands
@@ -147,6 +148,7 @@ class Features:
         self.session_commands = SessionCommands(server, self.sessions, self.proxies)
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
+        self.change_feeds = ChangeFeedReports(server)
         self.migration = RedisImporter(server, scripts, pubsub)
         self.sentinel_connections = SentinelConnections(server)
         self.connection = ConnectionCommands(server, authorizer)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from ironkv.errors import CommandError
@@ -14,6 +14,7 @@ from ironkv.state.commands.table import ONE_KEY, TABLE, Args, command_named, fin
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import NeedsState, commands_of
+from ironkv.state.tables.change_feeds import ChangeFeeds
 
 CHECKED_COMMANDS_MAX: Final = 2_000
 """Maximum number of commands that are searched. With more, the keys are assumed to have changed."""
@@ -36,8 +37,10 @@ def named_among(batches: Sequence[Batch], keys: set[bytes]) -> set[bytes]:
     return found
 
 
-def may_touch(batches: Sequence[Batch], keys: set[bytes]) -> bool:
+def may_touch(batches: Sequence[Batch], keys: set[bytes], feeds: ChangeFeeds) -> bool:
     """Return whether the batches may change one of these keys, in any database."""
+    if feeds.by_stream and feeds.last_ids(keys):
+        return True  # no command names the stream of a change feed, and even an empty entry may add to it
     if sum(len(batch.items) for batch in batches) > CHECKED_COMMANDS_MAX:
         return True
     for batch in batches:
@@ -49,8 +52,13 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes]) -> bool:
     return False
 
 
-def may_have_touched(entries: Iterable[Entry], keys: set[bytes]) -> bool:
-    """Return whether entries of the log may have changed one of these keys, in any database."""
+def may_have_touched(entries: Sequence[Entry], keys: set[bytes], feeds: ChangeFeeds) -> bool:
+    """Return whether entries of the log may have changed one of these keys, in any database.
+
+    `feeds` are those after the last entry. If an entry has dropped another one, it names that feed's stream.
+    """
+    if feeds.last_ids(keys):
+        return any(entry.kind is BATCH for entry in entries)
     batches = (entry_codec.decode(entry.data)[1] for entry in entries if entry.kind is BATCH)
     commands = (args for items in batches for args in _logged_commands(items))
     return any(

@@ -24,5 +24,8 @@ LETTERS: Final = f"A{ALL}nocKEm"
 UNANNOUNCED: Final = b""
 """Event for a change that Redis does not announce, such as a BITFIELD that only lengthens its string."""
 
+SIDE_EVENTS: Final = frozenset((b"new", b"overwritten", b"type_changed"))
+"""Events that only accompany the event of a command, and say what the key was before."""
+
 UNTOUCHED: Final = frozenset((b"xgroup-createconsumer", b"xgroup-delconsumer", UNANNOUNCED))
 """Events that WATCH and client-side caching ignore, because Redis does not count the key as modified."""

@@ -33,6 +33,7 @@ from ironkv.errors import (
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.server.extension_point import ExtensionPoint
+from ironkv.state.commands.costs.feed_estimates import bound_of_records
 from ironkv.state.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import (
     FREE,
@@ -228,22 +229,27 @@ class Admission:
                     return Invalid(complaint)
         if command.runs_on_leader or command.uses_index:
             return Undecided.ON_DRAFT
+        feeds = self._keyspace.tables.change_feeds
+        records = bound_of_records(feeds, command, requests) if feeds.by_stream else FREE
         costs_when = command.costs_when
-        if (
+        is_cheap = (
             longest < command.estimated_from
             or (command.cost_bytes_max and longest <= SHORT_REQUEST)
             or (costs_when and not any(map(costs_when, requests)))
-        ):
+        )
+        if records.work and self.must_wait(owner):
+            return Undecided.WAIT
+        if is_cheap and records.work < ENTRY_WORK_NS:
             if not (command.adds_data or command.cost_bytes_max):
-                return FREE
-            memory = sum(map(len, words)) + WORD_BYTES * len(words)
+                return records
+            memory = sum(map(len, words)) + WORD_BYTES * len(words) + records.memory
             memory += (command.key_bytes + command.cost_bytes_max) * count
             if memory > self._proposals.credit and (
                 self._proposals.credit < self._granted or not self._is_fresh
             ):
                 self._measure()
             if memory <= self._proposals.credit:
-                return Cost(0, memory)
+                return Cost(records.work, memory)
         elif self.must_wait(owner):
             return Undecided.WAIT
         if count > 1:
@@ -312,7 +318,16 @@ class Admission:
         reads_ns = 0
         earlier: list[Growths] = []
         known = 0  # the commands before this position are in the last of `earlier`
+        feeds = self._keyspace.tables.change_feeds
         for position, (command, args, index) in enumerate(commands):
+            if feeds.by_stream and command.route is WRITE:
+                records = bound_of_records(feeds, command, [args])
+                if not command.adds_data:  # such a write is never refused for its records
+                    unlimited_ns += min(records.work, ENTRY_WORK_NS)
+                elif records.work:
+                    work += records.work
+                    memory += records.memory
+                    is_exact = False  # a draft shows how large the values are
             if command.adds_data:
                 cost = cost_of_request(command, args)
                 work = work + cost.work

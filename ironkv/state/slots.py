@@ -13,9 +13,15 @@ BRACE: Final = ord("{")
 """First byte of a hash tag as a number. `b"{" in key` raises and drops an exception internally each time."""
 
 
+def hash_tag(key: bytes) -> bytes:
+    """Return the text between the first `{` and the next `}`. If that is empty, the key has no hash tag."""
+    tag, end, _ = key.partition(b"{")[2].partition(b"}")
+    return tag if end else b""
+
+
 def slot_of(key: bytes) -> int:
     """Return CRC16/XMODEM of the key, or of its hash tag: the text between the first `{` and the next `}`."""
-    if BRACE in key:
+    if BRACE in key:  # as `hash_tag`, without a call
         tag, end, _ = key.partition(b"{")[2].partition(b"}")
         if tag and end:
             key = tag

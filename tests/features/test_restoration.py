@@ -105,7 +105,7 @@ def test_a_stranger_cannot_have_the_log_searched(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     searches: list[object] = []
-    monkeypatch.setattr(attachment, "may_have_touched", lambda entries, keys: searches.append(keys))
+    monkeypatch.setattr(attachment, "may_have_touched", lambda entries, keys, feeds: searches.append(keys))
     leader.client().ask("CONFIG SET requirepass other")
     leader.client().ask(*[f"IRONKV WATCHED-SINCE {leader.core.term} {leader.core.last_index} 0"] * 3)
     assert searches == []

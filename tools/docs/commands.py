@@ -188,7 +188,7 @@ def _code(arguments: str) -> str:
     return f"`{arguments}`" if arguments else ""
 
 
-OF_OUR_OWN: Final = ("IRONKV", "RAFT", "SHARDS")
+OF_OUR_OWN: Final = ("CHANGEFEED", "IRONKV", "RAFT", "SHARDS")
 
 if __name__ == "__main__":
     print(text(), end="")

@@ -12,6 +12,7 @@ Reading order
     cluster_client   finds the leader, and continues after a failover
     shards           the status of a sharded cluster, and the steps that make a cluster a shard
     sentinels        asks Redis Sentinel for the primary, for a migration
+    change_feeds     the rules of change feeds, and a reader that notices gaps
 
 docs/decisions/0047-one-client-of-a-cluster.md gives the reasons.
 """

@@ -13,6 +13,7 @@ all show its findings (docs/decisions/0052-one-judgment.md). This package collec
     credential_checks  certificates and secrets
     archive_checks     archives
     migration_checks   a migration from Redis
+    change_feed_checks consumer groups that miss records, and feeds that drop them
     proxy_checks       proxies
     host_checks        the nodes' machines
     shard_checks       checks across shards

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.admin.diagnosis import (
     archive_checks,
+    change_feed_checks,
     cluster_checks,
     credential_checks,
     host_checks,
@@ -40,6 +41,7 @@ OF_LOADED_NODES: Final[tuple[NodesCheck, ...]] = (
     archive_checks.judge,
     migration_checks.judge,
     search_checks.judge,
+    change_feed_checks.judge,
 )
 """Checks of one shard that get its nodes that have answered and have loaded their state."""
 ACROSS_SHARDS: Final[tuple[Callable[[AllShards], Iterable[Finding]], ...]] = (

@@ -24,6 +24,7 @@ from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.commands.admin.slowlog import without_secrets
 from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
+from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.shards.effects import SHARD
@@ -307,7 +308,7 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
     if options.format == "json":
         as_json(facts)
         return
-    for name in filter(facts.__contains__, ("node", "shard", "journal")):
+    for name in filter(facts.__contains__, ("node", "shard", "change feeds", "journal")):
         rows = table(name, "", "")
         for key, value in facts[name].items():
             output.row(rows, key, output.size(value) if key.startswith("bytes") else str(value))
@@ -375,6 +376,7 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
             "recovering": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
         },
         **shard_listing.facts(machine.keyspace),
+        **_change_feeds(machine),
         "journal": {
             "first entry": journal.first_index,
             "last entry": journal.last_index,
@@ -395,6 +397,20 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
         ],
         "state": _census(machine),
     }  # fmt: skip
+
+
+def _change_feeds(machine: StateMachine) -> dict[str, dict[str, str]]:
+    """Return the section `change feeds` of an overview; nothing without rules."""
+    section = {}
+    for feed in machine.keyspace.tables.change_feeds:
+        rule = feed.rule
+        words = [f"PREFIX {shown(prefix)}" for prefix in rule.prefixes]
+        words += f"MAXLEN {rule.maxlen}", f"VALUES {rule.value_bytes}"
+        if rule.events:
+            words += "EVENTS", *map(shown, rule.events)
+        last_id = id_text(feed.last_id).decode()
+        section[f"db{rule.database} {shown(rule.stream)}"] = f"{' '.join(words)}; last id {last_id}"
+    return {"change feeds": section} if section else {}
 
 
 def _census(machine: StateMachine) -> dict[str, Any]:

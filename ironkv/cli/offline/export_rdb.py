@@ -107,6 +107,8 @@ def run(options: argparse.Namespace) -> int:
         version = _version(machine.keyspace, options)
         if (sharding := machine.keyspace.sharding) is not None:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
+        if machine.keyspace.tables.change_feeds.by_stream:
+            print("warning: the file has the streams of change feeds, but not their rules", file=sys.stderr)
         with destination.open() as stream:
             keys = _reported(machine.keyspace, report)
             count = file.write(stream, keys, aux=aux, libraries=libraries, version=version)

@@ -10,6 +10,7 @@ report it. They get the list of members from one node, and then query all member
     members              list, add, remove and promote members; transfer leadership
     shards               show and change shards (`shard_changes`, `shard_plan`, `shard_requirements`)
     snapshot             take snapshots now
+    watch                print the changes of keys, from a change feed
     backup               write a backup, or verify one
     archive              back up continuously; `ironkv.admin.archive` does the work
     import_rdb           send the keys of a Redis file to the cluster (`import_target`)

@@ -15,6 +15,7 @@ from typing import Final
 
 from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.change_feeds import FeedInfo, list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.admin.client.shards import ShardingStatus
@@ -23,6 +24,7 @@ from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import shard_plan, shard_requirements
 from ironkv.cli.online.shard_plan import PlannedTransfer
 from ironkv.cli.online.shard_requirements import ShardContents
+from ironkv.state.slots import slot_of
 from ironkv.state.tables.shard_map import bits_of, format_slots
 
 POLL_S: Final = 0.1
@@ -150,12 +152,37 @@ class Change:
         self.earlier = shard_plan.under_way(self.status)
         self.owners = shard_plan.after(shard_plan.owners(self.status), self.earlier)
         """Owners once the moves under way have ended."""
+        self.feeds = self._read_feeds()
+        """Stream of a change feed, by its slot. Such a slot cannot move."""
         self.transfers: Sequence[PlannedTransfer] = ()
         self._contents: dict[str, ShardContents] = {}
 
+    def _read_feeds(self) -> dict[int, bytes]:
+        """Ask the shards for their rules. `plan` reports a shard that is down, if it concerns the change."""
+
+        def read(shard: shards.ShardInfo) -> list[FeedInfo]:
+            with suppress(NoLeader), shards.leader_of(shard, self._first.access, shards.ELECTION_S) as leader:
+                return [] if is_lost(leader) else list_feeds(leader)
+            return []
+
+        with ThreadPoolExecutor(8) as pool:
+            found = pool.map(read, [shard for shard in self.status.shards if shard.up])
+            return {slot_of(feed.stream): feed.stream for feeds in found for feed in feeds}
+
+    @property
+    def pinned(self) -> int:
+        """The slots with change feeds."""
+        return sum(1 << slot for slot in self.feeds)
+
     def plan(self, transfers: Sequence[PlannedTransfer]) -> None:
-        """Show the transfers. Raises Refused if a shard is down or lost, or a target lacks memory."""
+        """Show the transfers. Raises Refused if a slot cannot move, a shard is down, or memory is lacking."""
         self.transfers = transfers
+        for slot, stream in self.feeds.items():
+            if _slots_of(transfers) >> slot & 1:
+                raise Refused(
+                    f"slot {slot} has the change feed {output.shown(stream)}, so nothing was moved. End the "
+                    "rule with CHANGEFEED DROP, and create it again after the move"
+                )
         if self.status.moves:
             slots = output.counted(sum(each.slots.bit_count() for each in self.earlier), "slot")
             say(self._options, f"Under way: {output.counted(len(self.status.moves), 'move')} with {slots}.")

@@ -42,11 +42,16 @@ def after(before: Owners, transfers: Sequence[PlannedTransfer]) -> Owners:
     return result
 
 
-def even(before: Owners) -> list[PlannedTransfer]:
-    """Return the transfers of the fewest slots after which no shard has two more than another."""
+def even(before: Owners, pinned: int = 0) -> list[PlannedTransfer]:
+    """Return the transfers of the fewest slots after which no shard has two more than another.
+
+    The `pinned` slots stay where they are.
+    """
     share, rest = divmod(SLOTS, len(before))
     largest_first = sorted(before, key=lambda name: -before[name].bit_count())
-    return _to_sizes(before, {name: share + (rank < rest) for rank, name in enumerate(largest_first)})
+    sizes = {name: share + (rank < rest) for rank, name in enumerate(largest_first)}
+    movable = {name: own & ~pinned for name, own in before.items()}
+    return _to_sizes(movable, {name: sizes[name] - (before[name] & pinned).bit_count() for name in before})
 
 
 def emptied(before: Owners, name: str) -> list[PlannedTransfer]:
@@ -71,7 +76,7 @@ def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[PlannedTransfer]
     lacking = {name: sizes[name] - own.bit_count() for name, own in before.items()}
     transfers = []
     for source, own in before.items():
-        spare = slots_in(ranges_of(own))[sizes[source] :]
+        spare = slots_in(ranges_of(own))[max(sizes[source], 0) :]
         for target in before:
             if spare and lacking[target] > 0:
                 given = spare[: lacking[target]]

@@ -9,6 +9,7 @@ from itertools import product
 from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.change_feeds import list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, mapped
 from ironkv.admin.client.shards import wait_for_level
@@ -17,6 +18,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.cli import output
 from ironkv.cli.online.node_queries import read_status
 from ironkv.state.slots import SLOTS
+from ironkv.state.tables.change_feeds import is_within_slot
 from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import ranges_of, slots_in
 from ironkv.state.tables.sharding import import_limit
@@ -57,6 +59,12 @@ def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterat
         yield f"Upgrade all nodes, and wait until INFO shows raft_feature_level:{SHARDS}."
     if others := [str(index) for index in sorted(keys_by_database(newest) if newest else ()) if index]:
         yield f"Move the keys of database {', '.join(others)} to 0, or delete them: shards have no other."
+    for feed in list_feeds(leader):
+        if feed.db or not is_within_slot(feed.stream, feed.prefixes):
+            yield (
+                f"Drop the change feed {output.shown(feed.stream)} of database {feed.db}: with shards, a "
+                "rule must be in database 0, and each prefix must contain the hash tag of the stream."
+            )
     if proxies := sorted({host for node in there for host in _proxies(leader.access, node)}):
         yield f"Stop `ironkv proxy` on {', '.join(proxies)}: it does not support shards."
     if forwarding := [node.id for node in there if node.info.get("cluster_enabled") != "1"]:

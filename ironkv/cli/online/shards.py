@@ -295,24 +295,26 @@ def _added(options: argparse.Namespace, name: str) -> int:
 
 
 def rebalance(options: argparse.Namespace) -> int:
-    return _transfer(options, shard_plan.even, "the slots are even")
+    return _transfer(
+        options, lambda change: shard_plan.even(change.owners, change.pinned), "the slots are even"
+    )
 
 
 def move(options: argparse.Namespace) -> int:
-    def plan(owners: shard_plan.Owners) -> list[shard_plan.PlannedTransfer]:
-        return shard_plan.moved(owners, options.slots, _known(options.to, owners))
+    def plan(change: Change) -> list[shard_plan.PlannedTransfer]:
+        return shard_plan.moved(change.owners, options.slots, _known(options.to, change.owners))
 
     return _transfer(options, plan, f"{options.to} owns {short(format_slots(options.slots))}")
 
 
 def _transfer(
     options: argparse.Namespace,
-    plan: Callable[[shard_plan.Owners], list[shard_plan.PlannedTransfer]],
+    plan: Callable[[Change], list[shard_plan.PlannedTransfer]],
     goal: str,
 ) -> int:
     with _first(options) as first:
         change = Change(options, first)
-        change.plan(plan(change.owners))
+        change.plan(plan(change))
         if not (change.transfers or change.earlier):
             text = f"{goal} already"
         elif options.dry_run:

@@ -23,7 +23,7 @@ from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead
 from ironkv.replication.events import Event
-from ironkv.resp.replies import Reply, size_of
+from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server import budget
 from ironkv.server.admission import Shortage
 from ironkv.server.budget import Budget
@@ -58,7 +58,7 @@ class TakesLong(ScriptInterrupt):
 class ScriptCall(NeedsState):
     """One execution of a script, or of another request that must run on a draft before it is logged."""
 
-    __slots__ = ("_runner", "client", "command", "is_script", "shortage", "spared", "takes_long")
+    __slots__ = ("_runner", "client", "command", "feed_ids", "is_script", "shortage", "spared", "takes_long")
 
     def __init__(
         self, runner: Runner, client: Client, command: Command, original: Args | Transaction
@@ -86,6 +86,8 @@ class ScriptCall(NeedsState):
 
         An eviction that makes room for the call must spare these keys, and those that the request names.
         """
+        self.feed_ids: list[int] | None = None
+        """Last ids of the change feeds whose streams are among the watched keys, at the first attempt."""
 
     def may_run(self) -> bool:
         return self._runner.is_free
@@ -195,6 +197,8 @@ class Runner:
 
     def prepare(self, call: ScriptCall, draft: Draft, database: int) -> Outcome:
         """Run a call of a batch on the event loop. Return its outcome, or why it must run later."""
+        if call.spared and _has_watched_feed_changed(call, draft):
+            return ScriptResult(self, call, NULL_ARRAY, Context(), None)
         if call.shortage is None:
             self._admission.before_run()
         else:
@@ -329,6 +333,8 @@ class Runner:
                 )
             else:
                 value = _run_command(context, call.command, db, original, now_ms)
+            if db.keyspace.tables.change_feeds.by_stream:
+                context.charge_records(db.keyspace)
             encoded = context.take_effects()
         except Abandoned as end:
             value = _refusal(call, end.reply) if type(end.reply) is TooCostly else end.reply
@@ -426,6 +432,18 @@ class Runner:
             return self._group.scheduler.run_on_loop(read) if is_long else read()
         finally:
             timer.count(client.id, command, perf_counter() - began_s)
+
+
+def _has_watched_feed_changed(call: ScriptCall, draft: Draft) -> bool:
+    """Return whether a watched stream has got records since the transaction's first attempt.
+
+    The watch has ended by then. An eviction that makes room for the transaction spares the watched keys, but
+    its records still change the stream of a change feed.
+    """
+    ids = draft.tables.change_feeds.last_ids(call.spared or ())
+    if call.feed_ids is None:
+        call.feed_ids = ids
+    return ids != call.feed_ids
 
 
 def _leave_loop() -> None:

@@ -29,6 +29,7 @@ from ironkv.features.shards.messages import Envelope, MoveProgress, PartAck, Par
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.replication.batch import Batch
 from ironkv.replication.group import ITEM_MAX
+from ironkv.resp.quoting import quoted
 from ironkv.server.admission import Need
 from ironkv.state.commands.admin.memory import slot_bytes
 from ironkv.state.commands.named_keys import named_keys
@@ -37,7 +38,7 @@ from ironkv.state.machine.items import commands_of
 from ironkv.state.machine.shards import parts
 from ironkv.state.machine.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
 from ironkv.state.tables.feature_level import MOVES_IN_PIECES, SHARDS
-from ironkv.state.tables.shard_map import Move, ShardMember, slots_in
+from ironkv.state.tables.shard_map import Move, ShardMember, bits_of, slots_in
 from ironkv.state.tables.sharding import Attempt
 from ironkv.system.clock import seconds_to_lose
 
@@ -324,7 +325,7 @@ class Export(Observer):
 
     def _continue(self, transfer: _SlotTransfer) -> None:
         """Take the next step of an attempt: send a part, send it again, wait, or freeze the slots."""
-        if transfer.is_complete or self._group.keyspace.migration is not None:
+        if transfer.is_complete or self._reason_not_to_copy(transfer.move):
             return
         leader = self._directory.leader(self._own.sharding.map.by_name[transfer.move.target])
         if not transfer.is_confirmed:
@@ -397,6 +398,16 @@ class Export(Observer):
             return True
         return not backlog.has_large_changes()
 
+    def _reason_not_to_copy(self, move: Move) -> str:
+        """Return why the slots may change in ways that the backlog would miss, or an empty string."""
+        keyspace = self._group.keyspace
+        if keyspace.migration is not None:
+            return "the source follows a Redis server"
+        if (rule := keyspace.tables.change_feeds.in_slots(bits_of(move.slots))) is not None:
+            stream = quoted(rule.stream)
+            return f"slot {rule.slot} has the change feed {stream}: drop its rule, or cancel the move"
+        return ""
+
     def _obstacle(self, transfer: _SlotTransfer) -> str:
         """Return why the slots must not be frozen now, or an empty string.
 
@@ -404,8 +415,8 @@ class Export(Observer):
         freezing while either of them is unreachable would make the slots unavailable for an unknown time.
         """
         shards = self._own.sharding.map.shards
-        if self._group.keyspace.migration is not None:
-            return "the source follows a Redis server"
+        if reason := self._reason_not_to_copy(transfer.move):
+            return reason
         for name in (shards[0].name, transfer.move.target):
             if name != transfer.move.source and self._directory.fresh(name) is None:
                 return f"{name} has no leader, or cannot be reached"

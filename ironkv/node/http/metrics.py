@@ -30,6 +30,7 @@ class Collected(Collector):
 
     def collect(self) -> Iterator[Metric]:
         storage = _journal, _snapshots, _archives
+        yield from _change_feeds(self._stats)
         yield from _health(self._stats)
         data = _keyspace, _search
         for part in (_node, _raft, _commands, _clients, *data, *storage, _migration, _shards, _times):
@@ -295,6 +296,25 @@ def _keyspace(stats: Stats) -> Iterator[Metric]:
     yield _labelled(GaugeMetricFamily, "keys_expiring", "Keys with an expiry time.", "db", expires)
     yield _count("expired_keys_total", "Expired keys.", stats["expired"])
     yield _count("evicted_keys_total", "Keys evicted to make room.", stats["evicted"])
+
+
+def _change_feeds(stats: Stats) -> Iterator[Metric]:
+    if not stats["change_feeds"]:
+        return
+    labels = ["db", "stream"]
+    records = GaugeMetricFamily(
+        "ironkv_changefeed_records", "Records in the stream of a change feed.", labels=labels
+    )
+    missed = CounterMetricFamily(
+        "ironkv_changefeed_missed_records_total",
+        "Records that were trimmed before every consumer group had read them. All nodes count the same.",
+        labels=labels,
+    )
+    for each in stats["change_feeds"]:
+        records.add_metric([str(each["db"]), each["stream"]], float(each["length"]))
+        missed.add_metric([str(each["db"]), each["stream"]], float(each["missed"]))
+    yield records
+    yield missed
 
 
 def _journal(stats: Stats) -> Iterator[Metric]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ironkv.config.settings import http_port_of
 from ironkv.features.cluster.status import raft_status
 from ironkv.features.pubsub.subscriptions import Subscriptions
+from ironkv.resp.quoting import quoted
 from ironkv.state.commands.table import every
 
 if TYPE_CHECKING:
@@ -64,6 +65,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
         "archives": [each._asdict() for each in node.features.archives.marks.status()],
+        "change_feeds": _change_feeds(node),
         "migration": _migration(node),
         "search": _search(node),
         "tls": _tls(node),
@@ -211,6 +213,19 @@ def _snapshot(node: Node) -> dict[str, Any]:
         "differences": comparison.differences,
         "equal_index": comparison.equal_index,
     }
+
+
+def _change_feeds(node: Node) -> list[dict[str, Any]]:
+    """Return the figures of each change feed. Its prefixes are data, which only the console shows."""
+    return [
+        {
+            "db": each.rule.database,
+            "stream": quoted(each.rule.stream)[1:-1],
+            "length": each.length,
+            "missed": each.missed,
+        }
+        for each in node.features.change_feeds.status()
+    ]
 
 
 def _migration(node: Node) -> dict[str, Any] | None:

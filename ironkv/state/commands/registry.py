@@ -28,7 +28,14 @@ from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.state.commands.search import definitions, index_info, queries, unsupported  # noqa: F401
 from ironkv.state.commands.sets import set_operations, sets  # noqa: F401
 from ironkv.state.commands.sorted_sets import set_operations as sorted_set_operations  # noqa: F401
-from ironkv.state.commands.streams import stream_claims, stream_groups, stream_info, stream_reads, streams  # noqa: F401
+from ironkv.state.commands.streams import (  # noqa: F401
+    change_feeds,
+    stream_claims,
+    stream_groups,
+    stream_info,
+    stream_reads,
+    streams,
+)
 from ironkv.state.commands.strings import (  # noqa: F401
     bitfields,
     bitmaps,

@@ -42,6 +42,8 @@ class Traits:
     """Whether no ACL rule can forbid it, as with `no_auth`. But the client must have authenticated."""
     for_discovery: bool = False
     """LOCAL: whether clients send it to a Sentinel, so that it needs no login if discovery is open."""
+    reads_all_keys: bool = False
+    """Whether its user needs the right to read all keys, beside the rights to the keys that it names."""
 
     # -- transactions
     not_queued: bool = False

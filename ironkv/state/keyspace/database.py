@@ -328,6 +328,13 @@ class Database:
         if observers.want_keys and (self.index, key) in observers.keys and self.owned[slot_of(key)]:
             observers.key_changed(self, event, key)
 
+    def _publish_expiry(self, key: bytes, value: Value, deadline_ms: int) -> None:
+        """Report the event `expired` as `publish_event` would, and before it the key's last value."""
+        observers = self.keyspace.observers
+        if observers.want_keys and (self.index, key) in observers.keys and self.owned[slot_of(key)]:
+            observers.key_expired(self, key, value, deadline_ms)
+            observers.key_changed(self, b"expired", key)
+
     def publish_overwrite(self, key: bytes, old: Value | None, new: Value) -> None:
         """Report that the live value `old`, if there was one, is replaced as a whole."""
         if old is not None and self.keyspace.observers.want_keys:
@@ -348,7 +355,7 @@ class Database:
         deadlines = self.deadlines[slot]
         was_dead = False
         if deadlines and key in deadlines:
-            was_dead = self._end_deadline(key, deadlines)
+            was_dead = self._end_deadline(key, values[key], deadlines)
         observers = self.keyspace.observers
         if observers.want_keys and (self.index, key) in observers.keys:
             if as_new or was_dead or key not in values or self._has_expired(values[key]):
@@ -408,21 +415,21 @@ class Database:
             and key in deadlines
             and (deadlines[key] <= self.keyspace.stamp_ms or self._has_expired(values[key]))
         ):
-            was_dead = self._end_deadline(key, deadlines)
+            was_dead = self._end_deadline(key, values[key], deadlines)
         if self.keyspace.observers.want_keys and (was_dead or key not in values):
             self.publish_event(b"new", key)
         if self.accesses is not None and key not in values:  # `find` has recorded the use of other keys
             self.accesses.note(slot, key)
         values[key] = value
 
-    def _end_deadline(self, key: bytes, deadlines: dict[bytes, int]) -> bool:
+    def _end_deadline(self, key: bytes, value: Value, deadlines: dict[bytes, int]) -> bool:
         """Remove a key's deadline. If it had passed, report the expiry and return True."""
         deadline = deadlines.pop(key)
         self.expiry_index.discard(key, deadline)
         if deadline > self.keyspace.stamp_ms:
             return False
         self.keyspace.counters.expired += 1
-        self.publish_event(b"expired", key)
+        self._publish_expiry(key, value, deadline)
         return True
 
     def remove(self, key: bytes) -> bool:
@@ -441,7 +448,7 @@ class Database:
         if self.accesses is not None:
             self.forget_accesses(slot, key)
         deadlines = self.deadlines[slot]
-        if deadlines and key in deadlines and self._end_deadline(key, deadlines):
+        if deadlines and key in deadlines and self._end_deadline(key, value, deadlines):
             return False
         return was_live
 
@@ -549,12 +556,12 @@ class Database:
                 self.touch(slot)
             deadlines = self.deadlines[slot]
             assert deadlines is not None, "K2: the expiry index names a key without a deadline"
-            del deadlines[key]
-            del self.values[slot][key]
+            deadline_ms = deadlines.pop(key)
+            value = self.values[slot].pop(key)
             self.field_deadlines.discard(key)
             if self.accesses is not None:
                 self.accesses.forget(slot, key)
-            self.publish_event(b"expired", key)
+            self._publish_expiry(key, value, deadline_ms)
         self.keyspace.counters.expired += len(keys)
         if not self.field_deadlines.by_name:
             return len(keys)

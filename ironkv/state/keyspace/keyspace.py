@@ -163,15 +163,15 @@ class Keyspace:
             self.stamp_ms = stamp_ms
         self.now_ms = self.stamp_ms
 
-    def purge(self, maximum: int) -> None:
-        """Remove up to `maximum` expired keys and fields from memory, and take a step of `sweep`."""
-        if self.pending_free:
-            self.sweep(SWEEP_SLOTS)
+    def purge(self, maximum: int) -> int:
+        """Remove up to `maximum` expired keys and fields from memory, and return how many were removed."""
+        purged = 0
         for database in self.databases:
             if database is not None and (database.expiry_index.parts or database.field_deadlines.by_name):
-                maximum -= database.purge(maximum)
-                if maximum <= 0:
-                    return
+                purged += database.purge(maximum - purged)
+                if purged >= maximum:
+                    break
+        return purged
 
     def due_from_ms(self) -> int | None:
         """Return the earliest timestamp in ms at which `purge` finds work, or None if it never will.

@@ -13,7 +13,8 @@ group changes the group, but Redis does not count that as a change of the key. A
 slots that it does not own do not exist for commands, so they do not exist for observers either.
 
 An observer belongs to one node. The offline tools have none, and a draft only those that `draft_begun` gives
-it. This has two consequences:
+it. The one exception is the state machine's own `ChangeRecorder`, which follows the same two rules, and
+writes only after it has stopped observing:
 
     O1  An observer never changes the state. Other replicas, and a replay of the log, would lack that change.
     O2  An observer only takes notes, such as "this key is dirty", and does its work between two entries. It
@@ -23,8 +24,9 @@ it. This has two consequences:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from enum import Enum
+from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges
@@ -32,6 +34,7 @@ from ironkv.state.tables.table import Table
 
 if TYPE_CHECKING:
     from ironkv.state.keyspace.database import Database
+    from ironkv.state.types.values import Value
 
 ObservedKeys: TypeAlias = Container[tuple[int, bytes]]
 """Keys as (index of the database, name). Any `__contains__` will do, such as a test of prefixes."""
@@ -43,6 +46,24 @@ class _EveryKey:
 
 
 EVERY_KEY: Final[ObservedKeys] = _EveryKey()
+
+
+class KeyPrefixes:
+    """The keys with certain prefixes, as `ObservedKeys`. Bulks of writes are tested against it at once."""
+
+    __slots__ = ("_by_database",)
+
+    def __init__(self, by_database: Mapping[int, tuple[bytes, ...]]) -> None:
+        self._by_database = by_database
+
+    def __contains__(self, key: Any) -> bool:
+        index, name = key
+        return index in self._by_database and name.startswith(self._by_database[index])
+
+    def has_any(self, index: int, names: Iterable[bytes]) -> bool:
+        """Return whether it contains one of these keys of the database with this index."""
+        prefixes = self._by_database.get(index)
+        return prefixes is not None and any(map(bytes.startswith, names, repeat(prefixes)))
 
 
 class Cause(Enum):
@@ -89,6 +110,9 @@ class Observer:
         An expired key or field is reported when it is removed from memory, which may be a second or more
         after its deadline. `Database.next_deadline` tells when commands stop seeing it.
         """
+
+    def key_expired(self, database: Database, key: bytes, value: Value, deadline_ms: int) -> None:
+        """Note the last value of an expired key, as it was stored. `key_changed` follows, with `expired`."""
 
     def keys_replaced(self, replacement: Replacement) -> None:
         """Note that many keys have changed, without a call of `key_changed` for each."""
@@ -171,6 +195,17 @@ class Observers:
         others = tuple(each for each in self.want_drafts if each is not observer)
         self.want_drafts = (*others, observer) if wanted else others
 
+    def want_any(self, index: int, names: Sequence[bytes]) -> bool:
+        """Return whether an observer has asked for one of these keys of the database with this index."""
+        for keys in self._keys_of.values():
+            if type(keys) is KeyPrefixes:
+                is_wanted = keys.has_any(index, names)
+            else:
+                is_wanted = any(map(keys.__contains__, zip(repeat(index), names)))
+            if is_wanted:
+                return True
+        return False
+
     def _combine(self) -> None:
         self.want_keys = bool(self._keys_of)
         if not self._keys_of:
@@ -186,6 +221,10 @@ class Observers:
             self.key_changed = several.key_changed
 
     # An observer may add or remove observers while it is called, so each loop runs over a copy.
+
+    def key_expired(self, database: Database, key: bytes, value: Value, deadline_ms: int) -> None:
+        for observer in [*self._keys_of]:
+            observer.key_expired(database, key, value, deadline_ms)
 
     def keys_replaced(self, replacement: Replacement) -> None:
         for observer in [*self._tables_of]:

@@ -99,6 +99,8 @@ def _examined(database: Database, policy: Policy, slots: range) -> tuple[Sequenc
     found = [(slot, own) for slot in slots if (own := all_keys[slot]) and served[slot]]
     if any(len(keys) > SLOT_KEYS_MAX for _, keys in found):
         found = [(slot, _window(keys)) for slot, keys in found]  # type: ignore[misc]
+    if streams := database.keyspace.tables.change_feeds.streams_in(database.index):
+        found = [(slot, _without(keys, streams)) for slot, keys in found]  # type: ignore[misc]
     keys = [*chain.from_iterable(keys for _, keys in found)]
     if policy.order == "ttl":
         return keys, [database.deadlines[slot][key] for slot, keys in found for key in keys]  # type: ignore[index]
@@ -152,10 +154,13 @@ class VictimChooser:
 
     def has_candidates(self) -> bool:
         """Return whether the policies allow the eviction of any key."""
-        return any(
-            any(compress(db.deadlines if policy.volatile else db.values, db.served))
-            for db, policy in self._evictable()
-        )
+        for database, policy in self._evictable():
+            streams = self._keyspace.tables.change_feeds.streams_in(database.index)
+            by_slot = database.deadlines if policy.volatile else database.values
+            for keys in filter(None, compress(by_slot, database.served)):
+                if not streams.issuperset(islice(keys, len(streams) + 1)):
+                    return True
+        return False
 
     def _evictable(self) -> list[tuple[Database, Policy]]:
         return [
@@ -164,6 +169,11 @@ class VictimChooser:
             if (policy := self.policies[database.index]) is not None
             and not (policy.volatile and database.expiry_index.due_from_ms() is None)
         ]
+
+
+def _without(keys: Collection[bytes], streams: set[bytes]) -> Collection[bytes]:
+    """Return keys without the streams of change feeds. Evicting one would lose records that readers need."""
+    return keys if streams.isdisjoint(keys) else [key for key in keys if key not in streams]
 
 
 def _window(keys: Collection[bytes]) -> Collection[bytes]:

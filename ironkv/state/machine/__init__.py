@@ -4,6 +4,7 @@ Reading order
     items, entry_codec   what an entry consists of, and its bytes
     state_machine        applies one entry
     application          applies one item; drafts use the same function
+    change_recorder      makes the records of change feeds, and appends them at the end of the entry
     receipts             the part of an entry that keeps replies for a session
     shards/              the steps by which slots move, and the check that a write is for this shard
 """

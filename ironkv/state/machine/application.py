@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from itertools import repeat
 from typing import Any, Final, cast
 
 from ironkv.errors import CommandError, Fault
@@ -23,6 +22,7 @@ from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
 from ironkv.state.commands.scripting.effects import EffectsFailed
 from ironkv.state.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.machine.change_recorder import ChangeRecorder
 from ironkv.state.machine.items import Item
 from ironkv.state.machine.shards import effects, slot_fence  # noqa: F401  (`effects` adds its handler)
 from ironkv.state.tables import encoding_limits
@@ -35,10 +35,21 @@ _NO_COMMAND: Final = "an entry holds a {} where a command belongs: upgrade this 
 class Application:
     """Application of one entry to a keyspace, whose time must be that of the entry."""
 
-    __slots__ = ("_find_handler", "_follows", "_keyspace", "_now_ms", "failed_effects", "failures", "replies")
+    __slots__ = (
+        "_find_handler", "_follows", "_keyspace", "_now_ms", "_recorder", "failed_effects", "failures",
+        "replies",
+    )  # fmt: skip
 
-    def __init__(self, keyspace: Keyspace, handlers: Mapping[bytes, Handler], stamp_ms: int) -> None:
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        handlers: Mapping[bytes, Handler],
+        stamp_ms: int,
+        recorder: ChangeRecorder | None = None,
+    ) -> None:
+        """Prepare the application. There is no `recorder` on a draft, and without change feeds."""
         self._keyspace = keyspace
+        self._recorder = recorder
         self._follows = keyspace.migration is not None
         """Whether a migration refuses the writes of clients. The state before the entry decides for all."""
         self._find_handler: Callable[[bytes], Handler | None] = handlers.get
@@ -63,6 +74,7 @@ class Application:
         keyspace = self._keyspace
         find_handler = self._find_handler
         now_ms = self._now_ms
+        recorder = self._recorder
         database = keyspace.database(0)
         append = self.replies.append
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
@@ -96,6 +108,8 @@ class Application:
                             append(item.reply(result))
                     except Exception as error:
                         append(self._failed(write, error))
+                    if recorder is not None and recorder.has_notes:
+                        recorder.end_item()
                     if keyspace.packing_due:
                         keyspace.pack_oldest()
         finally:
@@ -145,8 +159,7 @@ def _is_observed(database: Database, calls: list[Args]) -> bool:
         keys = [args[1] for args in calls]
     else:
         keys = [key for args in calls for key in command.key_args(args)]
-    observed = database.keyspace.observers.keys
-    return any(map(observed.__contains__, zip(repeat(database.index), keys)))
+    return database.keyspace.observers.want_any(database.index, keys)
 
 
 def _writes(items: list[Any]) -> list[Any]:

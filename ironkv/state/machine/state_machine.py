@@ -3,8 +3,9 @@
 Its only input is the log. It reads no clock: the time is the timestamp that the leader gave each entry. So
 the state after an entry is the same on every replica, and again after a restart.
 
-An entry is applied in three steps. First the time advances, and some expired keys are purged. Then the items
-run (`application`). Last, the entry's receipts store replies for sessions (`receipts`).
+An entry is applied in four steps. First the time advances, and some expired keys are purged. Then the items
+run (`application`). Then change feeds get the records of all these changes (`change_recorder`). Last, the
+entry's receipts store replies for sessions (`receipts`).
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.scripting.effects import CHECK
 from ironkv.state.commands.table import Handler
-from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.application import Application
+from ironkv.state.machine.change_recorder import ChangeRecorder
 from ironkv.state.machine.items import Effects, Item
 from ironkv.state.machine.receipts import Receipt, keep
 from ironkv.state.tables import encoding_limits
@@ -111,11 +113,20 @@ class StateMachine:
         keyspace.applied_index = index
         keyspace.applying = True
         encoding_limits.active = keyspace.tables.encoding_limits
-        keyspace.purge(PURGE_MAX)
-        application = Application(keyspace, self.handlers, stamp_ms)
+        if keyspace.pending_free:
+            keyspace.sweep(SWEEP_SLOTS)
+        recorder = None
+        if keyspace.tables.change_feeds.by_stream:
+            recorder = ChangeRecorder(keyspace)
+            recorder.purge(PURGE_MAX)
+        else:
+            keyspace.purge(PURGE_MAX)
+        application = Application(keyspace, self.handlers, stamp_ms, recorder)
         self.replies = application.replies
         application.apply(items)
         self.replies = None
+        if recorder is not None:
+            recorder.append()
         self.failures += application.failures
         if receipts or stamp_ms >= keyspace.tables.sessions.due_ms:
             is_fair = keyspace.feature_level >= FAIR_SESSIONS

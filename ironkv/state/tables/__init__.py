@@ -14,4 +14,5 @@ The tables
     master_name                the name under which Sentinel knew that server
     sharding, shard_map        the slots of this shard, and of all others
     indexes                    the definitions of search indexes, and their aliases
+    change_feeds               the rules that record changes of keys in streams
 """

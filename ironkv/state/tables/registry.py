@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 from ironkv.errors import Fault
+from ironkv.state.tables.change_feeds import ChangeFeedsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.indexes import IndexesTable
@@ -49,6 +50,7 @@ class Tables:
     sharding = ShardingTable()
     indexes = IndexesTable()
     master_name = MasterNameTable()
+    change_feeds = ChangeFeedsTable()
 
     def __init__(
         self, on_change: Callable[[Table[Any], Any], None] | None = None, below: Tables | None = None

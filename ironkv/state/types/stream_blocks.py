@@ -412,6 +412,15 @@ class Entries:
         blocks = self._blocks[self._block_of(first) : self._block_of(last) + 1]
         return sum(map(len, blocks)) + len(self._fresh)
 
+    def count_from_front(self, last: Id, maximum: int) -> int:
+        """Return how many of the first `maximum` entries have an id up to `last`, without decoding any."""
+        count = 0
+        for block in self._blocks:
+            if count >= maximum or block.key > last:
+                return min(count, maximum)
+            count += len(self._positions(block, 0, last))
+        return min(count + len(self._fresh_between(0, last)), maximum)
+
     def first(self) -> Id:
         """Return the lowest id, or 0 without entries."""
         for block in self._blocks[:2]:

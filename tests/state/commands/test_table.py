@@ -27,6 +27,7 @@ NOT_IN_A_REDIS_SERVER = frozenset(
         "IRONKV",
         "RAFT",
         "SHARDS",
+        "CHANGEFEED",
         "SENTINEL",
         "COMMANDLOG",
         "CLIENT|CAPA",

@@ -94,7 +94,8 @@ def take_step(keyspace: Keyspace, action: str, key: bytes, number: int) -> objec
         case "advance":
             return keyspace.advance(keyspace.stamp_ms + number)
         case "purge":
-            return keyspace.purge(number)
+            keyspace.purge(number)
+            return None
         case _:
             return keyspace.swap(0, number)
 

@@ -2,6 +2,7 @@
 
 import { consoleOf, endpoint } from "/console/address.js";
 import { drawArchives } from "/console/archive.js";
+import { drawChangeFeeds } from "/console/change_feeds.js";
 import { drawCharts, periodOf, reigns } from "/console/charts.js";
 import { sentence } from "/console/dialog.js";
 import { byId, dot, figures, make, update } from "/console/dom.js";
@@ -50,6 +51,7 @@ export function draw(state) {
   drawFindings();
   drawMigration(state.nodes);
   drawArchives(state.nodes);
+  drawChangeFeeds(state.mine);
   update(byId("nodes"), state.nodes.map((node) => card(node, state.mine.id)));
   drawProxies();
   drawTimeline(state);

@@ -210,6 +210,8 @@ class Permissions:
             if index is not None:
                 key = max(key, index)
                 continue
+            if command.reads_all_keys and not rules.reads_all_keys():
+                continue
             index = rules.forbidden_channel(channels, patterns=command.takes_patterns) if channels else None
             if index is None:
                 return None
@@ -217,7 +219,7 @@ class Permissions:
         if channel >= 0:
             return Denial(user.name, Reason.CHANNEL, channels[channel])
         if needed is not None:
-            return Denial(user.name, Reason.KEY, needed[key][0])
+            return Denial(user.name, Reason.KEY, needed[key][0] if key >= 0 else b"*")
         return Denial(user.name, Reason.COMMAND, command.lower_name.encode())
 
     def index_denial(self, command: Command, args: Args, catalog: IndexCatalog) -> Denial | None:

@@ -47,7 +47,7 @@ from ironkv.state.tables.migration import (
     SourceSentinels,
     is_host,
 )
-from ironkv.state.tables.registry import TABLES
+from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table
 
 log = logging.getLogger(__name__)
@@ -230,6 +230,8 @@ def _set_source(keyspace: Keyspace, migration: Migration, wanted: Following) -> 
 
 def _check_empty(keyspace: Keyspace) -> None:
     """Raise CommandError if the cluster has keys or other data, which a transfer would delete."""
+    if keyspace.tables.change_feeds.by_stream:  # first, because FLUSHALL would not remove their streams
+        raise CommandError(f"ERR the cluster is in use: {Tables.change_feeds.blocks_migration}")
     for database in keyspace.used():
         if next(database.keys(), None) is not None:
             raise CommandError(

@@ -12,6 +12,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.cluster.raft import NAME
@@ -19,6 +20,7 @@ from ironkv.state.commands.containers import container
 from ironkv.state.commands.local import declare
 from ironkv.state.commands.table import Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.tables.change_feeds import is_within_slot
 from ironkv.state.tables.feature_level import SHARD_HISTORIES, SHARDS
 from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
 from ironkv.state.tables.sharding import ShardHistory, Sharding
@@ -89,6 +91,12 @@ def _check_unsharded(keyspace: Keyspace) -> None:
             "ERR shards do not support search indexes, and this cluster has some: "
             "see FT._LIST and FT.DROPINDEX"
         )
+    for feed in keyspace.tables.change_feeds:
+        if feed.rule.database or not is_within_slot(feed.rule.stream, feed.rule.prefixes):
+            raise CommandError(
+                f"ERR the change feed '{c_text(feed.rule.stream)}' is not within one slot of database 0: "
+                "end it with CHANGEFEED DROP"
+            )
     for database in keyspace.used():
         if database.index and any(database.values):
             raise CommandError(
@@ -151,6 +159,8 @@ def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError(f"ERR another shard is named {name}: choose a different cluster.name")
     if next(db.keyspace.database(0).keys(), None) is not None:
         raise CommandError("ERR only a cluster without keys can become a further shard")
+    if db.keyspace.tables.change_feeds.by_stream:
+        raise CommandError("ERR only a cluster without change feeds can become a further shard")
     db.keyspace.sharding = Sharding(name, token, known)
     return OK
 

@@ -282,5 +282,9 @@ def parse_swapdb(args: Args) -> tuple[int, int]:
 def swapdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Swap two databases: SWAPDB index1 index2."""
     refuse_with_shards(db, "SWAPDB")
-    db.keyspace.swap(*parse_swapdb(args))
+    one, other = parse_swapdb(args)
+    for index, _ in db.keyspace.tables.change_feeds.by_stream:
+        if index in (one, other):  # any number of matching keys would change at once
+            raise CommandError(f"ERR SWAPDB is not allowed while database {index} has a change feed")
+    db.keyspace.swap(one, other)
     return OK

@@ -22,6 +22,7 @@ from ironkv.message_pack import FIRST_BYTES, pack_into
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 from ironkv.state.commands.acl.permissions import Permissions
 from ironkv.state.commands.arguments import database_index, integer
+from ironkv.state.commands.costs.feed_estimates import costs_on_draft
 from ironkv.state.commands.costs.meter import HELD_FREE, TooCostly, WriteMeter, check_read
 from ironkv.state.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.state.commands.reply_future import WouldBlock
@@ -29,7 +30,7 @@ from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.effects import EFFECTS, MESSAGE
 from ironkv.state.commands.slot_checks import refusal_of_request, refuse_with_shards
 from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, command_named, find
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.tables.migration import READ_ONLY
 
 EFFECTS_BYTES: Final = 128 << 20
@@ -229,6 +230,20 @@ class Context(Struct):
                     self.meter.add(Cost(0, 0, 2 * self.size))
             except TooCostly as error:
                 raise Abandoned(error) from None
+
+    def charge_records(self, draft: Keyspace) -> None:
+        """Charge the records that change feeds will make of the effects. Raises Abandoned or LacksMemory."""
+        if self.meter is None:
+            return
+        for cost in costs_on_draft(draft, self.effects):
+            try:
+                self.meter.add(cost)
+            except TooCostly as error:
+                raise Abandoned(error) from None
+            if (now_s := perf_counter()) > self.polls_at_s:
+                self.polls_at_s = now_s + POLL_S
+                self.has_polled = True
+                self.poll()
 
     def take_effects(self) -> bytes:
         """Remove the effects, and return them as an encoded item of the log; empty if there are none.

@@ -26,7 +26,7 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.shards import parts, pieces
 from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.tables.feature_level import SHARD_HISTORIES
-from ironkv.state.tables.shard_map import Ranges, ShardMap, ShardMember
+from ironkv.state.tables.shard_map import Ranges, ShardMap, ShardMember, bits_of
 from ironkv.state.tables.sharding import Attempt, ImportState, ShardHistory, Sharding
 
 log = logging.getLogger(__name__)
@@ -82,7 +82,10 @@ class PartWithPiece(Part, tag=9):
 
 
 class Freeze(Struct, tag=4, array_like=True):
-    """At the source of a move: stop serving the slots, so that their keys no longer change."""
+    """At the source of a move: stop serving the slots, so that their keys no longer change.
+
+    The step does nothing while one of the slots has a change feed. The rule would stay behind.
+    """
 
     move: int
 
@@ -157,7 +160,8 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
         case Part() if move is not None and (move.id, move.target) == (step.move, sharding.name):
             _import(db, sharding, step)
         case Freeze() if move is not None and (move.id, move.source) == (step.move, sharding.name):
-            keyspace.sharding = replace(sharding, is_frozen=True)
+            if keyspace.tables.change_feeds.in_slots(bits_of(move.slots)) is None:
+                keyspace.sharding = replace(sharding, is_frozen=True)
         case Finish():
             record_map(keyspace, sharding.map.finished(step.move))
         case RestartMove():

@@ -198,6 +198,7 @@ class HashType(CollectionType):
     items_each = 2
     packed_encodings = (b"listpack", b"hashtable")
     add_command = b"HSET"
+    record_fields_max = 1_024
     rdb_decoders = {
         numbers.HASH: RdbDecoder(_read_strings, elements_in_header(2)),
         numbers.HASH_ZIPMAP: RdbDecoder(_read_zipmap),
@@ -258,6 +259,23 @@ class HashType(CollectionType):
 
     def are_equal(self, one: Hash, other: Hash) -> bool:
         return one.deadlines_by_field() == other.deadlines_by_field() and one.pairs() == other.pairs()
+
+    def record_fields(self, value: Hash, limit: int) -> list[bytes]:
+        """Return each field with a dot before its name, so that none is taken for a field of the record.
+
+        Fields that have expired but are not purged yet count towards the maximum number. Finding the live
+        ones could take any time, and their purge makes another record.
+        """
+        stored = value.stored if isinstance(value, LiveFields) else value
+        if len(stored) > self.record_fields_max:
+            return []
+        pairs = value.pairs()
+        if sum(map(len, pairs)) + sum(map(len, pairs.values())) > limit:
+            return []
+        fields = [b""] * (2 * len(pairs))
+        fields[::2] = map(b".".__add__, pairs)
+        fields[1::2] = pairs.values()
+        return fields
 
     def listed(self, value: Hash) -> dict[bytes, Any]:
         return value.pairs()

@@ -78,6 +78,7 @@ class JsonType(ValueType):
     )
     is_immutable = True
     key_bytes = 300
+    record_fields_max = 1
     rdb_decoders = {
         AS_TEXT: RdbDecoder(_read_text, _count_in_text),
         AS_CBOR: RdbDecoder(_read_cbor, lambda source, size: size),
@@ -106,6 +107,9 @@ class JsonType(ValueType):
     def rdb_encode(self, value: JsonDocument, version: int) -> bytes:
         head = length(AS_TEXT.number()) + length(modules.STRING)
         return typed(MODULE_2, head, string(value.text()), length(modules.END))
+
+    def record_fields(self, value: JsonDocument, limit: int) -> list[bytes]:
+        return [b"value", value.text()] if value.size <= limit else []
 
     def listed(self, value: JsonDocument) -> bytes:
         return value.text()

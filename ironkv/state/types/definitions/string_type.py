@@ -24,6 +24,7 @@ class StringType(ValueType):
     events = "set setrange incrby incrbyfloat append setbit pfadd"
     is_immutable = True
     key_bytes = 200
+    record_fields_max = 1
     rdb_decoders = {STRING: RdbDecoder(ByteSource.string, lambda source, size: 1)}
     console = ConsoleForm(Paging.BYTES, read=b"GETRANGE", length=b"STRLEN")
     length_unit = "bytes"
@@ -50,6 +51,9 @@ class StringType(ValueType):
 
     def rdb_encode(self, value: bytes, version: int) -> bytes:
         return b"\0" + string(value)
+
+    def record_fields(self, value: bytes, limit: int) -> list[bytes]:
+        return [b"value", value] if len(value) <= limit else []
 
     def listed(self, value: bytes) -> bytes:
         return value

@@ -132,6 +132,11 @@ class ValueType(ABC):
     copy_element_bytes: int = 260
     """Upper bounds of the work and the memory that COPY needs for an element, without its own bytes."""
 
+    # -- change feeds
+
+    record_fields_max: int = 0
+    """Most fields that `record_fields` returns. With 0, records never contain a value of this type."""
+
     # -- RDB and tools
 
     rdb_decoders: Mapping[int | ModuleId, RdbDecoder]
@@ -219,6 +224,16 @@ class ValueType(ABC):
     def are_equal(self, one: Value, other: Value) -> bool:
         """Return whether two values have the same contents, so that an import need not write one again."""
         return self.rdb_encode(one, VERSION) == self.rdb_encode(other, VERSION)
+
+    # -- change feeds
+
+    def record_fields(self, value: Value, limit: int) -> list[bytes]:
+        """Return the whole value for the record of a change feed, as name, value, name, value, and so on.
+
+        Return nothing if it has more than `limit` bytes; readers then fetch the key. The result is state, so
+        it must not depend on the value's layout in memory. A huge value must be rejected quickly.
+        """
+        return []
 
     # -- listings, export and import
 

@@ -1,0 +1,116 @@
+"""Estimates for change feeds: the cost of the records that a write may cause.
+
+A write's keys are compared with the rules of all databases, because MOVE and COPY also write to another one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cache
+from itertools import repeat
+from math import ceil
+from typing import Any, Final
+
+from ironkv.state.commands.costs.model import FREE, Cost
+from ironkv.state.commands.named_keys import keys_of
+from ironkv.state.commands.table import Args, Command, command_named, find
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.change_feeds import ChangeFeeds, FeedRule
+from ironkv.state.types.packing import readable
+from ironkv.state.types.value_types import VALUE_TYPES, type_of
+from ironkv.state.types.values import Value
+
+RECORD_NS: Final = 10_000
+RECORD_BYTES: Final = 400
+"""Work and memory for a record without its key and its value, until the stream packs it."""
+FIELD_NS: Final = 1_000
+FIELD_BYTES: Final = 100
+"""Work and memory for each field of a record's value, without its bytes."""
+USUAL_FIELD: Final = 8
+"""Bytes of a hash's field and its value that an estimate assumes at least. Few hashes have less."""
+_FIELDS_OF_ANY_TYPE: Final = max(each.record_fields_max for each in VALUE_TYPES.values())
+
+
+def fields_of(value: Value, limit: int) -> list[bytes]:
+    """Return a stored value as the names and values of a record's fields; none if it does not fit `limit`."""
+    value_type = type_of(value)
+    if not (limit and value_type.record_fields_max):
+        return []
+    return value_type.record_fields(readable(value), limit)
+
+
+def cost_of_record(key: bytes, fields: list[bytes]) -> Cost:
+    """Return the cost of one record with a result of `fields_of`."""
+    return _cost(1, len(key) + sum(map(len, fields)), len(fields) // 2)
+
+
+def _cost(records: int, size: int, fields: int) -> Cost:
+    work = RECORD_NS * records + FIELD_NS * fields + size
+    return Cost(work, RECORD_BYTES * records + FIELD_BYTES * fields + size)
+
+
+def bound_of_records(feeds: ChangeFeeds, command: Command, requests: Sequence[Args]) -> Cost:
+    """Return an upper bound for the records of requests of one write, whose values are not known yet."""
+    if command.has_one_key:
+        keys = [args[1] for args in requests]
+    else:
+        keys = [key for args in requests for key in keys_of(command, args)]
+    if not any(map(bytes.startswith, keys, repeat(feeds.prefixes))):
+        return FREE
+    total = FREE
+    for feed in feeds:
+        rule = feed.rule
+        matching = [key for key in keys if key.startswith(rule.prefixes)]
+        total += _bound(rule, len(matching), sum(map(len, matching)), _fields_max(command))
+    return total
+
+
+def bound_of_work(rule: FeedRule) -> int:
+    """Return an upper bound in nanoseconds for one record of a rule, whatever the type of its key."""
+    return _bound(rule, 1, 0, _FIELDS_OF_ANY_TYPE).work
+
+
+def _bound(rule: FeedRule, records: int, key_bytes: int, fields_max: int) -> Cost:
+    fields = min(fields_max, ceil(rule.value_bytes / USUAL_FIELD))
+    value_bytes = rule.value_bytes if fields else 0
+    return _cost(records, key_bytes + records * value_bytes, records * fields)
+
+
+@cache
+def _fields_max(command: Command) -> int:
+    """Return the most fields that the value has in a record of this write."""
+    categories = command.acl_categories
+    for value_type in VALUE_TYPES.values():
+        if value_type.category in categories:
+            return value_type.record_fields_max
+    if "keyspace" not in categories:
+        return 1  # bitmaps and HyperLogLogs are strings
+    if command.deletes:
+        return 0
+    return _FIELDS_OF_ANY_TYPE
+
+
+def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
+    """Yield the cost of each record that effects will cause, from the values that they have left on a draft.
+
+    Only writes that add data count, because no other write is refused for lack of memory. The bound of
+    `bound_of_records` would not do here: for many small values it may be a thousand times too high, and
+    the leader would evict that much to make room.
+    """
+    feeds = draft.tables.change_feeds
+    keys: dict[tuple[int, bytes], None] = {}
+    index = 0
+    for effect in effects:
+        if type(effect) is int:
+            index = effect
+        elif command_named(effect[0]) is not None and (command := find(effect)).adds_data:
+            for key in keys_of(command, effect):
+                if key.startswith(feeds.prefixes):
+                    keys[index, key] = None
+    for feed in feeds:
+        rule = feed.rule
+        database = draft.database(rule.database)
+        matching = [key for index, key in keys if index == rule.database and key.startswith(rule.prefixes)]
+        for key in matching[-rule.maxlen :]:
+            value = database.look_at(key, as_logged=True)
+            yield cost_of_record(key, [] if value is None else fields_of(value, rule.value_bytes))

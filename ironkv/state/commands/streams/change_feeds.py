@@ -1,0 +1,211 @@
+"""CHANGEFEED: creates, drops and lists the rules of change feeds (docs/guides/change-feed.md).
+
+CREATE and DROP are each the last item of their entry. So one set of rules holds for all items of an entry,
+and `state.machine.change_recorder` reads the rules only once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.resp.keyspace_events import SIDE_EVENTS
+from ironkv.resp.quoting import c_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.arguments import INT64_MAX
+from ironkv.state.commands.containers import container
+from ironkv.state.commands.numkeys import number_between
+from ironkv.state.commands.streams.stream_ids import id_text, stream_at
+from ironkv.state.commands.table import SECOND, Args, Route, command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables.change_feeds import (
+    NAME_MAX,
+    PREFIXES_MAX,
+    RULES_MAX,
+    VALUES_MAX,
+    ChangeFeed,
+    ChangeFeeds,
+    FeedRule,
+    is_within_slot,
+)
+from ironkv.state.tables.feature_level import CHANGE_FEEDS
+from ironkv.state.tables.shard_map import bits_of
+from ironkv.state.tables.sharding import Sharding
+from ironkv.state.types.stream_blocks import ID_MAX, id_of
+from ironkv.state.types.streams import Stream
+from ironkv.state.types.value_types import CLASS_OF
+
+FLUSH: Final = b"flush"
+"""Event of the record that stands for FLUSHDB or FLUSHALL. Every rule records it, whatever its EVENTS are."""
+
+_OPTIONS: Final = (b"PREFIX", b"MAXLEN", b"VALUES", b"EVENTS")
+_CHANGES_RULES: Final = "write admin noscript no_multi @stream +ends_entry +audited +audits_arguments"
+
+container(
+    "CHANGEFEED",
+    """
+CREATE <stream> PREFIX <prefix> [PREFIX <prefix> ...] MAXLEN <count> [option ...]
+    Record each change of a key with one of these prefixes in a stream. Options are:
+    * VALUES <bytes>
+      Include strings, hashes and JSON documents up to this size.
+    * EVENTS <name> [<name> ...]
+      Record only changes with one of these keyspace events.
+DROP <stream>
+    End a rule. Its stream stays.
+LIST
+    Return the rules of all databases, each with the id of its last record.
+""",
+    flags="loading stale @stream",
+    route=Route.READ,
+)
+
+
+def parse_rule(args: Args, database: int = 0) -> FeedRule:
+    """Parse the arguments of CHANGEFEED CREATE, whose options may come in any order. Raises CommandError."""
+    prefixes: set[bytes] = set()
+    maxlen = value_bytes = None
+    events: set[bytes] = set()
+    at = 3
+    while at < len(args):
+        option = args[at].upper()
+        if at + 1 == len(args):
+            raise SyntaxFault
+        word = args[at + 1]
+        at += 2
+        if option == b"PREFIX":
+            prefixes.add(word)
+        elif option == b"MAXLEN" and maxlen is None:
+            maxlen = number_between(word, 1, INT64_MAX, "ERR MAXLEN must be a positive integer")
+        elif option == b"VALUES" and value_bytes is None:
+            complaint = f"ERR VALUES must be a number of bytes from 0 to {VALUES_MAX}"
+            value_bytes = number_between(word, 0, VALUES_MAX, complaint)
+        elif option == b"EVENTS" and not events:
+            events.add(_event(word))
+            while at < len(args) and args[at].upper() not in _OPTIONS:
+                events.add(_event(args[at]))
+                at += 1
+        else:
+            raise SyntaxFault
+    _check_names(args[2], prefixes)
+    if maxlen is None:
+        raise CommandError("ERR a change feed needs MAXLEN, the number of records that its stream keeps")
+    return FeedRule(
+        database, args[2], tuple(sorted(prefixes)), maxlen, value_bytes or 0, tuple(sorted(events))
+    )
+
+
+def _event(word: bytes) -> bytes:
+    """Return the name of an event that records may have. Raises CommandError."""
+    name = word.lower()
+    if name != FLUSH and (name not in CLASS_OF or name in SIDE_EVENTS):
+        raise CommandError(
+            f"ERR no record has the event '{c_text(word[:128])}': EVENTS takes the names of keyspace "
+            "notifications, such as set, del or expired"
+        )
+    return name
+
+
+def _check_names(stream: bytes, prefixes: Collection[bytes]) -> None:
+    if not prefixes:
+        raise CommandError("ERR a change feed needs a PREFIX. The empty prefix matches all keys")
+    if len(prefixes) > PREFIXES_MAX:
+        raise CommandError(f"ERR a change feed may have at most {PREFIXES_MAX} prefixes")
+    if max(map(len, (stream, *prefixes))) > NAME_MAX:
+        raise CommandError(f"ERR the stream's name and each prefix may have at most {NAME_MAX} bytes")
+
+
+@command(
+    "CHANGEFEED|CREATE",
+    -3,
+    Route.WRITE,
+    f"{_CHANGES_RULES} denyoom +reads_all_keys",
+    keys=SECOND,
+    key_flags="RW update",
+    check=parse_rule,
+    level=CHANGE_FEEDS,
+)
+def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
+    """Define a rule in the selected database, and create its stream unless that exists.
+
+    CHANGEFEED CREATE stream PREFIX prefix [PREFIX prefix ...] MAXLEN count [VALUES bytes]
+    [EVENTS name [name ...]]
+    """
+    keyspace = db.keyspace
+    rule = parse_rule(args, db.index)
+    feeds = keyspace.tables.change_feeds
+    existing = feeds.by_stream.get((db.index, rule.stream))
+    if existing is not None:
+        if existing.rule != rule:
+            raise CommandError("ERR this stream has a different rule: end it with CHANGEFEED DROP first")
+        return OK
+    if len(feeds.by_stream) >= RULES_MAX:
+        raise CommandError(f"ERR there are {RULES_MAX} change feeds already, which is the maximum")
+    if keyspace.sharding is not None:
+        _check_slot(keyspace.sharding, rule)
+    keyspace.tables.change_feeds = ChangeFeeds([*feeds, ChangeFeed(rule, _begin_chain(db, rule, now_ms))])
+    return OK
+
+
+def _check_slot(sharding: Sharding, rule: FeedRule) -> None:
+    """Raise CommandError unless all keys of a rule are in one slot, which is not about to move.
+
+    A move copies only the keys that commands name, so it would miss records. The check must be part of apply:
+    a map with such a move may be in the log in front of a CREATE that the leader has already admitted.
+    """
+    if not is_within_slot(rule.stream, rule.prefixes):
+        raise CommandError(
+            "ERR with shards, each prefix must contain the hash tag of the stream, as in "
+            "CHANGEFEED CREATE changes:{shop} PREFIX {shop}:"
+        )
+    for move in sharding.map.moves:
+        if bits_of(move.slots) >> rule.slot & 1:
+            raise CommandError(f"TRYAGAIN slot {rule.slot} is part of move {move.id}: wait, or cancel it")
+
+
+def _begin_chain(db: Database, rule: FeedRule, now_ms: int) -> int:
+    """Use up an id of the rule's stream, and return it as the `prev` of the first record.
+
+    If the chain began at the stream's present last id, a reader of an earlier rule for this stream would find
+    it unbroken, and would never learn of the changes between the two rules. Raises CommandError.
+    """
+    stream = stream_at(db, rule.stream)
+    if stream is None:
+        stream = Stream()
+        db.set(rule.stream, stream)
+    elif stream.last_id == ID_MAX:
+        raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
+    stream.last_id = max(id_of(now_ms, 0), stream.last_id + 1)
+    db.notify(b"xsetid", rule.stream)
+    return stream.last_id
+
+
+@command(
+    "CHANGEFEED|DROP", 3, Route.WRITE, _CHANGES_RULES, keys=SECOND, key_flags="RW update", level=CHANGE_FEEDS
+)
+def changefeed_drop(db: Database, args: Args, now_ms: int) -> Reply:
+    """End a rule of the selected database: CHANGEFEED DROP stream. Returns 1 if it existed, otherwise 0."""
+    tables = db.keyspace.tables
+    dropped = tables.change_feeds.by_stream.get((db.index, args[2]))
+    if dropped is None:
+        return 0
+    tables.change_feeds = ChangeFeeds(feed for feed in tables.change_feeds if feed is not dropped)
+    return 1
+
+
+@command("CHANGEFEED|LIST", 2, Route.READ, "readonly noscript no_multi @stream +harmless")
+def changefeed_list(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return a map for each rule, ordered by database and stream."""
+    return [
+        {
+            b"stream": feed.rule.stream,
+            b"db": feed.rule.database,
+            b"prefixes": list(feed.rule.prefixes),
+            b"maxlen": feed.rule.maxlen,
+            b"values": feed.rule.value_bytes,
+            b"events": list(feed.rule.events),
+            b"last-id": id_text(feed.last_id),
+            b"missed-by-groups": feed.missed,
+        }
+        for feed in db.keyspace.tables.change_feeds
+    ]
