@@ -43,7 +43,7 @@ class Probe(threading.Thread):
         super().__init__(name="failover probe", daemon=True)
         self.acknowledged: list[Acknowledged] = []
         members = [node.access for node in nodes]
-        # Without patience the client never pauses by itself, which would count as a pause of the cluster.
+        # The client must not wait by itself, because that would count as a pause of the cluster.
         self._client = ClusterClient(members[0], members, patience_s=0, answer_s=5, any_node=True)
         self._over = threading.Event()
 

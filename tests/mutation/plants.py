@@ -102,7 +102,7 @@ PLANTS: Final = (
         "        context.changed(db.index, draft.logged_form or args)\n",
         "        [integer(args[at + 1]) for at in range(3, len(args) - 1) if args[at] in (b'EX', b'PX')]\n"
         "        context.changed(db.index, draft.logged_form or args)\n",
-        (WHOLE,),
+        ("tests/state/keyspace/test_draft.py", WHOLE),
     ),
     Plant(
         "a batch without an entry ignores the entries in flight",
