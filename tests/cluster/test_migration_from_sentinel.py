@@ -343,3 +343,11 @@ def test_new_address_must_be_of_the_same_source(tmp_path: Path) -> None:
         succeeded(migrate(cluster, f"{login}:{other.port}"))
         succeeded(migrate(cluster, f"{login}:{other.port}", "--finish"))
         assert cluster.write("KEYS", "*") == [b"kept"]
+
+
+@pytest.mark.nightly
+def test_scan_fences_the_replicas_too(source: WatchedSource, tmp_path: Path) -> None:
+    with Cluster(1, parent=tmp_path) as cluster:
+        assert "name the primary" in migrate(cluster, source.url, "--mode", "scan").err
+        succeeded(migrate(cluster, f"redis://{source.servers[0].address}", "--mode", "scan", "--finish"))
+    assert all(map(is_fenced, source.servers))

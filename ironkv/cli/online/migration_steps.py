@@ -387,10 +387,7 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
     else:
         explain_addresses(weakest.source_address, members)
     weakest.fence.explain(weakest.source_address)
-    if count := len(replicas) - len(warnings):
-        output.line(f"source:  {output.counted(count, 'replica')} will refuse writes after a failover, too")
-    for warning in warnings:
-        output.line(f"source:  {warning}: stop it for good, because it could be promoted")
+    source_replicas.explain(replicas, warnings)
 
 
 def _wait_for_sentinels(target: TargetShard, source_of: Callable[[Fields], MigrationSource]) -> None:

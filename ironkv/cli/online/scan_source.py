@@ -23,7 +23,9 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.cli import output
+from ironkv.cli.online import source_replicas
 from ironkv.cli.online.import_target import run_batch
+from ironkv.cli.online.sentinel_source import MigrationSource
 from ironkv.cli.online.source_fence import SourceFence, raised
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
@@ -235,18 +237,21 @@ def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bo
                 while not _enter_pressed():
                     copy.catch_up()
             copy.copy_functions()
-            copy.catch_up()
-            began = time.monotonic()
-            with raised([fence]):
-                copy.catch_up(to_the_end=True)
-                if _unseen(source) != unseen:
-                    raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
+            replicas = source_replicas.replicas_of([MigrationSource(access)])
+            with source_replicas.fenced(replicas, force=force) as warnings:
+                copy.catch_up()
+                began = time.monotonic()
+                with raised([fence]):
+                    copy.catch_up(to_the_end=True)
+                    if _unseen(source) != unseen:
+                        raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
             _write(cluster, 0, [[b"DEL", MARK]])
             # From here on, nothing may be copied again: clients write to the cluster.
             took = time.monotonic() - began
             with contextlib.suppress(OSError, ErrorReply):
                 fence.reject_delayed()
             output.line(f"this cluster accepts writes. No server accepted writes for {took:.2f} s")
+            source_replicas.explain(replicas, warnings)
             return fence
 
 

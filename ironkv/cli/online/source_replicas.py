@@ -123,3 +123,11 @@ def fenced(replicas: Sequence[Access], *, force: bool) -> Iterator[list[str]]:
                 address = format_address(replica.host, replica.port)
                 output.line(f"{address} may refuse writes after a failover: see --release-source")
         raise
+
+
+def explain(replicas: Sequence[Access], warnings: Sequence[str]) -> None:
+    """Print what `fenced` has achieved. `warnings` are the lines that it has provided."""
+    if count := len(replicas) - len(warnings):
+        output.line(f"source:  {output.counted(count, 'replica')} will refuse writes after a failover")
+    for warning in warnings:
+        output.line(f"source:  {warning}: stop it for good, because it could be promoted")

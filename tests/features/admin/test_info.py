@@ -21,7 +21,7 @@ FROM_REDIS_ELSEWHERE = {
     "loading_loaded_perc", "loading_eta_seconds",  # while loading
     "aof_current_size",  # with appendonly
     "master_host", "master_port", "master_link_status", "master_sync_in_progress", "slave_read_repl_offset",
-    "slave_repl_offset", "slave_read_only",  # of a replica
+    "slave_repl_offset", "slave_read_only", "slave_priority",  # of a replica
 }  # fmt: skip
 
 OWN_SECTIONS = ("Raft", "Migration", "Search")
