@@ -55,6 +55,7 @@ NIGHT = {
     "a large migration from Redis": (sys.executable, "-m", "tests.features.migration"),
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.admin.archive"),
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
+    "shards beside a Redis Cluster": (sys.executable, "-m", "tests.redis_cluster"),
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
     "long tests, benchmarks, upgrades and time limits": ("tools/test", "-m", "nightly"),
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),

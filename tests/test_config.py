@@ -408,7 +408,7 @@ def test_a_wrong_list_of_nodes_is_refused(write: Write) -> None:
         )
     assert refusal(["--config", write("[cluster]\nnodes = [3]")]) == (
         "cluster.nodes.0 = 3 (node.toml): must be a table with id, host, port, cluster_port, http_port, "
-        "announce_host, announce_port"
+        "announce_host, announce_port, announce_tls_port"
     )
 
 

@@ -152,6 +152,8 @@ class MemberSettings(Struct, kw_only=True):
     """Address or name that nodes announce to clients; None: `host`."""
     announce_port: Port | None = None
     """Port that nodes announce to clients; None: `port`."""
+    announce_tls_port: Port | None = None
+    """Port that nodes announce to clients that use TLS; None: `announce_port`, or the node's tls.port."""
 
 
 class ClusterSection(Struct):

@@ -48,8 +48,8 @@ class Announcements(Feature):
         self._leader: str | None = None
         """Last known leader."""
         self._leader_address: tuple[str, int] | None = None
-        self.master_switched: Event[[bytes]] = Event()
-        """This message has been published on the channel `SWITCH_MASTER`."""
+        self.master_switched: Event[[bytes, bool]] = Event()
+        """This message has been published on the channel `SWITCH_MASTER`, for clients with or without TLS."""
         self.group.events.role_changed.subscribe(self._on_role_changed)
 
     @serves("CLIENT|MAINT_NOTIFICATIONS")
@@ -81,12 +81,17 @@ class Announcements(Feature):
         self._leader_address = self._address_book.clients[leader]
         if before is None or before == self._leader_address:
             return
-        old, new = (b"%b %d" % (host.encode(), port) for host, port in (before, self._leader_address))
-        for name in master_names(self.group):
-            message = b"%b %b %b" % (name, old, new)
-            self._pubsub.deliver(False, SWITCH_MASTER, message, None)
-            self.master_switched(message)
+        for is_tls in (False, True):
+            old = self._host_and_port(before, is_tls)
+            new = self._host_and_port(self._leader_address, is_tls)
+            for name in master_names(self.group):
+                message = b"%b %b %b" % (name, old, new)
+                self._pubsub.announce(SWITCH_MASTER, message, is_tls)
+                self.master_switched(message, is_tls)
         self.group.wake()
+
+    def _host_and_port(self, address: tuple[str, int], is_tls: bool) -> bytes:
+        return b"%b %d" % (address[0].encode(), self._address_book.ports_at(*address).of_kind(is_tls))
 
     def send_away(self) -> bool:
         """Send this node's clients to another one before it stops. Return False if they must find one.
@@ -104,11 +109,14 @@ class Announcements(Feature):
 
     def _send_moving(self, node: str) -> None:
         """Send MOVING with the node's address to all clients that want it. The term numbers the messages."""
-        addresses = self._address_book.clients
+        book = self._address_book
         term = self.group.driver.core.term
-        host, port = addresses[node]
-        is_same_port = port == addresses.get(self._me, (host, port))[1]
+        host = book.clients[node][0]
+        ports = book.ports(node)
+        own_ports = book.ports(self._me) if self._me in book.clients else ports
         for client in [*self.server.clients.by_id.values()]:
+            port = ports.of_kind(client.is_tls)
+            is_same_port = port == own_ports.of_kind(client.is_tls)
             state = client.state(WantsMoving)
             if (
                 state

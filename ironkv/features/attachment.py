@@ -52,6 +52,7 @@ class Attached(State):
 
     __slots__ = ("digest", "hears_blocked", "written_index")
     survives_reset = True
+    is_proxy = True
 
     def __init__(self, digest: bytes, written_index: int, *, hears_blocked: bool) -> None:
         self.digest = digest

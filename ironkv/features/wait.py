@@ -16,6 +16,7 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.slot_checks import NO_WAIT_AT_REPLICA, NO_WAITAOF_AT_REPLICA
 from ironkv.state.commands.table import Args
 
 
@@ -82,6 +83,8 @@ class Waits(Feature):
     def _begin(self, client: Client, local: int, replicas: int, timeout_ms: int, *, aof: bool) -> Reply:
         """Return the reply, or a future for it if too few nodes have the entry yet. 0 is no timeout."""
         if not self.group.leading:
+            if self.settings.redirects and not client.is_proxied:
+                raise CommandError(NO_WAITAOF_AT_REPLICA if aof else NO_WAIT_AT_REPLICA)
             raise self.group.redirects.not_leader()
         driver = self.group.driver
         future = ReplyFuture(on_cancel=self._drop_finished)

@@ -31,7 +31,8 @@ from ironkv.features.cluster.raft import RaftCommands
 from ironkv.features.cluster.roles import Roles
 from ironkv.features.cluster.sentinel import Sentinel
 from ironkv.features.cluster.standby import Standby
-from ironkv.features.forwarding.follower import Forwarding
+from ironkv.features.cluster.topology import Topology
+from ironkv.features.forwarding.follower import Forwarding, ReplicaForwarding
 from ironkv.features.forwarding.handover import OwedByFormerLeader, TriedByFormerLeader
 from ironkv.features.forwarding.leader import RemoteConnections
 from ironkv.features.health.exchange import FactsExchange
@@ -106,6 +107,7 @@ GATES: Final = (
 WRAPPERS: Final = (
     Audit,  # first, because each of the others may answer a request without calling the step
     Forwarding,  # a LOCAL command that only the leader can answer goes there
+    ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
     Shards,  # a change of users, functions or encoding limits goes to the first shard
     SessionManager,  # a message that is part of a request group is logged
 )
@@ -178,13 +180,15 @@ class Features:
         self.archives = Archives(server, self.lineage, self.shards.unjoined)
         self.access_report = AccessReport(server, authorizer.accounts)
         self.shard_status = ShardStatus(server, self.shards)
-        self.cluster = ClusterCommands(server, self.shard_status.views)
         self.recent = RecentPast(server, self.comparison)
         self.facts = FactsExchange(server, self.info, self.config, self.shards, self.shard_status)
+        self.cluster = ClusterCommands(server, Topology(server, self.shard_status.views))
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)
         self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None
+        if server.settings.redirects:
+            ReplicaForwarding(server, authorizer)
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
         self.audit = Audit(server, authorizer, scripts.runner)
         self.restoration = Restoration(server, authorizer, transactions, self.rate_limits, self.audit)

@@ -26,7 +26,7 @@ REDIRECT_S: Final = 0.1
 async def hand_over(group: Group, features: Features) -> None:
     """Transfer leadership and answer the requests in flight. The client ports must already be closed."""
     features.priority.leave()
-    group.end_hold(group.redirects.not_leader())
+    group.end_hold(group.redirects.write_lost())
     driver = group.driver
     forwarded = features.forwarded
     pause = features.pause

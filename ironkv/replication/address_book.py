@@ -1,17 +1,27 @@
 """Address book: the members of the cluster and their addresses.
 
 The members come from the log. So do the addresses that were added or changed while the cluster ran. The other
-addresses come from the settings.
+addresses come from the settings. A member's TLS port comes from the member itself (`replication.presence`).
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ironkv.raft.configuration import Address, Configuration
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
+
+
+class ClientPorts(NamedTuple):
+    """The ports that a node's clients are told. Both are the same if the node has only one."""
+
+    plain: int
+    tls: int
+
+    def of_kind(self, is_tls: bool) -> int:
+        return self.tls if is_tls else self.plain
 
 
 class AddressBook:
@@ -30,6 +40,11 @@ class AddressBook:
             for node in nodes
             if node.announce_host or node.announce_port
         }
+        self._announced_tls = {node.id: node.announce_tls_port for node in nodes if node.announce_tls_port}
+        self._tls_ports = {self._me: settings.tls.port}
+        """Port on which each member listens for TLS, or 0, as far as the members have told."""
+        self._of_other_shards: dict[tuple[str, int], ClientPorts] = {}
+        """Ports of the nodes of other shards, by their address in the map."""
         self.clients: dict[str, tuple[str, int]] = {}
         """Address of each member for clients: the announced one if the settings have it."""
         self.peers: dict[str, tuple[str, int]] = {}
@@ -69,6 +84,36 @@ class AddressBook:
     def _found(self, members: frozenset[str]) -> dict[str, Address]:
         known = {**self._given, **dict(self.applied.addresses), **dict(self.rules.addresses)}
         return {node: known[node] for node in members if node in known}
+
+    def learn_tls_port(self, node: str, port: int) -> None:
+        """Record the port on which a member listens for TLS; 0 if it has none."""
+        self._tls_ports[node] = port
+
+    def learn_of_other_shard(self, address: tuple[str, int], ports: ClientPorts) -> None:
+        """Record the ports of the node of another shard that has this address in the map."""
+        self._of_other_shards[address] = ports
+
+    def ports(self, node: str) -> ClientPorts:
+        """Return the ports of a member for clients without and with TLS."""
+        told = self.clients[node][1]
+        listens = self._found(frozenset({node}))[node].port
+        listens_tls = self._tls_ports.get(node)
+        if listens_tls is None and listens == self._given[self._me].port:
+            listens_tls = self._tls_ports[self._me]  # nodes on different hosts usually have the same ports
+        plain = told
+        tls = told  # an announced port may lead to either kind
+        if told == listens:
+            tls = listens_tls or told
+        elif told == listens_tls:  # before 0.4.0, announcing that port was the only way to serve TLS clients
+            plain = listens
+        return ClientPorts(plain, self._announced_tls.get(node, tls))
+
+    def ports_at(self, host: str, port: int) -> ClientPorts:
+        """Return the ports of the node that has this address in `clients` or in the map of shards."""
+        for node, address in self.clients.items():
+            if address == (host, port):
+                return self.ports(node)
+        return self._of_other_shards.get((host, port), ClientPorts(port, port))
 
     def announces(self, node: str) -> bool:
         """Return whether the settings have an address of a member that is for clients only."""

@@ -40,6 +40,8 @@ class Channel:
         self._transport = transport
         self._wake = wake
         self._handlers: dict[int, Callable[[str, Message], None]] = {}
+        self._while_loading: set[int] = set()
+        """Kinds of messages whose handlers need neither the state nor the Raft core."""
         self.outgoing: dict[str, deque[bytes]] = {}
         """Encoded messages of this loop turn, by node."""
         self.frames: dict[str, deque[bytes]] = {}
@@ -50,14 +52,19 @@ class Channel:
         """Position of the fragment that continues the current message of each node."""
         self._numbers = count()
 
-    def on(self, kinds: Iterable[int], handler: Callable[[str, Message], None]) -> None:
+    def on(
+        self, kinds: Iterable[int], handler: Callable[[str, Message], None], *, while_loading: bool = False
+    ) -> None:
         """Call `handler` with the sender and each message of these kinds. Others are ignored.
 
-        It raises TypeError, ValueError or IndexError for a malformed message.
+        It raises TypeError, ValueError or IndexError for a malformed message. Only with `while_loading` is it
+        also called while the node loads its state.
         """
         for kind in kinds:
             assert kind not in self._handlers, f"two messages have the number {kind}"
             self._handlers[kind] = handler
+            if while_loading:
+                self._while_loading.add(kind)
 
     def send(self, peer: str, message: Message) -> None:
         """Send a message at the end of this loop turn. All messages to one node stay in order.
@@ -121,9 +128,15 @@ class Channel:
             messages = [_unpacked(b"".join(pieces))]
         self._dispatch(peer, messages)
 
-    def _dispatch(self, peer: str, messages: list[Message]) -> None:
+    def arrived_while_loading(self, peer: str, frame: wire.Forwarded) -> None:
+        """Handle those messages of a frame that a loading node can use. Raises WireError."""
+        self._dispatch(peer, frame.messages, is_loading=True)
+
+    def _dispatch(self, peer: str, messages: list[Message], *, is_loading: bool = False) -> None:
         for message in messages:
             try:
+                if is_loading and message[0] not in self._while_loading:
+                    continue
                 if (handler := self._handlers.get(message[0])) is not None:
                     handler(peer, message)
             except (TypeError, ValueError, IndexError) as error:

@@ -69,7 +69,7 @@ class Environment:
         return self._group.abort_hold is None
 
     def end_hold(self) -> None:
-        self._group.end_hold(self.not_leader())
+        self._group.end_hold(self._group.redirects.write_lost())
 
     def applied(self, index: int, size: int, took_ms: float) -> None:
         self._group.persistence.compaction.advanced(index, size, took_ms)

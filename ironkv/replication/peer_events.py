@@ -23,7 +23,7 @@ OTHER_CLUSTER: Final = (
 
 
 class PeerEvents(LinkEvents):
-    """Handlers of link events. While the node loads its state, it ignores its peers."""
+    """Handlers of link events. While the node loads its state, it ignores nearly all messages."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -129,7 +129,9 @@ class PeerEvents(LinkEvents):
     def on_forwarded(self, peer: str, frame: wire.Forwarded | wire.Fragment) -> None:
         group = self._group
         if isinstance(frame, wire.Forwarded):
-            if not group.loading:
+            if group.loading:
+                group.channel.arrived_while_loading(peer, frame)
+            else:
                 group.channel.arrived(peer, frame)
             return
         # Fragments are kept until the last one arrives, so other nodes could fill the memory with them. The

@@ -2,10 +2,14 @@
 
 Clients of Redis Cluster learn of a new leader by `-MOVED`, those of Sentinel by `-READONLY`, those of Valkey
 by `-REDIRECT`, and operators by `-NOTLEADER`. After each of these errors, the request was not executed.
+
+A cluster client stores the slot and the address of each MOVED in its map. So a request without keys never
+gets MOVED: any slot in it might belong to another shard.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +20,8 @@ if TYPE_CHECKING:
     from ironkv.replication.address_book import AddressBook
 
 ADVICE: Final = " (with server.on_follower_write = forward, every node takes writes)"
+READ_ONLY_REPLICA: Final = "READONLY You can't write against a read only replica."
+_ADDRESS: Final = re.compile(r"(?:MOVED \d+|REDIRECT|NOTLEADER not leader: the leader is \S+ at) (\S+):(\d+)")
 
 
 class Redirects:
@@ -37,24 +43,42 @@ class Redirects:
         if leader in self._address_book.clients:
             self.last_leader = leader
 
-    def not_leader(self, slot: int = 0, *, redirect: bool = False) -> NotAvailable:
-        """Return the error for a request that only the leader can serve. `slot` is that of its keys.
+    def not_leader(
+        self, slot: int | None = None, *, redirect: bool = False, is_write: bool = False
+    ) -> NotAvailable:
+        """Return the error for a request that only the leader can serve. `slot` is that of its keys, if any.
 
-        `redirect` means that the client has announced this capability (CLIENT CAPA).
+        `redirect` means that the client has announced this capability (CLIENT CAPA). `is_write` means that a
+        replica of Redis Cluster would refuse the request as a write.
         """
         leader = self._leader()
         # A leader that is not in the address book leads only until its own removal is committed.
         if leader is None or leader == self._me or leader not in self._address_book.clients:
             return self.no_quorum()
         host, port = self._address_book.clients[leader]
+        named = f"NOTLEADER not leader: the leader is {leader} at {host}:{port}"
         if self._settings.redirects:
-            return NotAvailable(f"MOVED {slot} {host}:{port}")
+            if slot is not None:
+                return NotAvailable(f"MOVED {slot} {host}:{port}")
+            return NotAvailable(READ_ONLY_REPLICA if is_write else named)
         if redirect:
             return NotAvailable(f"REDIRECT {host}:{port}")
         if self._settings.server.on_follower_write == "readonly":
-            return NotAvailable("READONLY You can't write against a read only replica.")
-        advice = "" if self._settings.forwards else ADVICE
-        return NotAvailable(f"NOTLEADER not leader: the leader is {leader} at {host}:{port}{advice}")
+            return NotAvailable(READ_ONLY_REPLICA)
+        return NotAvailable(named if self._settings.forwards else named + ADVICE)
+
+    def for_client(self, error: NotAvailable, is_tls: bool) -> NotAvailable:
+        """Return an error in which the address, if it has one, has the port for this kind of client.
+
+        The port is chosen only as the reply leaves. One error may answer the writes of several clients, and
+        the state machine, which also answers MOVED, knows nothing of TLS.
+        """
+        text = str(error)
+        found = _ADDRESS.match(text)
+        if found is None:
+            return error
+        port = self._address_book.ports_at(found[1], int(found[2])).of_kind(is_tls)
+        return NotAvailable(f"{text[: found.start(2)]}{port}{text[found.end(2) :]}")
 
     def write_lost(self) -> NotAvailable:
         """Return the error for a write that was accepted but certainly not executed.

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
-from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, reply_for
+from ironkv.errors import UNKNOWN, CommandError, NotAvailable, OutcomeUnknown, ReplyError, reply_for
 from ironkv.replication.batch import Batch
 from ironkv.resp import replies
 from ironkv.resp.parser import Parser
@@ -91,9 +91,9 @@ class Client(RequestSender):
         "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_reply_observers", "_states", "answered",
         "authenticated", "clients", "closing", "created", "db_index", "dirty", "ending", "fd",
         "follows_redirects", "gates", "id", "in_exec", "is_amid_reply", "is_confirmed", "is_current",
-        "is_intercepted", "is_running", "largest_write", "last_active", "last_command", "later", "lib_name",
-        "lib_version", "listens", "local_address", "lost", "no_evict", "out", "output_bytes", "parser",
-        "proto", "queue_bytes", "readonly", "reply_mode", "state", "user", "waits_for",
+        "is_intercepted", "is_running", "is_tls", "largest_write", "last_active", "last_command", "later",
+        "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict", "out", "output_bytes",
+        "parser", "proto", "queue_bytes", "readonly", "reply_mode", "state", "user", "waits_for",
     )  # fmt: skip
 
     counts_bytes = True  # `Backpressure.add`
@@ -110,6 +110,7 @@ class Client(RequestSender):
         self.lib_name = b""
         self.lib_version = b""
         self.local_address = ""
+        self.is_tls = False
         self.fd = -1
         self.created = clients.group.cron.now_s
         self.last_active = self.created
@@ -180,6 +181,19 @@ class Client(RequestSender):
     def origin_node(self) -> str:
         """Node that forwards the requests of this client; empty if the client is connected here."""
         return ""
+
+    @property
+    def is_proxied(self) -> bool:
+        """Whether a proxy or another node stands behind this connection, and looks for the leader itself."""
+        return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())
+
+    @property
+    def reads_at_follower(self) -> bool:
+        """Whether a follower serves what usually needs the leader, as long as it only reads.
+
+        These are WATCH, a blocking XREAD, and scripts. A replica of Redis Cluster serves them after READONLY.
+        """
+        return self.readonly and not (self.clients.group.settings.forwards or self.is_proxied)
 
     # -- states
 
@@ -400,6 +414,8 @@ class Client(RequestSender):
                 if type(reply) is OutcomeUnknown and self.clients.closes_if_unknown:
                     self.close_instead()
                     return 0
+                if type(reply) is NotAvailable:
+                    reply = self.clients.group.redirects.for_client(reply, self.is_tls)
             pieces = []
             try:
                 replies.append(pieces, reply, self.proto)

@@ -70,6 +70,7 @@ class Connection(Client, asyncio.Protocol):
         if sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.fd = sock.fileno()
+        self.is_tls = transport.get_extra_info("sslcontext") is not None
         self.local_address = _host_port(transport.get_extra_info("sockname"))
         is_tcp = sock.family != socket.AF_UNIX
         self.address = _host_port(transport.get_extra_info("peername")) if is_tcp else self.local_address
@@ -83,7 +84,7 @@ class Connection(Client, asyncio.Protocol):
             clients.connected(self)
         if self.closing:
             clients.statistics.connections_rejected += 1
-            if transport.get_extra_info("sslcontext") is not None:
+            if self.is_tls:
                 self.server.group.scheduler.call_later(LINGER_S, self.transport.abort)
             return
         clients.by_id[self.id] = self

@@ -236,8 +236,8 @@ class Reads:
     def _reject(self, client: Client, count: int) -> None:
         """Reject the reads at the head of the queue, at most `count`."""
         error = self._group.redirects.no_quorum()
-        for args in client.turn(count):
-            command = _read_command(args)
+        for position, args in enumerate(client.turn(count)):
+            command = _read_command(args, is_first=position == 0)
             if command is None:
                 client.put_back(args)
                 break
@@ -316,10 +316,13 @@ class Reads:
             return internal_error(command.lower_name, error)
 
 
-def _read_command(args: Args) -> Command | None:
-    """Return the command of a request that may have to wait for a current state, else None."""
+def _read_command(args: Args, *, is_first: bool) -> Command | None:
+    """Return the command of a request that may have to wait for a current state, else None.
+
+    The first request has begun the wait, even if it is a script that a leader would log.
+    """
     try:
         command = find(args)
     except CommandError:
         return None
-    return command if command.route is READ or command.needs_current_state else None
+    return command if is_first or command.route is READ or command.needs_current_state else None

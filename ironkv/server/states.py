@@ -43,6 +43,8 @@ class State:
     """Whether the client waits for messages. It may then be idle, and must keep up with them."""
     survives_reset: ClassVar[bool] = False
     """Whether it outlasts the command RESET."""
+    is_proxy: ClassVar[bool] = False
+    """Whether the client is a proxy, which sends a refused request to the leader (`Client.is_proxied`)."""
 
     @property
     def flags(self) -> str:

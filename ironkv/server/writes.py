@@ -97,7 +97,7 @@ class Writes:
         self.user_changes = UserChanges()
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
         """Returns the item for a request that must run on a draft. `features.scripts` provides it."""
-        self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self._redirect)
+        self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self.redirect)
         """Step for a request that only the leader can run, on another node. The default refuses."""
 
     def run(self, client: Client, command: Command, args: Args, instead: Step | None = None) -> bool:
@@ -209,9 +209,12 @@ class Writes:
 
     def not_leader(self, client: Client, command: Command, args: Args) -> NotAvailable:
         """Return the error that tells a client where to send this request."""
-        return self._group.redirects.not_leader(command.slot_of(args), redirect=client.follows_redirects)
+        return self._group.redirects.not_leader(
+            command.slot_of(args), redirect=client.follows_redirects, is_write="admin" not in command.flags
+        )
 
-    def _redirect(self, client: Client, command: Command, args: Args) -> bool:
+    def redirect(self, client: Client, command: Command, args: Args) -> bool:
+        """Refuse a request that only the leader can run. This is a `Step`."""
         command.usage.rejected += 1
         client.reply(self.not_leader(client, command, args))
         return True

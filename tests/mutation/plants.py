@@ -921,9 +921,9 @@ PLANTS: Final = (
     ),
     Plant(
         "U2: a deposed leader forwards what the proxy or a follower repeats, too",
-        "features/forwarding/grouping.py",
-        "return not client.origin_node and client.state(Attached) is None",
-        "return True",
+        "server/client.py",
+        "return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())",
+        "return False",
         REPETITION,
     ),
     Plant(
@@ -1989,6 +1989,27 @@ PLANTS: Final = (
         "{leader.port}",
         "{leader.cluster_port}",
         (SHARDS,),
+    ),
+    Plant(
+        "shards: after READONLY, a script that may write reads a stale state",
+        "features/scripts/scripts.py",
+        "if may_write and not self.server.reads.is_exact_for(client):",
+        "if False:",
+        ("tests/features/cluster/test_followers.py", SHARDS),
+    ),
+    Plant(
+        "shards: a follower keeps its watches when it becomes the leader",
+        "features/transactions/watched_keys.py",
+        "group.events.role_changed.subscribe(self._invalidate_all)",
+        "group.events.stepped_down.subscribe(self._invalidate_all)",
+        ("tests/features/cluster/test_followers.py",),
+    ),
+    Plant(
+        "shards: the epoch does not rise when slots move",
+        "features/cluster/peers.py",
+        "return self.term + self.map_version",
+        "return self.term",
+        ("tests/features/shards/test_signals.py",),
     ),
     Plant(
         "shards, M9: ownership is not checked when an entry is applied",

@@ -5,6 +5,10 @@
 So the file has every write that was acknowledged before the request, on any node. The event loop works in
 short slices, and a thread encodes large values. Memory holds 1 MB of records, the largest value and what the
 client has not read yet.
+
+A client that has not announced `capa eof`, such as `redis-cli --cluster backup`, needs the length of the file
+in advance. Redis writes the file to its disk for that. Here the snapshot is converted twice, and the first
+pass only counts the bytes. That takes twice as long, but needs no space that the journal might lack.
 """
 
 from __future__ import annotations
@@ -76,6 +80,14 @@ class RdbTransfer:
         self._mark = secrets.token_hex(MARK_BYTES).encode()
         self._writer: file.RdbWriter | None = None
         """Writer of the file, once it has begun."""
+        self._is_counting = not options.accepts_mark
+        """Whether this pass only finds the length of the file."""
+        self._length = 0
+        """Bytes that the first pass has counted, less those that the second has sent."""
+        self._aux: dict[str, str] = {}
+        self._rdb_version = 0
+        self._libraries: list[bytes] = []
+        """Texts of the libraries, for a file without keys."""
         self._manifest: Manifest | None = None
         self._owned = b""
         """By slot: 1 unless its keys in the snapshot arrive from another shard, or are left over."""
@@ -100,7 +112,7 @@ class RdbTransfer:
         self._ended = True
 
     def _keep_alive(self) -> None:
-        if self._writer is None and not self._ended:
+        if (self._writer is None or self._is_counting) and not self._ended:
             self._send(b"\n")
             self._client.flush()
             self._scheduler.call_later(KEEPALIVE_S, self._keep_alive)
@@ -111,10 +123,8 @@ class RdbTransfer:
         elif self._options.has_keys:
             self._take_snapshot()
         elif not self._ended:
+            self._libraries = _libraries_of(self._group.keyspace)
             self._begin_file(self._group.machine.applied)
-            self._add_libraries(self._group.keyspace)
-            self._work = self._finish()
-            self._step()
 
     def _refuse(self, error: Reply) -> None:
         self._end()
@@ -142,7 +152,6 @@ class RdbTransfer:
             return
         self._manifest = manifest = Manifest.unpacked(reply[0])
         self._begin_file(manifest.index)
-        self._fetch(b"")
 
     def _fetch(self, after: bytes) -> None:
         assert self._manifest is not None
@@ -159,13 +168,25 @@ class RdbTransfer:
     # -- the file
 
     def _begin_file(self, index: int) -> None:
+        """Settle what must be the same in both passes, and begin the first."""
         if self._full_resync:
             self._send(f"+FULLRESYNC {self._server.run_id} {index}\r\n".encode())
-        self._send(b"$EOF:%b\r\n" % self._mark)
-        aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(self._scheduler.wall_ms() / 1000))}
-        self._writer = file.RdbWriter(
-            self._encoded.append, aux | {"ironkv-index": str(index)}, self._version()
-        )
+        if self._options.accepts_mark:
+            self._send(b"$EOF:%b\r\n" % self._mark)
+        created = str(int(self._scheduler.wall_ms() / 1000))
+        self._aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": created, "ironkv-index": str(index)}
+        self._rdb_version = self._version()
+        self._begin_pass()
+
+    def _begin_pass(self) -> None:
+        self._reader = slot_codec.ItemReader()
+        self._writer = file.RdbWriter(self._encoded.append, self._aux, self._rdb_version)
+        if self._options.has_keys:
+            self._fetch(b"")
+        else:
+            self._add_libraries(self._libraries)
+            self._work = self._finish()
+            self._scheduler.call_soon(self._step)
 
     def _version(self) -> int:
         """Return the RDB version of the file. The protocol has no way to warn the client, so the log does."""
@@ -185,11 +206,11 @@ class RdbTransfer:
         self._client.out += parts
         self._client.output_bytes += sum(map(len, parts))
 
-    def _add_libraries(self, keyspace: Keyspace) -> None:
+    def _add_libraries(self, texts: list[bytes]) -> None:
         assert self._writer is not None
         if self._options.has_functions:
-            for library in keyspace.tables.libraries:
-                self._writer.add_library(library.text)
+            for text in texts:
+                self._writer.add_library(text)
 
     def _convert(self) -> Iterator[Work | None]:
         """Write the keys of the current records, and yield after each."""
@@ -203,7 +224,7 @@ class RdbTransfer:
             if group == EXTRAS:
                 scratch = Keyspace()
                 slot_codec.decode_globals(scratch, b"".join(content[1::2]))
-                self._add_libraries(scratch)
+                self._add_libraries(_libraries_of(scratch))
                 continue
             for part in compress(content[1::2], map(self._owned.__getitem__, content[::2])):
                 if self._reader.has_large(part):
@@ -227,13 +248,32 @@ class RdbTransfer:
         if self._reader.has_large():
             yield self._add_large
         self._writer.end()
-        self._encoded.append(self._mark)
+        if self._options.accepts_mark:
+            self._encoded.append(self._mark)
         yield None
+        self._take_encoded()
+        if self._is_counting:
+            self._is_counting = False
+            self._send(b"$%d\r\n" % self._length)
+            self._begin_pass()
+            return
+        if self._length and not self._options.accepts_mark:
+            raise IronKVError("the file does not have the length that was announced")
         log.info("%s has received %d keys as an RDB file", self._client.address, self._writer.keys)
         self._end()
         self._client.close()
 
     # -- slices
+
+    def _take_encoded(self) -> None:
+        """Count or send the data that the writer has produced."""
+        size = sum(map(len, self._encoded))
+        if self._is_counting:
+            self._length += size
+        else:
+            self._length -= size
+            self._send(*self._encoded)
+        self._encoded.clear()
 
     def _step(self) -> None:
         """Work for one slice, unless the client still has to read what it got."""
@@ -242,9 +282,7 @@ class RdbTransfer:
         client = self._client
         scheduler = self._scheduler
         encoded = self._encoded
-        if encoded:
-            self._send(*encoded)
-            encoded.clear()
+        self._take_encoded()
         if client.is_slow or client.out:
             client.flush()
         if client.is_slow or client.out:
@@ -280,3 +318,7 @@ class RdbTransfer:
         log.error("the state could not be sent to %s: %s", self._client.address, error)
         self._end()
         self._client.kill()
+
+
+def _libraries_of(keyspace: Keyspace) -> list[bytes]:
+    return [library.text for library in keyspace.tables.libraries]

@@ -70,8 +70,6 @@ class Sync(Feature):
         options = client.state(SyncOptions) or SyncOptions()
         if not options.is_state_only and (options.wants_changes or full_resync):
             raise CommandError(NO_STREAM)
-        if not options.accepts_mark:
-            raise CommandError("ERR SYNC needs REPLCONF capa eof, which redis-cli sends from version 6 on")
         return RdbTransfer(self.server, client, options, full_resync=full_resync).begin()
 
 

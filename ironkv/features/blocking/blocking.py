@@ -1,6 +1,6 @@
 """Blocking: the queues of blocked clients, and the attempts of their commands.
 
-Only the leader has blocked clients. Applying an entry can never wait, so the leader logs a blocking command
+Only the leader has blocked writes. Applying an entry can never wait, so the leader logs a blocking command
 as an *attempt*, which is applied like its non-blocking form. If the attempt finds nothing, the client joins a
 queue for each of its keys, in log order. While the client waits, the leader logs further attempts:
 
@@ -10,7 +10,8 @@ queue for each of its keys, in log order. While the client waits, the leader log
 
 A client has at most one attempt in progress. With two, it could pop two elements, and one of them would be
 lost. XREAD does not write, so its attempts are not logged: it is a deferred reply, or is answered from the
-state once the entries are there. Readers of a large stream entry are served in portions (`pacing`).
+state once the entries are there. Readers of a large stream entry are served in portions (`pacing`). After
+READONLY, an XREAD may also wait at a follower, which serves it once it has applied the new entries.
 """
 
 from __future__ import annotations
@@ -80,6 +81,7 @@ class Blocking(Feature, Observer):
         self.route(self._run_read, lambda each: each.blocks and each.route is READ)
         self.group.events.stepped_down.subscribe(self._give_up)
         self.group.events.state_suspect.subscribe(self._give_up)
+        self.group.cron.every(1.0, self._give_up_if_removed)
 
     # -- start waiting
 
@@ -100,7 +102,7 @@ class Blocking(Feature, Observer):
         except WouldBlock as nothing:
             waiter = Waiter(self, client, command, args)
             waiter.reading = nothing.reading
-            if not self.group.leading:
+            if not (self.group.leading or client.reads_at_follower):
                 return self.server.writes.to_leader.current(client, command, waiter.resolved_args)
             self._block(waiter, nothing.reading[0].block_ms or 0, try_it=False)
             return True
@@ -379,6 +381,11 @@ class Blocking(Feature, Observer):
         for waiter in waiters:
             waiter.interrupt(STEPPED_DOWN)
 
+    def _give_up_if_removed(self) -> None:
+        """End the waiting on a follower that is no longer a member, because it gets no further entries."""
+        if self.queues and self.group.address_book.is_removed:
+            self._give_up()
+
     def send_back(self, is_lost: Callable[[bytes], bool]) -> None:
         """Run the blocked requests again that wait for a key for which `is_lost` returns True.
 
@@ -409,7 +416,7 @@ class Blocking(Feature, Observer):
 
     def keys_replaced(self, replacement: Replacement) -> None:
         """Note that any key of these databases may have changed."""
-        if replacement.cause not in (Cause.FLUSH, Cause.SWAP):
+        if replacement.cause not in (Cause.FLUSH, Cause.SWAP, Cause.SNAPSHOT):
             return  # `send_back` handles moves, and no other cause gives a waiting client an element
         indexes = {database.index for database in replacement.databases}
         self.ready.update({db_key: None for db_key in self.queues if db_key[0] in indexes})
@@ -421,12 +428,11 @@ class Blocking(Feature, Observer):
         ready = self.ready
         self.ready = {}
         self._postponed.clear()
-        if not self.group.leading:
-            return
+        is_leading = self.group.leading
         for index, key in ready:
             left = None
             for waiter in list(self.queues.get((index, key), ()))[:ATTEMPTS_MAX]:
-                if waiter.pending:
+                if waiter.pending or not (is_leading or waiter.reading is not None):
                     continue
                 try:
                     if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):

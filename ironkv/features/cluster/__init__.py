@@ -8,7 +8,8 @@ Read the files in this order:
     status     the state of Raft and of the members
     raft       RAFT, IronKV's own commands
     roles      ROLE, and the sections of INFO
-    peers      the members as one master and its replicas, for the next two files
+    peers      the members as one master and its replicas, for the next three files
+    topology   all shards, also on a node that is still loading
     cluster    CLUSTER, for clients of Redis Cluster
     sentinel   SENTINEL, for clients of Redis Sentinel
     discovery  the same for clients without a password

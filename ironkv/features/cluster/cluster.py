@@ -8,13 +8,13 @@ on_follower_write = "redirect". In the other modes, a node presents itself as a 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from itertools import chain, compress, islice
 from typing import Final
 
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.errors import LOADING, CommandError, SyntaxFault
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, shard_id
-from ironkv.features.cluster.status import raft_status
+from ironkv.features.cluster.topology import Topology
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
@@ -22,6 +22,7 @@ from ironkv.server.server import Server
 from ironkv.state.commands.arguments import integer, next_word
 from ironkv.state.commands.containers import help_of
 from ironkv.state.commands.numkeys import number_between
+from ironkv.state.commands.slot_checks import NO_OWNER
 from ironkv.state.commands.table import Args
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.shard_map import bits_of, format_ranges
@@ -68,25 +69,25 @@ SLOTS
 class ClusterCommands(Feature):
     """CLUSTER and ASKING."""
 
-    def __init__(self, server: Server, shards: Callable[[], list[ShardView]]) -> None:
+    def __init__(self, server: Server, topology: Topology) -> None:
         super().__init__(server)
-        self._shards = shards
+        self._topology = topology
 
     def _check_enabled(self) -> None:
         """Raise CommandError on a node that does not present itself as part of a Redis Cluster."""
         if not self.settings.redirects:
             raise CommandError("ERR This instance has cluster support disabled")
 
-    def _line(self, shard: ShardView, peer: Peer) -> bytes:
+    def _line(self, client: Client, shard: ShardView, peer: Peer) -> bytes:
         """Return a node's line of CLUSTER NODES.
 
         https://redis.io/docs/latest/commands/cluster-nodes/#serialization-format
         """
         flags = ["myself"] if peer.is_me else []
         flags.append("master" if peer.is_master else "slave")
-        if not peer.is_reachable:
-            flags.append("fail?")
-        address = f"{peer.host}:{peer.port}@{peer.cluster_port}"
+        if peer.has_failed:
+            flags.append("fail")
+        address = f"{peer.host}:{peer.port_for(client)}@{peer.cluster_port}"
         if not _is_address(peer.host):
             address += f",{peer.host}"
         master_id = "-"
@@ -99,8 +100,8 @@ class ClusterCommands(Feature):
             master_id,
             "0",  # ping-sent
             "0",  # pong-recv
-            str(shard.term),  # config-epoch
-            "connected" if peer.is_reachable else "disconnected",
+            str(shard.epoch),  # config-epoch
+            "disconnected" if peer.has_failed else "connected",
         ]
         if peer.is_master and shard.slots:
             words.append(format_ranges(shard.slots, " "))
@@ -109,7 +110,17 @@ class ClusterCommands(Feature):
     def _known(self) -> list[ShardView]:
         """Return all shards. Raises CommandError."""
         self._check_enabled()
-        return self._shards()
+        return self._topology.views()
+
+    def _map(self) -> list[ShardView]:
+        """Return all shards for a client that routes by them. Raises ReplyError if no slot is known.
+
+        After an error, clients ask the next node. After an empty map, they fail, or drop the healthy shards.
+        """
+        shards = self._known()
+        if not any(shard.slots for shard in shards):
+            raise LOADING if self.group.loading else NO_OWNER
+        return shards
 
     def _named(self, wanted: bytes) -> tuple[ShardView, Peer]:
         """Return the node with this id, and its shard. Raises CommandError."""
@@ -121,14 +132,14 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|SLOTS")
     def slots(self, client: Client, args: Args) -> Reply:
-        """Reply with each range of slots, its master and its reachable replicas.
+        """Reply with each range of slots, its master and its replicas that are online.
 
         The slots of a shard are left out until the shard has had its first leader.
         """
         ranges: dict[int, Reply] = {}
-        for shard in self._known():
-            shown = [peer for peer in shard.peers if peer.is_master or peer.is_reachable]
-            nodes: list[Reply] = [[peer.host.encode(), peer.port, peer.id, []] for peer in shown]
+        for shard in self._map():
+            shown = [peer for peer in shard.peers if peer.is_master or peer.is_online]
+            nodes: list[Reply] = [[peer.host.encode(), peer.port_for(client), peer.id, {}] for peer in shown]
             if shard.master is not None:
                 ranges |= {first: [first, last, *nodes] for first, last in shard.slots}
         return [ranges[first] for first in sorted(ranges)]
@@ -141,35 +152,30 @@ class ClusterCommands(Feature):
                 b"slots": [*chain.from_iterable(shard.slots)] if shard.master is not None else [],
                 b"nodes": [*map(self._node, shard.peers)],
             }
-            for shard in self._known()
+            for shard in self._map()
         ]
 
     def _node(self, peer: Peer) -> Reply:
         """Describe a node for CLUSTER SHARDS."""
-        if peer.is_me and self.group.loading:
-            health = b"loading"
-        elif peer.is_reachable:
-            health = b"online"
-        else:
-            health = b"failed"
-        shown: dict[Reply, Reply] = {
-            b"id": peer.id,
-            b"port": peer.port,
-            b"ip": peer.host.encode(),
-            b"endpoint": peer.host.encode(),
-        }
+        shown: dict[Reply, Reply] = {b"id": peer.id, b"port": peer.ports.plain}
+        if peer.ports.tls != peer.ports.plain or self.settings.tls.port == self.settings.server.port:
+            shown[b"tls-port"] = peer.ports.tls
+        shown[b"ip"] = peer.host.encode()
+        shown[b"endpoint"] = peer.host.encode()
         if not _is_address(peer.host):
             shown[b"hostname"] = peer.host.encode()
         return shown | {
             b"role": b"master" if peer.is_master else b"replica",
             b"replication-offset": peer.offset,
-            b"health": health,
+            b"health": peer.health.value.encode(),
         }
 
     @serves("CLUSTER|NODES")
     def nodes(self, client: Client, args: Args) -> Reply:
-        """Reply with a line for each node. Ping times are always 0, and the epoch is the Raft term."""
-        return b"".join(self._line(shard, peer) + b"\n" for shard in self._known() for peer in shard.peers)
+        """Reply with a line for each node. Ping times are always 0."""
+        return b"".join(
+            self._line(client, shard, peer) + b"\n" for shard in self._known() for peer in shard.peers
+        )
 
     @serves("CLUSTER|INFO")
     def info(self, client: Client, args: Args) -> Reply:
@@ -182,6 +188,7 @@ class ClusterCommands(Feature):
         owners = [shard for shard in shards if shard.master is not None and shard.slots]
         assigned = sum(bits_of(shard.slots).bit_count() for shard in owners)
         served = sum(bits_of(shard.slots).bit_count() for shard in owners if shard.is_up)
+        own = next((shard for shard in shards if shard.name == self.settings.cluster.name), shards[0])
         fields = {
             "cluster_state": "ok" if served else "fail",
             "cluster_slots_assigned": assigned,
@@ -190,8 +197,8 @@ class ClusterCommands(Feature):
             "cluster_slots_fail": 0,
             "cluster_known_nodes": sum(len(shard.peers) for shard in shards),
             "cluster_size": len(owners),
-            "cluster_current_epoch": max(shard.term for shard in shards),
-            "cluster_my_epoch": raft_status(self.group).term,
+            "cluster_current_epoch": max(shard.epoch for shard in shards),
+            "cluster_my_epoch": own.epoch,
         }
         return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
 
@@ -285,13 +292,13 @@ class ClusterCommands(Feature):
         shard, peer = self._named(args[2])
         if not peer.is_master:
             raise CommandError("ERR The specified node is not a master")
-        return [self._line(shard, each) for each in shard.peers if not each.is_master]
+        return [self._line(client, shard, each) for each in shard.peers if not each.is_master]
 
     @serves("CLUSTER|COUNT-FAILURE-REPORTS")
     def count_failure_reports(self, client: Client, args: Args) -> Reply:
-        """CLUSTER COUNT-FAILURE-REPORTS node-id: reply 1 if this node cannot reach that node, else 0."""
+        """CLUSTER COUNT-FAILURE-REPORTS node-id: reply 1 if that node has failed, else 0."""
         peer = self._named(args[2])[1]
-        return int(not peer.is_reachable)
+        return int(peer.has_failed)
 
     @serves("CLUSTER|HELP")
     def cluster_help(self, client: Client, args: Args) -> Reply:

@@ -131,8 +131,10 @@ class OpenDiscovery(Feature):
         client.reply(confirmations or Pushes([Push([word, None, subscriptions.count])]))
         return True
 
-    def _on_master_switched(self, message: bytes) -> None:
+    def _on_master_switched(self, message: bytes, is_tls: bool) -> None:
         for client, subscriptions in self._subscribers.items():
+            if client.is_tls != is_tls:
+                continue
             if SWITCH_MASTER in subscriptions.channels:
                 client.push(encode(Push([b"message", SWITCH_MASTER, message]), client.proto))
             for pattern in subscriptions.patterns:

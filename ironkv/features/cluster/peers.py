@@ -2,42 +2,57 @@
 
 During an election, the previous leader is still shown as master, as Redis does until a failover has ended.
 This matters to clients: they retry if they cannot reach the owner of a slot, but give up if it has no owner.
+
+`topology` sends these structs to other nodes. So add a field only at the end, with a default.
 """
 
 from __future__ import annotations
 
 import hashlib
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from ironkv.features.cluster.status import is_master, raft_status
+from ironkv.replication.address_book import ClientPorts
 from ironkv.replication.group import Group
+from ironkv.replication.presence import Health
+from ironkv.server.client import Client
+from ironkv.server.server import Server
 from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges
 
 
-class Peer(NamedTuple):
+class Peer(Struct, frozen=True, array_like=True):
     """Node of the cluster, as this node sees it."""
 
     name: str
     id: bytes
     """Permanent identifier, the same on all nodes: 40 hex digits."""
     host: str
-    port: int
+    ports: ClientPorts
     cluster_port: int
     is_me: bool
     is_master: bool
     votes: bool
-    online: bool
+    health: Health
     offset: int
     """Index of the newest log entry that the node is known to have, 0 if unknown."""
     lag_ms: int
 
     @property
-    def is_reachable(self) -> bool:
-        """Whether the node is this one, or is known to be online."""
-        return self.online or self.is_me
+    def is_online(self) -> bool:
+        """Whether clients should be sent to the node."""
+        return self.health is Health.ONLINE
+
+    @property
+    def has_failed(self) -> bool:
+        return self.health is Health.FAILED
+
+    def port_for(self, client: Client) -> int:
+        """Return the node's TLS port for a client that uses TLS, and its plain port for any other."""
+        return self.ports.of_kind(client.is_tls)
 
 
-class ShardView(NamedTuple):
+class ShardView(Struct, frozen=True, array_like=True):
     """A shard as this node sees it. A cluster without shards appears as one shard that owns all slots."""
 
     name: str
@@ -47,6 +62,17 @@ class ShardView(NamedTuple):
     """The nodes of the shard. The master comes first, unless the shard has never had a leader."""
     is_up: bool
     """Whether the shard is known to have a leader now."""
+    map_version: int = 0
+    """Version of the map from which `slots` comes; 0 without shards."""
+
+    @property
+    def epoch(self) -> int:
+        """The shard's configuration epoch, which rises with each election and each change of the map.
+
+        valkey-glide compares it before and after it scans a node. If it is the same, glide takes all slots
+        that the node has by then for scanned, including those that have arrived behind the cursor.
+        """
+        return self.term + self.map_version
 
     @property
     def master(self) -> Peer | None:
@@ -62,14 +88,16 @@ def shard_id(cluster: str) -> bytes:
     return hashlib.sha1(cluster.encode()).hexdigest().encode()
 
 
-def own_view(group: Group) -> ShardView:
+def own_view(server: Server) -> ShardView:
     """Return this node's own cluster as a shard that owns all slots."""
+    group = server.group
     term = raft_status(group).term
-    return ShardView(group.settings.cluster.name, ALL_SLOTS, term, peers(group), has_leader(group))
+    return ShardView(group.settings.cluster.name, ALL_SLOTS, term, peers(server), has_leader(group))
 
 
-def peers(group: Group) -> list[Peer]:
+def peers(server: Server) -> list[Peer]:
     """Return the nodes of this cluster. The master comes first, unless no leader was ever known."""
+    group = server.group
     settings = group.settings
     raft = raft_status(group)
     me = settings.node.id
@@ -82,13 +110,13 @@ def peers(group: Group) -> list[Peer]:
             name=member.id,
             id=node_id(settings.cluster.name, member.id),
             host=member.host,
-            port=member.port,
+            ports=group.address_book.ports(member.id),
             cluster_port=member.cluster_port,
             is_me=member.id == me,
             is_master=member.id == master,
             votes=member.vote == "voter",
-            online=member.online,
-            offset=raft.applied if member.id == me else (member.match or 0),
+            health=server.presence.health(member.id),
+            offset=raft.applied if member.id == me else (member.match or server.presence.applied(member.id)),
             lag_ms=member.lag_ms or 0,
         )
         for member in raft.nodes

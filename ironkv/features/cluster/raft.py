@@ -33,13 +33,13 @@ class RaftCommands(Feature):
             b"transferring": int(is_transferring(self.group)),
             b"member": int(raft.member),
             b"feature_level": raft.feature_level,
-            b"members": [_described(member) for member in raft.nodes],
+            b"members": [self._described(client, member) for member in raft.nodes],
         }
 
     @serves("RAFT|MEMBERS")
     def members(self, client: Client, args: Args) -> Reply:
         """Reply with a map for each member. `status.MemberStatus` describes the fields."""
-        return [_described(member) for member in raft_status(self.group).nodes]
+        return [self._described(client, member) for member in raft_status(self.group).nodes]
 
     @serves("RAFT|TRANSFER")
     def transfer(self, client: Client, args: Args) -> Reply:
@@ -76,20 +76,19 @@ class RaftCommands(Feature):
         """Take a snapshot of this node's state, and reply OK once it is on disk."""
         return self.group.persistence.save()
 
-
-def _described(member: MemberStatus) -> Reply:
-    return {
-        b"id": member.id.encode(),
-        b"host": member.host.encode(),
-        b"port": member.port,
-        b"cluster_port": member.cluster_port,
-        b"vote": member.vote.encode(),
-        b"role": member.role.encode(),
-        b"match": member.match,
-        b"lag_ms": member.lag_ms,
-        b"offline_since": member.offline_since,
-        b"online": int(member.online),
-    }
+    def _described(self, client: Client, member: MemberStatus) -> Reply:
+        return {
+            b"id": member.id.encode(),
+            b"host": member.host.encode(),
+            b"port": self.group.address_book.ports(member.id).of_kind(client.is_tls),
+            b"cluster_port": member.cluster_port,
+            b"vote": member.vote.encode(),
+            b"role": member.role.encode(),
+            b"match": member.match,
+            b"lag_ms": member.lag_ms,
+            b"offline_since": member.offline_since,
+            b"online": int(member.online),
+        }
 
 
 def change_members(group: Group, words: Args) -> Reply | ReplyFuture:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ironkv.features.cluster.status import MemberStatus, RaftStatus, is_master, is_transferring, raft_status
+from ironkv.replication.presence import Health
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
@@ -20,11 +21,20 @@ class Roles(Feature):
         if is_master(self.group):
             online = self._online_followers(raft)
             followers = [
-                [_bulk(member.host), _bulk(member.port), _bulk(member.match or 0)] for member in online
+                [
+                    _bulk(member.host),
+                    _bulk(self._port(client, member.host, member.port)),
+                    _bulk(member.match or 0),
+                ]
+                for member in online
             ]
             return [b"master", raft.last_index, followers]
         host, port, up = _master_link(raft)
+        port = self._port(client, host, port)
         return [b"slave", _bulk(host), port, b"connected" if up else b"connect", raft.applied]
+
+    def _port(self, client: Client, host: str, port: int) -> int:
+        return self.group.address_book.ports_at(host, port).of_kind(client.is_tls)
 
     @reports("replication")
     def _replication(self) -> Fields:
@@ -41,7 +51,8 @@ class Roles(Feature):
             yield "slave_priority", 0  # no other program may promote a node
         state = "failover-in-progress" if is_transferring(self.group) else "no-failover"
         yield "master_failover_state", state
-        yield "master_repl_offset", raft.last_index
+        # Lettuce reads from no replica whose offset is 0.
+        yield "master_repl_offset", 0 if self.group.loading else raft.last_index
 
     @reports("cluster")
     def _cluster(self) -> Fields:
@@ -65,7 +76,8 @@ class Roles(Feature):
             yield f"raft_node{position}", _member(member)
 
     def _online_followers(self, raft: RaftStatus) -> list[MemberStatus]:
-        return [member for member in raft.nodes if member.online and member.id != self.settings.node.id]
+        others = [member for member in raft.nodes if member.id != self.settings.node.id]
+        return [member for member in others if self.server.presence.health(member.id) is Health.ONLINE]
 
 
 def _bulk(value: object) -> bytes:

@@ -31,28 +31,32 @@ class Sentinel(Feature):
         if name not in master_names(self.group):
             raise CommandError("ERR No such master with that name")
 
-    def _described(self, name: bytes, peer: Peer, role: str, flags: list[str]) -> dict[Reply, Reply]:
+    def _described(
+        self, client: Client, name: bytes, peer: Peer, role: str, flags: list[str]
+    ) -> dict[Reply, Reply]:
         """Return the fields that masters, replicas and Sentinels have in common."""
-        if not peer.is_reachable:
-            flags = [*flags, "s_down", "disconnected"]
+        if not peer.is_online and "s_down" not in flags:
+            flags = [*flags, "s_down"]
+        if peer.has_failed:
+            flags = [*flags, "disconnected"]
         return {
             b"name": name,
             b"ip": peer.host.encode(),
-            b"port": b"%d" % peer.port,
+            b"port": b"%d" % peer.port_for(client),
             b"runid": peer.id,
             b"flags": ",".join([role, *flags]).encode(),
             b"last-ok-ping-reply": b"%d" % peer.lag_ms,
             b"down-after-milliseconds": b"%d" % self.settings.raft.election_timeout_ms,
         }
 
-    def _master(self, name: bytes) -> dict[Reply, Reply] | None:
+    def _master(self, client: Client, name: bytes) -> dict[Reply, Reply] | None:
         """Describe the master under this name. Return None before the first leader."""
-        found = peers(self.group)
+        found = peers(self.server)
         if not found or not found[0].is_master:
             return None
         flags = [] if has_leader(self.group) else ["s_down", "o_down"]
         return {
-            **self._described(name, found[0], "master", flags),
+            **self._described(client, name, found[0], "master", flags),
             b"role-reported": b"master",
             b"config-epoch": b"%d" % raft_status(self.group).term,
             b"num-slaves": b"%d" % (len(found) - 1),
@@ -68,22 +72,22 @@ class Sentinel(Feature):
         """
         if args[2] not in master_names(self.group) or not has_leader(self.group):
             return NULL_ARRAY
-        master = peers(self.group)[0]
+        master = peers(self.server)[0]
         if not master.is_master:  # the leader is not in the list while its own removal is being committed
             return NULL_ARRAY
-        return [master.host.encode(), b"%d" % master.port]
+        return [master.host.encode(), b"%d" % master.port_for(client)]
 
     @serves("SENTINEL|PRIMARIES", "SENTINEL|MASTERS")
     def masters(self, client: Client, args: Args) -> Reply:
         """Reply with the master, once under each of its names."""
-        shown = [self._master(name) for name in master_names(self.group)]
+        shown = [self._master(client, name) for name in master_names(self.group)]
         return [each for each in shown if each is not None]
 
     @serves("SENTINEL|PRIMARY", "SENTINEL|MASTER")
     def master(self, client: Client, args: Args) -> Reply:
         """SENTINEL MASTER master-name."""
         self._check_name(args[2])
-        shown = self._master(args[2])
+        shown = self._master(client, args[2])
         if shown is None:
             raise CommandError("ERR No such master with that name")
         return shown
@@ -92,17 +96,19 @@ class Sentinel(Feature):
     def list_replicas(self, client: Client, args: Args) -> Reply:
         """SENTINEL REPLICAS master-name."""
         self._check_name(args[2])
-        found = peers(self.group)
+        found = peers(self.server)
         host = "?"
         port = 0
         if found and found[0].is_master:
             host = found[0].host
-            port = found[0].port
+            port = found[0].port_for(client)
         shown: list[Reply] = []
         for peer in found:
             if not peer.is_master:
-                link_up = has_leader(self.group) and peer.is_reachable
-                described = self._described(f"{peer.host}:{peer.port}".encode(), peer, "slave", [])
+                link_up = has_leader(self.group) and peer.is_online
+                described = self._described(
+                    client, f"{peer.host}:{peer.port_for(client)}".encode(), peer, "slave", []
+                )
                 described |= {
                     b"role-reported": b"slave",
                     b"master-link-status": b"ok" if link_up else b"err",
@@ -118,15 +124,15 @@ class Sentinel(Feature):
     def sentinels(self, client: Client, args: Args) -> Reply:
         """SENTINEL SENTINELS master-name: list all nodes except this one."""
         self._check_name(args[2])
-        others = [peer for peer in peers(self.group) if not peer.is_me]
-        return [self._described(peer.id, peer, "sentinel", []) for peer in others]
+        others = [peer for peer in peers(self.server) if not peer.is_me]
+        return [self._described(client, peer.id, peer, "sentinel", []) for peer in others]
 
     @serves("SENTINEL|CKQUORUM")
     def check_quorum(self, client: Client, args: Args) -> Reply:
         """SENTINEL CKQUORUM master-name: check that this node and the nodes it reaches are a majority."""
         self._check_name(args[2])
-        found = peers(self.group)
-        usable = sum(peer.votes and peer.is_reachable for peer in found)
+        found = peers(self.server)
+        usable = sum(peer.votes and not peer.has_failed for peer in found)
         if usable < _quorum(found):
             raise CommandError(
                 f"NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the majority "

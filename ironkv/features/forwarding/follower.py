@@ -11,6 +11,8 @@ next group. So replies stay in order, and after a failure only one group for eac
 
 Commands of a transaction that concern this node (CLIENT, CONFIG, INFO …) run here, after the leader has done
 the rest.
+
+With on_follower_write = "redirect", only single commands without keys are forwarded (`ReplicaForwarding`).
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.features.forwarding.grouping import CONFIG_SET, may_forward, take_group
+from ironkv.features.forwarding.grouping import CONFIG_SET, take_group
 from ironkv.features.forwarding.handover import Handover, tried_here
 from ironkv.features.tracking.tracked_client import TrackedClient, keys_read
 from ironkv.features.transactions.parts import LocalCommand, Refusal
@@ -45,14 +47,97 @@ from ironkv.state.commands.transactions import Unlogged
 SETUSER: Final = "ACL|SETUSER"
 
 
-class Forwarding(Feature):
+class _SendsToLeader(Feature):
+    """The part that `Forwarding` and `ReplicaForwarding` share. A node has at most one of them."""
+
+    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+        super().__init__(server)
+        self._authorizer = authorizer
+        self.forwarder = Forwarder(server)
+
+    def _group_of(self, client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
+        """Return a request together with those that leave with it."""
+        return [(command, args)]
+
+    def _forward(self, client: Client, command: Command, args: Args) -> bool:
+        """Forward a request, together with the following ones that may join it. This is a `Step`."""
+        if client.pending:  # replies are owed from the time when this node led
+            return False
+        # The proxy and other nodes repeat their requests themselves. If this node did so, too, a request
+        # could reach more leaders than `ironkv.repetition` allows.
+        if client.is_proxied:
+            return self.server.writes.redirect(client, command, args)
+        try:
+            command, args = self._without_password(command, args)
+        except CommandError as error:
+            client.answer(error)
+            return True
+        # Ask before `_group_of`: `TriedByFormerLeader` forgets its term when it sees the following request.
+        tried_in = tried_here(client)
+        commands = self._group_of(client, command, args)
+        request_group = RequestGroup(commands, client.db_index, client.resume, tried_in=tried_in)
+        self._begin(client, request_group, commands)
+        return True
+
+    def _without_password(self, command: Command, args: Args) -> tuple[Command, Args]:
+        """Return the request without plain passwords, because links between nodes may be unencrypted.
+
+        Raises CommandError if the request is invalid.
+        """
+        if command.name == SETUSER:
+            check_setuser(args)  # replaces the passwords in `args` by their hashes
+        elif command.name == CONFIG_SET and (found := password_and_rule(args)):
+            password, args = found
+            self._authorizer.accounts.remember_password(password)
+            command = find(args)
+        return command, args
+
+    def _begin(self, client: Client, request_group: RequestGroup, cached: list[tuple[Command, Args]]) -> None:
+        """Suspend a client, and send its group. The client may cache the replies to the commands `cached`."""
+        forwarded = self.forwarder.state_of(client)
+        if client.state(TrackedClient) is not None:
+            request_group.cached_keys = keys_read(cached)
+        # The future is never resolved, because the forwarder answers the client itself. The future only lets
+        # CLIENT LIST show the client as blocked, and CLIENT UNBLOCK reach the leader.
+        future = ReplyFuture()
+        future.waits = request_group.blocks
+        if request_group.blocks:
+            future.interrupt = partial(self.forwarder.unblock, forwarded, request_group)
+        client.suspend(future)
+        self.forwarder.begin(forwarded, request_group)
+
+
+class ReplicaForwarding(_SendsToLeader):
+    """Forwarding in `redirect` mode, of the few commands that a replica of Redis Cluster runs itself.
+
+    Redis keeps scripts, users and settings on each node, so cluster clients send SCRIPT LOAD and its like to
+    all nodes, and fail if one refuses. Here these are replicated, and only the leader can change them.
+    """
+
+    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+        super().__init__(server, authorizer)
+        server.writes.to_leader.provide(self._forward_or_redirect)
+        self.wrap(self._run_config_set, lambda command: command.name == CONFIG_SET)
+
+    def _forward_or_redirect(self, client: Client, command: Command, args: Args) -> bool:
+        """Handle a request that only the leader can run. This is a `Step`."""
+        if command.for_replicas:
+            return self._forward(client, command, args)
+        return self.server.writes.redirect(client, command, args)
+
+    def _run_config_set(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+        """Forward a CONFIG SET that must be logged, unless the first shard gets it. This is a `Wrapper`."""
+        if self.group.leading or self.keyspace.sharding is not None or not sets_shared(args):
+            return here(client, command, args)
+        return self._forward(client, command, args)
+
+
+class Forwarding(_SendsToLeader):
     """Forwarding of the requests of this node's clients while another node leads."""
 
     def __init__(self, server: Server, authorizer: Authorizer, transactions: Transactions) -> None:
-        super().__init__(server)
-        self._authorizer = authorizer
+        super().__init__(server, authorizer)
         self._transactions = transactions
-        self.forwarder = Forwarder(server)
         Handover(server, self.forwarder, self._group_of_transaction)
         server.writes.to_leader.provide(self._forward)
         transactions.elsewhere.provide(self._take_transaction)
@@ -67,25 +152,8 @@ class Forwarding(Feature):
             return self._forward(client, command, args)
         return here(client, command, args)
 
-    def _forward(self, client: Client, command: Command, args: Args) -> bool:
-        """Forward a request, together with the following ones that may join it. This is a `Step`."""
-        if client.pending:  # replies are owed from the time when this node led
-            return False
-        if not may_forward(client):
-            command.usage.rejected += 1
-            client.reply(self.server.writes.not_leader(client, command, args))
-            return True
-        try:
-            command, args = self._without_password(command, args)
-        except CommandError as error:
-            client.answer(error)
-            return True
-        # Ask before `take_group`: `TriedByFormerLeader` forgets its term when it sees the following request.
-        tried_in = tried_here(client)
-        commands = take_group(self.server.loop, client, command, args)
-        request_group = RequestGroup(commands, client.db_index, client.resume, tried_in=tried_in)
-        self._begin(client, request_group, commands)
-        return True
+    def _group_of(self, client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
+        return take_group(self.server.loop, client, command, args)
 
     def _take_transaction(self, client: Client, queue: TransactionQueue) -> bool:
         """Forward a transaction at EXEC, or fail it for a lost watch. Return False if it runs here."""
@@ -93,7 +161,7 @@ class Forwarding(Feature):
             self._transactions.discard(client)
             client.reply(NULL_ARRAY)
             return True
-        if self.group.leading or not may_forward(client):
+        if self.group.leading or client.is_proxied:
             return False
         forwarded = client.state(ForwardedClient)
         watches_at_leader = forwarded is not None and forwarded.watching
@@ -146,33 +214,6 @@ class Forwarding(Feature):
             elif command.route is LOCAL and not (command.any_node or command.needs_leader):
                 found[position] = LocalCommand(self.server, client, command, args, meter)
         return found
-
-    def _without_password(self, command: Command, args: Args) -> tuple[Command, Args]:
-        """Return the request without plain passwords, because links between nodes may be unencrypted.
-
-        Raises CommandError if the request is invalid.
-        """
-        if command.name == SETUSER:
-            check_setuser(args)  # replaces the passwords in `args` by their hashes
-        elif command.name == CONFIG_SET and (found := password_and_rule(args)):
-            password, args = found
-            self._authorizer.accounts.remember_password(password)
-            command = find(args)
-        return command, args
-
-    def _begin(self, client: Client, request_group: RequestGroup, cached: list[tuple[Command, Args]]) -> None:
-        """Suspend a client, and send its group. The client may cache the replies to the commands `cached`."""
-        forwarded = self.forwarder.state_of(client)
-        if client.state(TrackedClient) is not None:
-            request_group.cached_keys = keys_read(cached)
-        # The future is never resolved, because the forwarder answers the client itself. The future only lets
-        # CLIENT LIST show the client as blocked, and CLIENT UNBLOCK reach the leader.
-        future = ReplyFuture()
-        future.waits = request_group.blocks
-        if request_group.blocks:
-            future.interrupt = partial(self.forwarder.unblock, forwarded, request_group)
-        client.suspend(future)
-        self.forwarder.begin(forwarded, request_group)
 
     def leave(self) -> None:
         """Stop reading requests of this node's clients, because the node is about to stop."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.features.attachment import Attached
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.loop import RequestLoop
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
@@ -17,14 +16,6 @@ from ironkv.state.tables.sessions import GROUP_MAX
 CONFIG_SET: Final = "CONFIG|SET"
 REQUESTS_MAX: Final = GROUP_MAX
 """Maximum number of requests in a group. The leader would divide a longer one, and refuse the rest."""
-
-
-def may_forward(client: Client) -> bool:
-    """Return False for a client of the proxy or of another node, which repeats its requests itself.
-
-    If this node repeated them, too, a request could reach more leaders than `ironkv.repetition` allows.
-    """
-    return not client.origin_node and client.state(Attached) is None
 
 
 def take_group(loop: RequestLoop, client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:

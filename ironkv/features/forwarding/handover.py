@@ -21,7 +21,7 @@ from typing import TypeAlias
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.forwarding.forwarded_client import RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.features.forwarding.grouping import REQUESTS_MAX, may_forward
+from ironkv.features.forwarding.grouping import REQUESTS_MAX
 from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
@@ -162,7 +162,7 @@ class Handover:
         client = owner.origin
         if not isinstance(client, Client) or self._clients.get(client.id) is not client:
             return None
-        if client.in_session or not may_forward(client):  # its sender repeats the requests
+        if client.in_session or client.is_proxied:  # its sender repeats the requests
             return None
         if isinstance(client, ConsoleClient):  # no user has its permissions
             return None

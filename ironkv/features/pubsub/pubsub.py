@@ -320,6 +320,19 @@ class PubSub(Feature, Observer):
                     named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
                     self._push(subscribers, SubscriptionKind.PATTERN, named, position, publisher)
 
+    def announce(self, channel: bytes, message: bytes, is_tls: bool) -> None:
+        """Deliver a message of this node itself, only to the subscribers with or without TLS."""
+
+        def of_kind(subscribers: dict[Client, bool]) -> dict[Client, bool]:
+            return {client: is_link for client, is_link in subscribers.items() if client.is_tls == is_tls}
+
+        body = _encode_body(channel, message)
+        self._push(of_kind(self._channels.get(channel, {})), SubscriptionKind.CHANNEL, body, None, None)
+        for pattern, subscribers in self._patterns.items():
+            if self._matchers[pattern](channel):
+                named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
+                self._push(of_kind(subscribers), SubscriptionKind.PATTERN, named, None, None)
+
     def _push(
         self,
         subscribers: dict[Client, bool],

@@ -58,7 +58,10 @@ class TakesLong(ScriptInterrupt):
 class ScriptCall(NeedsState):
     """One execution of a script, or of another request that must run on a draft before it is logged."""
 
-    __slots__ = ("_runner", "client", "command", "feed_ids", "is_script", "shortage", "spared", "takes_long")
+    __slots__ = (
+        "_runner", "client", "command", "feed_ids", "is_script", "redirect", "shortage", "spared",
+        "takes_long",
+    )  # fmt: skip
 
     def __init__(
         self, runner: Runner, client: Client, command: Command, original: Args | Transaction
@@ -80,6 +83,8 @@ class ScriptCall(NeedsState):
         """
         self.takes_long = False
         """Whether an earlier attempt has taken too long on the event loop, so that it needs a thread."""
+        self.redirect: NotAvailable | None = None
+        """On a follower, the reply if the script tries to write (`Context.redirect`)."""
         self.shortage: Shortage | None = None
         self.spared: set[bytes] | None = None
         """Keys that the transaction has watched.
@@ -157,6 +162,7 @@ class Runner:
         self._server = server
         self._group = server.group
         self._admission = server.admission
+        self._is_cluster = server.settings.redirects
         self._activity = activity
         self._authorizer = authorizer
         self._pubsub = pubsub
@@ -303,6 +309,8 @@ class Runner:
             admission.limits, admission.fits, call.shortage.promised if call.shortage else 0
         )
         context.is_script = call.is_script
+        context.is_cluster = self._is_cluster
+        context.redirect = call.redirect
         context.logs_messages = call.client.in_session
         context.permissions = self._authorizer.rights_of(call.client)
         if self._monitors.clients:

@@ -2,13 +2,17 @@
 
 A script that may write is admitted like any write. It joins a batch as a `ScriptCall`, and the leader runs it
 on a draft when that batch is prepared. A read-only script runs at once, on the state of any node.
+
+Most scripts do not declare whether they write. Like a replica of Redis Cluster, a follower runs them for
+some clients (`runs_at_follower`). At the first write it ends the script, and names the leader. Nothing has
+happened by then, so the client can send the script there.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import CommandError, ReplyError
+from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.memory import machine_memory
 from ironkv.features.monitor import Monitors
@@ -22,9 +26,10 @@ from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.scripting.eval import asks_to_debug, lua
-from ironkv.state.commands.scripting.fcall import needs_no_log
+from ironkv.state.commands.scripting.fcall import Declaration, declaration_of, needs_no_log
 from ironkv.state.commands.scripting.function_libraries import ENGINE
 from ironkv.state.commands.scripting.redis_call import ActivityRecorder
 from ironkv.state.commands.table import READ, WRITE, Args, Command
@@ -101,6 +106,8 @@ class Scripts(Feature):
         if not client.pending and needs_no_log(self.keyspace, command, args) and self.group.has_lease():
             client.is_current = True
             return self._run_read_only(client, command, args)
+        if not self.group.leading and runs_at_follower(client, command, args):
+            return self._run_at_follower(client, command, args)
         if client.pending:
             window = client.state(Window)
             if window is None and client.pending >= FIRST:
@@ -108,6 +115,20 @@ class Scripts(Feature):
             if window is not None and not window.admits():
                 return False
         return self.server.writes.run(client, command, args)
+
+    def _run_at_follower(self, client: Client, command: Command, args: Args) -> bool:
+        """Run EVAL, EVALSHA or FCALL as a read.
+
+        Cluster clients send READONLY on all connections, so the script may be meant for a former leader. It
+        might release a lock, for example, and would wrongly do nothing if it read a stale owner. So only a
+        script with the flag `no-writes` reads a stale state.
+        """
+        if client.pending:
+            return False
+        may_write = declaration_of(self.keyspace, command, args) is not Declaration.NO_WRITES
+        if may_write and not self.server.reads.is_exact_for(client):
+            return False
+        return self._run_read_only(client, command, args)
 
     def _run_read_only(self, client: Client, command: Command, args: Args) -> bool:
         reads = self.server.reads
@@ -127,6 +148,8 @@ class Scripts(Feature):
         call = self.on_draft(client, command, original)
         keyspace = self.keyspace
         index = client.db_index
+        if not self.group.leading:
+            call.redirect = self._redirect(client, command, original)
         # Its replies need memory, and a follower has no recent measurement of that.
         if type(original) is Transaction:
             self.server.admission.before_run()
@@ -142,6 +165,13 @@ class Scripts(Feature):
                 self._read_in_thread(client, call)
         else:
             client.answer(_reply_to_read(result))
+
+    def _redirect(self, client: Client, command: Command, original: Args | Transaction) -> NotAvailable:
+        """Return the reply to a script that turns out to write on a follower."""
+        if not isinstance(original, Transaction):
+            return self.server.writes.not_leader(client, command, original)
+        slot = first_slot(original.queued or ())
+        return self.group.redirects.not_leader(slot, redirect=client.follows_redirects, is_write=True)
 
     def _read_in_thread(self, client: Client, call: ScriptCall) -> None:
         draft = Draft(self.keyspace, self.keyspace.now_ms, self.keyspace.applied_index)
@@ -201,6 +231,20 @@ class Scripts(Feature):
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
         if asks_to_debug(args):  # redis-cli also ignores NOPERM, BUSY and LOADING
             client.enter(WantsDebugger())
+
+
+def runs_at_follower(client: Client, command: Command, args: Args) -> bool:
+    """Return whether a follower tries a request that may write as a read, instead of naming the leader.
+
+    It does so for a script after READONLY. In `redirect` mode it also does so for a script without keys,
+    which has no slot for MOVED. A script whose flags say that it writes is never tried.
+    """
+    group = client.clients.group
+    if not command.runs_lua or declaration_of(group.keyspace, command, args) is Declaration.WRITES:
+        return False
+    if client.reads_at_follower:
+        return True
+    return group.settings.redirects and not client.is_proxied and command.slot_of(args) is None
 
 
 def _reply_to_read(result: ScriptResult) -> Reply:

@@ -59,8 +59,10 @@ class SessionCommands(Feature):
         if group.is_serving:
             term = group.driver.core.term
             leader = group.leader_to_ask() or ""
+        book = group.address_book
         members = [
-            [node.encode(), host.encode(), port] for node, (host, port) in group.address_book.clients.items()
+            [node.encode(), host.encode(), book.ports(node).of_kind(client.is_tls)]
+            for node, (host, _) in book.clients.items()
         ]
         me = self.settings.node.id
         cluster = b"%x" % group.machine.membership[1].cluster_id

@@ -21,6 +21,7 @@ from ironkv.features.shards.messages import (
     Envelope,
     Heartbeat,
     HeartbeatRequest,
+    MemberReport,
     MoveProgress,
     Objection,
     decode_envelope,
@@ -29,6 +30,7 @@ from ironkv.features.shards.own_log import OwnLog
 from ironkv.message_pack import Mismatch, pack_fast
 from ironkv.replication.peers.shard_links import ShardLinks
 from ironkv.replication.peers.wire import WireError
+from ironkv.replication.presence import Presence
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.tables.shard_map import Shard, ShardMember
 
@@ -55,9 +57,11 @@ class Heard(NamedTuple):
 class Directory:
     """This node's messages to and from other shards, and what it has learned from their heartbeats."""
 
-    def __init__(self, own: OwnLog) -> None:
+    def __init__(self, own: OwnLog, presence: Presence) -> None:
         self._own = own
         self._group = own.group
+        self._presence = presence
+        self._began_ms = own.group.scheduler.steady_ms()
         self.links = ShardLinks(own.group.links)
         self.heard: dict[str, Heard] = {}
         """Newest heartbeat of each shard, by name. The leader of the first shard also hears its own."""
@@ -151,6 +155,8 @@ class Directory:
         if known is not None and heartbeat.term < known.heartbeat.term:
             return
         self.heard[envelope.shard] = Heard(envelope.node, heartbeat, self._group.scheduler.steady_ms())
+        for member, report in zip(heartbeat.members, heartbeat.reports, strict=False):
+            self._group.address_book.learn_of_other_shard((member.host, member.port), report.ports)
         if self._group.leading:
             self._own.wake()
 
@@ -162,6 +168,11 @@ class Directory:
         if heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self.silent_ms:
             return heard
         return None
+
+    def is_silent(self, name: str) -> bool:
+        """Return whether a shard has not been heard for `silent_ms`, although this node has listened."""
+        has_listened = self._group.scheduler.steady_ms() >= self._began_ms + self.silent_ms
+        return has_listened and self.fresh(name) is None
 
     def members(self, shard: Shard) -> tuple[ShardMember, ...]:
         """Return the members of a shard. A recent heartbeat is preferred to the map, which may lag behind."""
@@ -257,6 +268,13 @@ class Directory:
             map_digest=sharding.map.digest,
             in_map=sharding.own is not None,
             newest_place=sharding.newest_place,
+            reports=tuple(self._report(each.id) for each in members),
+        )
+
+    def _report(self, node: str) -> MemberReport:
+        presence = self._presence
+        return MemberReport(
+            presence.health(node), self._group.address_book.ports(node), presence.applied(node)
         )
 
     def poll(self) -> None:
@@ -306,7 +324,8 @@ class Directory:
         first = sharding.map.shards[0]
         first_leader = self.leader(first)
         needs_restart = heartbeat.export is not None and heartbeat.export.needs_restart
-        announced = (heartbeat.term, heartbeat.members, heartbeat.offline)
+        shown_to_clients = [(report.health, report.ports) for report in heartbeat.reports]
+        announced = (heartbeat.term, heartbeat.members, heartbeat.offline, shown_to_clients)
         reported = (
             first_leader,
             heartbeat.version,

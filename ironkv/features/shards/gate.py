@@ -24,7 +24,7 @@ from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.named_keys import keys_of
-from ironkv.state.commands.slot_checks import ONE_DATABASE, SLOT_IS_MOVING
+from ironkv.state.commands.slot_checks import NO_OWNER, ONE_DATABASE, SLOT_IS_MOVING
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 from ironkv.state.tables.shard_map import Move, bits_of, table_of
@@ -36,7 +36,6 @@ HOLD_MS: Final = 3_000.0
 After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
 """
 CROSS_SLOT: Final = CommandError("CROSSSLOT Keys in request don't hash to the same slot")
-NO_OWNER: Final = NotAvailable("CLUSTERDOWN Hash slot not served")
 NOT_IN_TRANSACTION: Final = CommandError("ERR Command not allowed inside a transaction in cluster mode")
 
 
@@ -93,6 +92,15 @@ class SlotGate(Gate):
             return 0.0
         return (self._clients.group.scheduler.steady_ms() - self._held_ms) / 1000
 
+    @property
+    def _awaits_slots(self) -> bool:
+        """Whether slots have arrived, and the decision about their owner is expected any moment.
+
+        Other nodes may already show this shard as the owner, while its SCAN still leaves the slots out. A
+        client that scans must not see the new map together with the old epoch (`ShardView.epoch`).
+        """
+        return self._held is not None and self._held.target == self._sharding.name and not self._refuses
+
     def poll(self) -> None:
         """Answer the waiting requests with TRYAGAIN if the hand-over takes too long."""
         if self._held and not self._refuses and 1000 * self.held_s >= HOLD_MS:
@@ -113,6 +121,8 @@ class SlotGate(Gate):
             return CommandError(ONE_DATABASE)
         if command.for_all_shards:
             return command if client.state(TransactionQueue) is None else NOT_IN_TRANSACTION
+        if command.shows_epoch and self._awaits_slots:
+            return None
         if command.name != "EXEC":
             return self._verdict(command, keys_of(command, args))
         queue = client.state(TransactionQueue)

@@ -15,6 +15,8 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from ironkv.message_pack import unpacker_of
+from ironkv.replication.address_book import ClientPorts
+from ironkv.replication.presence import Health
 from ironkv.state.machine.shards.effects import Part, PartWithPiece, SharedUpdate
 from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import ShardMap, ShardMember
@@ -34,6 +36,14 @@ class MoveProgress(Struct, frozen=True, array_like=True):
     """Why the move does not advance; empty if it does."""
     needs_restart: bool = False
     """Whether an attempt has failed after the freeze. The first shard must then restart the move."""
+
+
+class MemberReport(Struct, frozen=True, array_like=True):
+    """What the leader of a shard knows about a member, beyond the addresses in the map."""
+
+    health: Health
+    ports: ClientPorts
+    applied: int
 
 
 class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
@@ -64,6 +74,8 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     """Whether that map lists the shard."""
     newest_place: int = 0
     """Highest `ShardHistory.place` that the shard has recorded. It shows whether a history is missing."""
+    reports: tuple[MemberReport, ...] = ()
+    """One for each of `members`, in their order. Nodes of 0.3 send none."""
 
 
 class HeartbeatRequest(Struct, tag=11, array_like=True):

@@ -129,7 +129,7 @@ class ShardNode:
         self._group = server.group
         self._neighbours = neighbours
         self.own = own = OwnLog(server.group, server.admission, self._poll)
-        self.directory = directory = Directory(own)
+        self.directory = directory = Directory(own, server.presence)
         self.gate = SlotGate(server.clients, directory, neighbours.transactions)
         self.history_check = HistoryCheck(own, directory, self._stop)
         self.export = Export(own, directory, self._on_freezing)

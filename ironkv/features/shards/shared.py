@@ -122,6 +122,9 @@ class SharedCommands:
         A request may have to wait behind a change of users (`server.writes.UserChanges`). It then passes here
         again, and is checked against the new users.
         """
+        if not self._server.group.leading:
+            client.refuse(command, args, self._server.group.redirects.not_leader())
+            return True
         if client.acts_for is not None:
             permissions = permissions_of(self._accounts.user(client.acts_for) or User(client.acts_for))
             if (refusal := refusal_from_node(permissions, command, args)) is not None:
@@ -276,6 +279,9 @@ class FirstShardCommands:
         return not set(default.passwords).isdisjoint(request.passwords)
 
     def _on_reply(self, envelope: Envelope, request: SharedRequest, reply: bytes, database: int) -> None:
+        if reply.startswith(b"-NOTLEADER "):  # this node has stepped down while the request waited
+            self._answer(envelope, request, None)
+            return
         reply = self._second_load(envelope.shard, request.args, reply) or reply
         send = partial(self._answer, envelope, request, reply)
         self._unsent.append(_Unsent(send, self._scheduler.steady_ms() + SPREAD_MS))
@@ -326,7 +332,7 @@ def _decoded(wire: bytes) -> Reply:
             return int(line)
         case b"$":
             return rest[:-2]
-        case b"-" if line.startswith(b"MOVED "):
+        case b"-" if line.startswith(b"MOVED "):  # from a node of 0.3 that no longer leads
             return NO_LEADER
         case b"-":
             return CommandError(line.decode("utf-8", "surrogateescape"))

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from ironkv.errors import CommandError
 from ironkv.features.admin.host_info import machine_id
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
-from ironkv.features.shards.messages import Heartbeat, MoveProgress
+from ironkv.features.shards.messages import Heartbeat, MemberReport, MoveProgress
 from ironkv.features.shards.shards import ShardNode, Shards
 from ironkv.message_pack import pack_fast
+from ironkv.replication.address_book import ClientPorts
+from ironkv.replication.presence import Health
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
@@ -21,6 +25,7 @@ from ironkv.state.tables.shard_map import (
     MOVE_SLOTS,
     Move,
     Shard,
+    ShardMember,
     bits_of,
     format_ranges,
     parse_ranges,
@@ -46,13 +51,14 @@ class ShardStatus(Feature):
 
         A cluster without shards appears as a single shard that owns all slots.
         """
-        own = own_view(self.group)
+        own = own_view(self.server)
         if self._shards.node is None:
             if self._shards.unjoined.refuses:
-                own = own._replace(slots=())
+                own = replace(own, slots=())
             return [own]
         sharding = self._node.own.sharding
-        own = own._replace(slots=() if sharding.own is None else sharding.own.slots)
+        slots = () if sharding.own is None else sharding.own.slots
+        own = replace(own, slots=slots, map_version=sharding.map.version)
         views = [own if shard is sharding.own else self._view(shard) for shard in sharding.map.shards]
         if sharding.own is None:
             views.append(own)
@@ -63,31 +69,31 @@ class ShardStatus(Feature):
         directory = self._node.directory
         leader = directory.leader(shard)
         heard = directory.heard.get(shard.name)
-        offline: tuple[str, ...] = ()
-        term = 0
-        applied = 0
-        if heard is not None:
-            offline = heard.heartbeat.offline
-            term = heard.heartbeat.term
-            applied = heard.heartbeat.applied
-        peers = [
-            Peer(
-                each.id,
-                node_id(shard.name, each.id),
-                each.host,
-                each.port,
-                each.cluster_port,
-                is_me=False,
-                is_master=each == leader,
-                votes=True,
-                online=each.id not in offline,
-                offset=applied if each == leader else 0,
-                lag_ms=0,
+        heartbeat = None if heard is None else heard.heartbeat
+        # Only its leader reports on a shard. Without one, none of its nodes is known to run.
+        is_silent = directory.is_silent(shard.name)
+        peers = []
+        for member in directory.members(shard):
+            report = _report_on(member, heartbeat)
+            peers.append(
+                Peer(
+                    member.id,
+                    node_id(shard.name, member.id),
+                    member.host,
+                    report.ports,
+                    member.cluster_port,
+                    is_me=False,
+                    is_master=member == leader,
+                    votes=True,
+                    health=Health.FAILED if is_silent else report.health,
+                    offset=report.applied,
+                    lag_ms=0,
+                )
             )
-            for each in directory.members(shard)
-        ]
         peers.sort(key=lambda peer: not peer.is_master)
-        return ShardView(shard.name, shard.slots, term, peers, directory.fresh(shard.name) is not None)
+        term = 0 if heartbeat is None else heartbeat.term
+        is_up = directory.fresh(shard.name) is not None
+        return ShardView(shard.name, shard.slots, term, peers, is_up, self._node.own.sharding.map.version)
 
     def _heartbeat(self, name: str) -> Heartbeat | None:
         """Return what the leader of a shard has last reported."""
@@ -117,20 +123,20 @@ class ShardStatus(Feature):
     @serves("SHARDS|STATUS")
     def shards_status(self, client: Client, args: Args) -> Reply:
         """Return this shard, the version of its map, all shards, and the moves in their order."""
-        return self._status()
+        return self._status(client.is_tls)
 
-    def _status(self) -> dict[bytes, Any]:
+    def _status(self, is_tls: bool = False) -> dict[bytes, Any]:
         sharding = self._node.own.sharding
         return {
             b"shard": sharding.name.encode(),
             b"token": sharding.token,
             b"in_map": int(sharding.own is not None),
             b"version": sharding.map.version,
-            b"shards": [self._shard(view) for view in self.views()[: len(sharding.map.shards)]],
+            b"shards": [self._shard(view, is_tls) for view in self.views()[: len(sharding.map.shards)]],
             b"moves": [self._move(move) for move in sharding.map.moves],
         }
 
-    def _shard(self, view: ShardView) -> Reply:
+    def _shard(self, view: ShardView, is_tls: bool) -> Reply:
         heartbeat = self._heartbeat(view.name)
         sharding = self._node.own.sharding
         history = sharding.history_of(sharding.map.by_name[view.name].token)
@@ -138,9 +144,9 @@ class ShardStatus(Feature):
             {
                 b"id": peer.name.encode(),
                 b"host": peer.host.encode(),
-                b"port": peer.port,
+                b"port": peer.ports.of_kind(is_tls),
                 b"role": b"leader" if peer.is_master and view.is_up else b"follower",
-                b"online": int(peer.is_reachable),
+                b"online": int(not peer.has_failed),
             }
             for peer in view.peers
         ]
@@ -226,6 +232,19 @@ class ShardStatus(Feature):
         strays = (f"{name}={each.host}:{each.port}" for name, each in monitor.strays().items())
         yield "shard_strays", ",".join(strays)
         yield "shard_machine", machine_id()
+
+
+def _report_on(member: ShardMember, heartbeat: Heartbeat | None) -> MemberReport:
+    """Return what a heartbeat says about a member. One from a node of 0.3 has no reports."""
+    ports = ClientPorts(member.port, member.port)
+    if heartbeat is None:
+        return MemberReport(Health.ONLINE, ports, 0)
+    for reported, report in zip(heartbeat.members, heartbeat.reports, strict=False):
+        if reported == member:
+            return report
+    if member.id in heartbeat.offline:
+        return MemberReport(Health.FAILED, ports, 0)
+    return MemberReport(Health.ONLINE, ports, heartbeat.applied)
 
 
 def _plain(reply: Any) -> Any:

@@ -11,10 +11,11 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from ironkv.features.shards.gate import NO_OWNER, needs_slots
+from ironkv.features.shards.gate import needs_slots
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.slot_checks import NO_OWNER
 from ironkv.state.commands.table import Args, Command
 
 log = logging.getLogger(__name__)
@@ -58,4 +59,6 @@ class Unjoined(Gate):
             )
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        if command.shows_topology:  # another member may have sent a map. Without one, the handler refuses
+            return command
         return NO_OWNER if needs_slots(command, args) and self.refuses else command

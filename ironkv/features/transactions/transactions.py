@@ -16,7 +16,7 @@ from typing import Final
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.pubsub.subscriptions import Subscriptions
-from ironkv.features.scripts.scripts import Scripts
+from ironkv.features.scripts.scripts import Scripts, runs_at_follower
 from ironkv.features.search.indexing import Indexing
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
@@ -35,6 +35,7 @@ from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter, TooCostly
 from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
 from ironkv.state.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
@@ -105,7 +106,7 @@ class Transactions(Feature):
         assert queue is not None
         if (tracked := client.state(TrackedClient)) is not None:
             command = tracked.in_transaction(command, args)
-        if (refusal := self._add(queue, command, args)) is None:
+        if (refusal := self._add(client, queue, command, args)) is None:
             client.reply(QUEUED)
         else:
             client.refuse(command, args, refusal)
@@ -121,18 +122,20 @@ class Transactions(Feature):
         """
         if (tracked := client.state(TrackedClient)) is not None:
             command = tracked.in_transaction(command, args)
-        return self._add(queue, command, args, is_new=False)
+        return self._add(client, queue, command, args, is_new=False)
 
     def _add(
-        self, queue: TransactionQueue, command: Command, args: Args, *, is_new: bool = True
+        self, client: Client, queue: TransactionQueue, command: Command, args: Args, *, is_new: bool = True
     ) -> ReplyError | None:
         """Add a request to the queue, or return why it cannot be added."""
         # At EXEC, SCRIPT DEBUG would come too late for the scripts of the transaction.
         if "no_multi" in command.flags or (command.route is LOCAL and asks_to_debug(args)):
             return CommandError(NOT_INSIDE)
         if command.route is WRITE and is_new:
-            if not self.group.leading and not self.elsewhere.is_provided:
-                return self.group.redirects.not_leader(command.slot_of(args))
+            if not (
+                self.group.leading or self.elsewhere.is_provided or runs_at_follower(client, command, args)
+            ):
+                return self.server.writes.not_leader(client, command, args)
             if self._admission.no_room is not None:
                 no_room = self._admission.refusal_for_room(command)
                 if no_room is not None and (self.group.leading or no_room is OUT_OF_MEMORY):
@@ -165,7 +168,7 @@ class Transactions(Feature):
         queue = client.enter(TransactionQueue(self._enqueue))
         for args in requests:
             try:
-                queue.flawed |= self._add(queue, find(args), args) is not None
+                queue.flawed |= self._add(client, queue, find(args), args) is not None
             except CommandError:  # the other node runs a newer version
                 queue.flawed = True
 
@@ -201,7 +204,10 @@ class Transactions(Feature):
         if WRITE not in queue.routes and not (leading and (queue.has_script or client.next_reply_is_kept)):
             return self._read(client, queue)
         if not leading:
-            return self._abort(client, self.group.redirects.not_leader())
+            writes = (each for each in queue.commands if each[0].route is WRITE)
+            if all(runs_at_follower(client, *each) for each in writes):
+                return self._read(client, queue)
+            return self._redirect(client, queue)
         if queue.changes_users and self.server.writes.user_changes.holds(client):
             return False
         if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):
@@ -209,6 +215,15 @@ class Transactions(Feature):
         if queue.bytes > LARGE_BYTES and not self._admission.holds_copies(queue.commands):
             return self._abort(client, MACHINE_IS_FULL)
         self._submit(client, queue)
+        return True
+
+    def _redirect(self, client: Client, queue: TransactionQueue) -> bool:
+        """Discard a transaction whose writes were queued while this node led."""
+        error = self.group.redirects.not_leader(first_slot(queue.commands), is_write=True)
+        if client.is_proxied or not str(error).startswith("MOVED "):
+            return self._abort(client, error)
+        self.discard(client)
+        client.reply(error)  # cluster clients would not follow a MOVED inside EXECABORT
         return True
 
     def _abort(self, client: Client, reason: ReplyError) -> bool:
@@ -338,7 +353,9 @@ class Transactions(Feature):
             if watching is not None or queue.has_script or not reads.may_defer(client, work):
                 return False
         else:
-            if (READ in queue.routes or watching is not None) and not self._may_read(client, watching):
+            # A script that may write must not decide by stale values that it has nothing to do.
+            must_be_exact = watching is not None or WRITE in queue.routes
+            if (READ in queue.routes or must_be_exact) and not self._may_read(client, must_be_exact):
                 return False
             if (work or queue.has_script or reads.budget.is_held) and reads.waits_for_budget(client):
                 return False
@@ -346,7 +363,9 @@ class Transactions(Feature):
             self.discard(client)
             client.reply(NULL_ARRAY)
             return True
-        item = Transaction(self._parts(client, queue), queue.commands if watching is None else None)
+        # A leader may have to hand the item to the next one, which would not know of the watch.
+        is_bound = watching is not None and self.group.leading
+        item = Transaction(self._parts(client, queue), None if is_bound else queue.commands)
         self.unwatch(client)
         answer = partial(self._execute, client, item.parts, index)
         if queue.has_script:
@@ -361,10 +380,10 @@ class Transactions(Feature):
                 reads.defer_with_tick(self._receiver(client, queue), item, answer, index)
         return True
 
-    def _may_read(self, client: Client, watching: Watching | None) -> bool:
+    def _may_read(self, client: Client, must_be_exact: bool) -> bool:
         """Return whether the state is current for a transaction. If not, suspend its client."""
         reads = self.server.reads
-        is_current = reads.is_current_for(client) if watching is None else reads.is_exact_for(client)
+        is_current = reads.is_exact_for(client) if must_be_exact else reads.is_current_for(client)
         return is_current and not reads.waits_for_tick(client)
 
     def _execute(self, client: Client, parts: list[Part], index: int) -> Reply:
@@ -383,17 +402,21 @@ class Transactions(Feature):
         """Run WATCH once the state is current. This is a `Step`."""
         if client.pending:
             return False
-        is_valid = self.group.leading and client.state(TransactionQueue) is None
-        if is_valid and not self.server.reads.is_exact_for(client):
-            return False
+        reads = self.server.reads
+        if client.state(TransactionQueue) is None:
+            if self.group.leading:
+                if not reads.is_exact_for(client):
+                    return False
+            elif client.reads_at_follower and not reads.is_current_for(client):
+                return False
         return self.server.loop.run_local(client, command, args)
 
     @serves("WATCH")
     def watch(self, client: Client, args: Args) -> Reply:
-        """WATCH key [key ...]. A follower refuses it, because only the leader sees every change."""
+        """WATCH key [key ...]. A follower refuses it without READONLY, because a write may follow."""
         if client.state(TransactionQueue) is not None:
             raise CommandError("ERR WATCH inside MULTI is not allowed")
-        if not self.group.leading:
+        if not (self.group.leading or client.reads_at_follower):
             raise self.group.redirects.not_leader(TABLE[b"WATCH"].slot_of(args))
         watch = (client.state(Watching) or client.enter(Watching(self.watches))).watch
         if not watch.dirty:

@@ -1,4 +1,8 @@
-"""WATCH: records watched keys and whether they have changed. Only the leader can know this."""
+"""WATCH: records watched keys and whether they have changed.
+
+Only the leader knows of changes that are not applied yet, so only its watches can guard a write. A follower's
+watch guards a transaction that reads, and that transaction first waits until the state is current.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from ironkv.server.client import Client
 from ironkv.server.states import State
 from ironkv.state.commands.table import Key
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.keyspace.observers import Observer, Replacement
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.slots import slot_of
 from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 
@@ -44,7 +48,7 @@ class WatchedKeys(Observer):
     def __init__(self, group: Group) -> None:
         self._keyspace = group.keyspace
         self._by_key: dict[Key, list[Watch]] = {}
-        group.events.stepped_down.subscribe(self._invalidate_all)
+        group.events.role_changed.subscribe(self._invalidate_all)
 
     def add(self, watch: Watch, database: Database, keys: Iterable[bytes], now_ms: int) -> None:
         """Watch more keys of a database. `now_ms` is the time of the client's read."""
@@ -79,7 +83,11 @@ class WatchedKeys(Observer):
                     watch.dirty = True
 
     def _invalidate_all(self) -> None:
-        """Mark all watches as changed: a node that no longer leads may miss changes."""
+        """Mark all watches as changed, because this node may miss changes.
+
+        A node that no longer leads does not see the new leader's writes. A follower that has become the
+        leader would log a transaction before it has applied the last entries of its predecessor.
+        """
         for watching in self._by_key.values():
             for watch in watching:
                 watch.dirty = True
@@ -111,8 +119,10 @@ class WatchedKeys(Observer):
     def keys_replaced(self, replacement: Replacement) -> None:
         """Mark the watches of the keys that a flush or a swap has removed or brought, as Redis does."""
         keys_before = replacement.keys_before
+        if replacement.cause in (Cause.SNAPSHOT, Cause.REFETCH):  # a follower has skipped entries
+            self.invalidate(lambda key: True)
         if keys_before is None:
-            return  # a leader installs no snapshot, and `invalidate` handles the slots that move away
+            return  # `invalidate` also handles the slots that move away
         for key, watching in self._by_key.items():
             index, name = key
             if index not in keys_before:

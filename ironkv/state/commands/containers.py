@@ -20,7 +20,7 @@ def container(
     """Add a container with these `traits`, and its HELP with these `flags`. Other subcommands must follow."""
     lines = help_of(name, text)
     command(name, -2, route, traits, secrets_from=secrets_from)(not_called)
-    command(f"{name}|HELP", 2, route, f"{flags} +harmless")(lambda *_: lines)
+    command(f"{name}|HELP", 2, route, f"{flags} +harmless +describes_node")(lambda *_: lines)
 
 
 def not_called(*_: object) -> Reply:

@@ -316,7 +316,7 @@ declare("CONFIG|REWRITE", 2, "admin noscript loading stale +audited")
 declare("INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply +shows_role")
 declare("ROLE", 1, "noscript loading stale fast @admin @dangerous +harmless +shows_role")
 declare("TIME", 1, "loading stale fast +any_node +harmless")
-declare("LOLWUT", -1, "readonly fast +text_reply")
+declare("LOLWUT", -1, "readonly fast +text_reply +describes_node")
 container(
     "SLOWLOG",
     """
@@ -331,8 +331,8 @@ RESET
     Reset the slowlog.
 """,
 )
-declare("SLOWLOG|GET", -2, "admin loading stale +harmless")
-declare("SLOWLOG|LEN", 2, "admin loading stale +harmless")
+declare("SLOWLOG|GET", -2, "admin loading stale +harmless +describes_node")
+declare("SLOWLOG|LEN", 2, "admin loading stale +harmless +describes_node")
 declare("SLOWLOG|RESET", 2, "admin loading stale")
 container(
     "COMMANDLOG",
@@ -349,8 +349,8 @@ RESET <type>
     Remove the entries of a type.
 """,
 )
-declare("COMMANDLOG|GET", 4, "admin loading stale")
-declare("COMMANDLOG|LEN", 3, "admin loading stale")
+declare("COMMANDLOG|GET", 4, "admin loading stale +describes_node")
+declare("COMMANDLOG|LEN", 3, "admin loading stale +describes_node")
 declare("COMMANDLOG|RESET", 3, "admin loading stale")
 container(
     "LATENCY",
@@ -378,8 +378,8 @@ declare("LATENCY|RESET", -2, "admin noscript loading stale")
 declare("LATENCY|GRAPH", 3, "admin noscript loading stale +text_reply")
 declare("LATENCY|DOCTOR", 2, "admin noscript loading stale +text_reply")
 declare("LATENCY|HISTOGRAM", -2, "admin noscript loading stale")
-declare("MEMORY|STATS", 2, "+harmless")
-declare("MEMORY|DOCTOR", 2, "+harmless +text_reply")
+declare("MEMORY|STATS", 2, "+harmless +describes_node")
+declare("MEMORY|DOCTOR", 2, "+harmless +text_reply +describes_node")
 declare("MEMORY|PURGE", 2)
 
 # -- snapshots, and control of the node
@@ -421,12 +421,12 @@ declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated 
 
 # -- the cluster
 
-declare("CLUSTER", -2)
+declare("CLUSTER", -2, "+describes_node")
 # After an error, clients ask the next node. After an empty map, ioredis drops the healthy shards, too.
-declare("CLUSTER|SLOTS", 2, "loading stale +harmless +shows_role +needs_slots")
-declare("CLUSTER|SHARDS", 2, "loading stale +shows_role +needs_slots")
-declare("CLUSTER|NODES", 2, "loading stale +harmless +text_reply +shows_role")
-declare("CLUSTER|INFO", 2, "loading stale +harmless +text_reply +shows_role")
+declare("CLUSTER|SLOTS", 2, "loading stale +harmless +shows_role +shows_topology +needs_slots")
+declare("CLUSTER|SHARDS", 2, "loading stale +shows_role +shows_topology +needs_slots")
+declare("CLUSTER|NODES", 2, "loading stale +harmless +text_reply +shows_role +shows_topology")
+declare("CLUSTER|INFO", 2, "loading stale +harmless +text_reply +shows_role +shows_topology +shows_epoch")
 declare("CLUSTER|LINKS", 2, "loading stale")
 declare("CLUSTER|MYID", 2, "loading stale")
 declare("CLUSTER|MYSHARDID", 2, "loading stale")

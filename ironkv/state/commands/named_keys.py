@@ -17,6 +17,12 @@ def keys_of(command: Command, args: Args) -> Sequence[bytes]:
         return ()
 
 
+def first_slot(requests: Iterable[tuple[Command, Args]]) -> int | None:
+    """Return the slot of the first key of these requests; None if they have none."""
+    slots = (command.slot_of(args) for command, args in requests)
+    return next((slot for slot in slots if slot is not None), None)
+
+
 def named_keys(commands: Iterable[object]) -> Iterator[bytes]:
     """Yield the keys of commands and evictions. Scripts name theirs as arguments, and other effects none."""
     for args in commands:

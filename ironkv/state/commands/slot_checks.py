@@ -16,7 +16,17 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.sharding import Sharding
 
 ONE_DATABASE: Final = "ERR SELECT is not allowed in cluster mode"
+NO_OWNER: Final = NotAvailable("CLUSTERDOWN Hash slot not served")
 SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
+NO_WAIT_AT_REPLICA: Final = (
+    "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is "
+    "configured to be writable (which is not the default) writes to replicas are just local and are not "
+    "propagated."
+)
+NO_WAITAOF_AT_REPLICA: Final = (
+    "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just "
+    "local and are not propagated."
+)
 
 
 def refusal_of_slot(sharding: Sharding, slot: int) -> NotAvailable:

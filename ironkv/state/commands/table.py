@@ -338,13 +338,13 @@ class Command(Traits):
         first, last, step = self.keys
         return args[first : (last if last > 0 else len(args) + last) + 1 : step] if first else ()
 
-    def slot_of(self, args: Args) -> int:
-        """Return the slot of the first key of a request, or 0 if it has none."""
+    def slot_of(self, args: Args) -> int | None:
+        """Return the slot of the first key of a request, or None if it has none."""
         try:
             keys = self.key_args(args)
         except CommandError:  # every node rejects the request with the same error
-            return 0
-        return slots.slot_of(keys[0]) if keys else 0
+            return None
+        return slots.slot_of(keys[0]) if keys else None
 
 
 def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:

@@ -56,6 +56,8 @@ class Traits:
     """LOCAL: whether only the leader can answer it."""
     any_node: bool = False
     """LOCAL: whether the leader may answer it in place of the client's node, as part of a transaction."""
+    for_replicas: bool = False
+    """WRITE: whether replicas of Redis Cluster run it, so that a follower forwards it in `redirect` mode."""
     has_password: bool = False
     """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
 
@@ -71,6 +73,10 @@ class Traits:
     """WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
     needs_slots: bool = False
     """Whether a lost shard refuses it though it names no key: it copies the state, or routes clients."""
+    shows_topology: bool = False
+    """LOCAL: whether it shows all shards, which a loading node must first learn from another one."""
+    shows_epoch: bool = False
+    """LOCAL: whether it waits while slots are handed over to this shard, which will then raise its epoch."""
 
     # -- the proxy
     changes_connection: bool = False

@@ -63,6 +63,8 @@ ARCHIVE_HISTORIES: Final = 4
 """Level of nodes that tell each other of their origins, and of failures and losses of archives."""
 SLOW_CLOCK: Final = 4
 """Level from which a cluster clock may run slowly. An older node would undo that when it is elected."""
+PRESENCE: Final = 4
+"""Level of nodes that tell each other that they run and are ready (`replication.presence`)."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -146,7 +146,23 @@ def test_a_server_that_wants_to_be_a_replica_is_refused(make_cluster: Maker) -> 
     for request in ("PSYNC ? -1", "SYNC"):
         (reply,) = client.ask(request)
         assert "cannot be a replica" in reply
-    assert "capa eof" in cluster.leader().client().ask("SYNC")[0]
+
+
+@pytest.mark.parametrize("options", [(), ("REPLCONF rdb-filter-only functions",)])
+def test_a_client_without_capa_eof_gets_the_length_first(
+    make_cluster: Maker, options: tuple[str, ...]
+) -> None:
+    cluster = make_cluster(1).boot()
+    values = _filled(cluster)
+    client = cluster.leader().client()
+    client.ask("PING", *options)
+    before = len(client.transport.sent)
+    client.send("SYNC")
+    cluster.advance(5_000)
+    head, _, body = bytes(client.transport.sent[before:]).lstrip(b"\n").partition(b"\r\n")
+    assert head == b"$%d" % len(body)
+    assert len([*file.read(io.BytesIO(body))]) == (0 if options else len(values))
+    assert client.transport.closed
 
 
 def test_options_of_replconf(make_cluster: Maker) -> None:

@@ -53,9 +53,21 @@ def test_the_last_leader_keeps_the_slots_until_there_is_another(degraded: Cluste
 
 def test_slots_are_unassigned_before_the_first_leader(make_cluster: Maker) -> None:
     session = Session(make_cluster(on_follower_write="redirect").boot("node1").nodes["node1"])
-    assert session.do("CLUSTER SLOTS") == []
+    client = session.node.client().send("CLUSTER SLOTS")
+    assert client.take() == [], "it waits for a moment, because a member may be about to connect"
+    session.node.cluster.advance(1_100)
+    assert client.take() == [[]]
     assert b"cluster_slots_assigned:0" in session.do("CLUSTER INFO")
     assert session.do("SENTINEL MASTERS") == []
+
+
+def test_a_node_that_restarts_alone_still_names_a_master(degraded: Cluster) -> None:
+    degraded.crash("node1")
+    degraded.crash("node2")
+    client = degraded.boot("node1").nodes["node1"].client().send("CLUSTER SLOTS")
+    degraded.advance(1_100)
+    ((slots,),) = client.take()
+    assert slots[:2] == [0, 16383]
 
 
 def test_cluster_nodes_has_one_line_for_each_node(session: Session) -> None:
@@ -63,7 +75,7 @@ def test_cluster_nodes_has_one_line_for_each_node(session: Session) -> None:
     one, two, three = (line.split() for line in session.do("CLUSTER NODES").decode().splitlines())
     assert one[1:] == ["10.0.0.1:7000@8000", "myself,master", "-", "0", "0", term, "connected", "0-16383"]
     assert two[1:] == ["10.0.0.1:7001@8001", "slave", one[0], "0", "0", term, "connected"]
-    assert three[1:] == ["10.0.0.1:7002@8002", "slave,fail?", one[0], "0", "0", term, "disconnected"]
+    assert three[1:] == ["10.0.0.1:7002@8002", "slave,fail", one[0], "0", "0", term, "disconnected"]
     assert session.do(f"CLUSTER REPLICAS {one[0]}") == [" ".join(line).encode() for line in (two, three)]
     assert session.do(f"CLUSTER COUNT-FAILURE-REPORTS {three[0]}") == 1
 
@@ -101,7 +113,7 @@ def test_cluster_shards_shows_the_health_of_nodes(session: Session) -> None:
     assert [(n[b"role"], n[b"health"], n[b"replication-offset"]) for n in shard[b"nodes"]] == [
         (b"master", b"online", last),
         (b"replica", b"online", last),
-        (b"replica", b"failed", last - 1),
+        (b"replica", b"fail", last - 1),
     ]
 
 
@@ -220,11 +232,11 @@ def test_sentinel_events_use_announced_names(make_cluster: Maker, monkeypatch: p
     [
         ("SET foo bar", 12182),
         ("EVAL x 1 {foo}1", 12182),
-        ("EVAL x nonsense", 0),
-        ("FLUSHALL", 0),
+        ("EVAL x nonsense", None),
+        ("FLUSHALL", None),
         ("MSET foo 1 bar 2", 12182),
     ],
 )
-def test_the_slot_of_a_request_is_that_of_its_first_key(line: str, slot: int) -> None:
+def test_the_slot_of_a_request_is_that_of_its_first_key(line: str, slot: int | None) -> None:
     args = line.encode().split()
     assert find(args).slot_of(args) == slot

@@ -113,7 +113,7 @@ NOISE: Final = (
     "ZUNIONSTORE Ky 2 Kz Ks", "PFADD Kp V", "SETBIT Kq 70 1", "GEOADD Ko 1 2 V", "XADD Kx * f V",
     "XGROUP CREATE Kx g 0 MKSTREAM", "XREADGROUP GROUP g c STREAMS Kx >", "XREAD BLOCK 30 STREAMS Kx $",
     "EVAL redis.call('set',ARGV[1],'x','px',20) 0 Ku", "JSON.SET Kj $ V", 'JSON.MERGE Kj $ {"a":[1,2]}',
-    "JSON.DEL Kj $..a",
+    "JSON.DEL Kj $..a", "SCRIPT LOAD return(1)", "SCRIPT FLUSH",
 )  # fmt: skip
 """Commands whose replies are not judged. K stands for a hash tag."""
 LARGE: Final = (
@@ -172,7 +172,7 @@ class Clients:
             self._sized(command, slot)
             for slot in SLOTS_IN_USE
             for command in self._chance.sample(NOISE, 10) + self._chance.sample(LARGE, 2)
-            if not command.startswith(("BL", "XREAD ", "EVAL"))
+            if not command.startswith(("BL", "XREAD ", "EVAL", "SCRIPT"))
         ]
         yield from self._cluster.shards[0].leader().ask(*commands)
         self.is_active = True
@@ -326,15 +326,19 @@ class Clients:
                 return _errors(read or []) or ["CLUSTERDOWN the connection has ended"]
             op.expected = read[1]
             yield chance.choice((0.0, 5.0, 60.0))
-        if form.commands[0] != "B" and chance.random() < 0.2:
+        is_script = form.commands[0] != "B" and chance.random() < 0.2
+        if is_script:
             commands = [[b"EVAL", CALL.encode(), b"1", op.key, *each] for each in commands]
         is_transaction = len(commands) > 1 or form.kind == "swap" or chance.random() < 0.15
         ahead = [_words("SET Kw V", tag_of(slot_of(op.key)), value)] * (
             chance.random() < 0.15 and form.kind != "swap"
         )
-        replies = yield line.ask(
-            *ahead, *([[b"MULTI"], *commands, [b"EXEC"]] if is_transaction else commands)
-        )
+        requests = [*ahead, *([[b"MULTI"], *commands, [b"EXEC"]] if is_transaction else commands)]
+        if is_script:  # a follower runs it after READONLY, and must still read no stale value
+            replies = yield line.ask([b"READONLY"], *requests, [b"READWRITE"])
+            replies = replies and replies[1:-1]
+        else:
+            replies = yield line.ask(*requests)
         line.is_used = False
         if replies is None:
             return None

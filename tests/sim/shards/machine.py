@@ -279,8 +279,8 @@ class Process(OpenNode):
         """Send nothing: no client publishes."""
 
     def forward(self, peer: str, frame: bytes) -> bool:
-        """Send nothing: followers redirect their clients, and no client subscribes."""
-        return False
+        self.send_frame(peer, frame)
+        return True
 
     def send_frame(self, peer: str, frame: bytes) -> bool:
         sender = self.machine
@@ -313,6 +313,8 @@ class Process(OpenNode):
             events.on_raft_messages(peer, mail)
         elif isinstance(mail, wire.SnapshotPart):
             events.on_snapshot_part(peer, mail.content)
+        elif isinstance(mail, wire.Forwarded | wire.Fragment):
+            events.on_forwarded(peer, mail)
         elif isinstance(mail, wire.MembershipRequest):
             events.on_membership_request(peer, mail)
         else:

@@ -90,6 +90,7 @@ CONSTANTS: Final[Table] = {
     "features.blocking.pacing.PATIENCE_MS": (30,),
     "replication.channel.FRAME_BYTES": (16, 100),
     "features.pubsub.subscriber_counts.SILENT_BEATS": (2, 3),
+    "replication.presence.SILENT_BEATS": (1, 2),
     "features.hot_keys.KEPT": (1, 3),
     "features.tracking.tracking.STALE_SPARE": (0, 2),
     "features.limits.rate_limits.KNOWN_MAX": (2, 4),

@@ -81,7 +81,7 @@ def check_setuser(args: Args) -> None:
     "ACL|SETUSER",
     -3,
     Route.WRITE,
-    "admin noscript loading stale +heavy +changes_users +for_all_shards +has_password +audited",
+    "admin noscript loading stale +heavy +changes_users +for_all_shards +for_replicas +has_password +audited",
     check=check_setuser,
 )
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
@@ -120,7 +120,8 @@ def check_deluser(args: Args) -> None:
     "ACL|DELUSER",
     -3,
     Route.WRITE,
-    "admin noscript loading stale +deletes +changes_users +for_all_shards +audited +audits_arguments",
+    "admin noscript loading stale +deletes +changes_users +for_all_shards +for_replicas "
+    "+audited +audits_arguments",
     check=check_deluser,
 )
 def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:

@@ -91,12 +91,50 @@ HOLDING: Final = {
 }
 """Parameters that Redis can change, with the only value that IronKV has."""
 
+OF_REDIS_CLUSTER: Final = {
+    "cluster-allow-pubsubshard-when-down": "yes",
+    "cluster-allow-reads-when-down": "no",
+    "cluster-allow-replica-migration": "no",
+    "cluster-announce-bus-port": "0",
+    "cluster-announce-hostname": "",
+    "cluster-announce-human-nodename": "",
+    "cluster-compatibility-sample-ratio": "0",
+    "cluster-config-file": "",
+    "cluster-link-sendbuf-limit": "0",
+    "cluster-migration-barrier": "1",
+    "cluster-preferred-endpoint-type": "ip",
+    "cluster-replica-no-failover": "no",
+    "cluster-replica-validity-factor": "0",
+    "cluster-require-full-coverage": "no",
+    "cluster-slave-no-failover": "no",
+    "cluster-slave-validity-factor": "0",
+    "cluster-slot-stats-enabled": "no",
+}
+"""Parameters of Redis Cluster, with the value under which Redis behaves most like IronKV."""
+
+
+def _announced(field: str, default: str) -> Parameter:
+    """Return the parameter that shows a field of this node's entry in `cluster.nodes`."""
+
+    def read(settings: Settings) -> str:
+        entries = (entry for entry in settings.cluster.nodes if entry.id == settings.node.id)
+        return str(getattr(next(entries, None), field, None) or default)
+
+    return Parameter(read)
+
+
 PARAMETERS: Final[dict[str, Parameter]] = {
     **{name: Threshold(size) for name, size in SIZES.items()},
     **{name: Fixed(value) for name, value in HOLDING.items()},
     "appendfsync": Fixed("always"),
     "appendonly": Fixed("yes"),
     "cluster-enabled": Immutable(lambda settings: "yes" if settings.redirects else "no"),
+    **{name: Fixed(value) for name, value in OF_REDIS_CLUSTER.items()},
+    "cluster-announce-ip": _announced("announce_host", ""),
+    "cluster-announce-port": _announced("announce_port", "0"),
+    "cluster-announce-tls-port": _announced("announce_tls_port", "0"),
+    "cluster-node-timeout": Parameter(lambda settings: str(settings.raft.election_timeout_ms)),
+    "cluster-port": Immutable(lambda settings: str(settings.cluster.port if settings.cluster.enabled else 0)),
     "daemonize": Immutable(lambda settings: "no"),
     "databases": Immutable(lambda settings: "1" if settings.redirects else "16"),
     "replica-read-only": Fixed("yes"),

@@ -22,7 +22,7 @@ from ironkv.state.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.scripting import effects
-from ironkv.state.commands.scripting.redis_call import Context, NoCommands, ScriptCommands
+from ironkv.state.commands.scripting.redis_call import Abandoned, Context, NoCommands, ScriptCommands
 from ironkv.state.commands.scripting.refused_scripts import check_refused
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
@@ -144,28 +144,39 @@ def keys_of_script(args: Args) -> Sequence[bytes]:
 
 
 def commands_for(
-    context: Context, db: Database, flags: Collection[str] | None, now_ms: int, read_only: bool
+    context: Context,
+    db: Database,
+    flags: Collection[str] | None,
+    keys: Sequence[bytes],
+    now_ms: int,
+    read_only: bool,
 ) -> ScriptCommands:
-    """Return the commands that a script or function with these flags may call.
+    """Return the commands that a script or function with these flags and declared keys may call.
 
-    Raises CommandError if it must not run.
+    Raises CommandError if it must not run, and Abandoned if it must run on the leader.
     """
+    if flags is not None and "no-cluster" in flags and context.is_cluster:
+        raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
     if flags is not None and "no-writes" in flags:
         read_only = True
     elif flags is not None and read_only:
         raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
+    elif flags is not None and context.redirect is not None:
+        raise Abandoned(context.redirect)
     may_add = context.no_room is None or (flags is not None and "allow-oom" in flags)
     if not may_add and flags is not None and not read_only:
         raise CommandError(_MUST_NOT_RUN)
-    return ScriptCommands(context, db, now_ms, read_only, may_add)
+    commands = ScriptCommands(context, db, now_ms, read_only, may_add)
+    if db.keyspace.sharding is not None and flags is not None and "allow-cross-slot-keys" not in flags:
+        commands.confine_to_slot(keys)
+    return commands
 
 
 def _run(context: Context, db: Database, script: Script, args: Args, now_ms: int, read_only: bool) -> Reply:
-    commands = commands_for(context, db, script.flags, now_ms, read_only)
     end = 3 + parse_numkeys(args)
-    return enter_lua(
-        context, db, script.sha, lua.run, script.sha, script.source, args[3:end], args[end:], commands
-    )
+    keys = args[3:end]
+    commands = commands_for(context, db, script.flags, keys, now_ms, read_only)
+    return enter_lua(context, db, script.sha, lua.run, script.sha, script.source, keys, args[end:], commands)
 
 
 def enter_lua(context: Context, db: Database, sha: bytes, run: Callable[[*Given], T], *args: *Given) -> T:
@@ -213,7 +224,8 @@ def _cached(db: Database, sha: bytes) -> bytes:
 def eval_(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """EVAL script numkeys [key ...] [arg ...]."""
     script = script_of(args[1])
-    if script.sha not in db.keyspace.tables.scripts.texts:
+    # A follower must not add to the cache, which is replicated state.
+    if script.sha not in db.keyspace.tables.scripts.texts and context.redirect is None:
         compile_script(context, db, args[1])
         _keep(context, db, script, args[1], loaded=False)
     return _run(context, db, script, args, now_ms, False)
@@ -296,7 +308,9 @@ LOAD <script>
 )
 
 
-@command("SCRIPT|LOAD", 3, Route.WRITE, "noscript stale @scripting +heavy +runs_on_leader +adds_data")
+@command(
+    "SCRIPT|LOAD", 3, Route.WRITE, "noscript stale @scripting +heavy +runs_on_leader +adds_data +for_replicas"
+)
 def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """SCRIPT LOAD script."""
     script = compile_script(context, db, args[2])
@@ -330,7 +344,11 @@ def check_script_flush(args: Args) -> None:
 
 
 @command(
-    "SCRIPT|FLUSH", -2, Route.WRITE, "noscript @scripting +deletes +heavy +audited", check=check_script_flush
+    "SCRIPT|FLUSH",
+    -2,
+    Route.WRITE,
+    "noscript @scripting +deletes +heavy +audited +for_replicas",
+    check=check_script_flush,
 )
 def script_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]: both modes do the same."""

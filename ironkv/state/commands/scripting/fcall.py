@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Final
 
 from ironkv.errors import CommandError, NotInteger
 from ironkv.resp.replies import Reply
@@ -39,9 +42,9 @@ def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bo
         raise CommandError("ERR Function not found")
     library, function = found
     count = _numkeys(args)
-    commands = commands_for(context, db, function.flags, now_ms, read_only)
-    code = code_of(library.text)
     keys = args[3 : 3 + count]
+    commands = commands_for(context, db, function.flags, keys, now_ms, read_only)
+    code = code_of(library.text)
     argv = args[3 + count :]
     return enter_lua(
         context, db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, commands
@@ -75,22 +78,47 @@ def fcall_ro(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     return _call(context, db, args, now_ms, True)
 
 
-def cannot_write(keyspace: Keyspace, command: Command, args: Args) -> bool:
-    """Return whether a script or function has the flag `no-writes`, or does not exist."""
+class Declaration(Enum):
+    """What a script or function says about its writes."""
+
+    MISSING = auto()
+    """It does not exist."""
+    NOTHING = auto()
+    """It is a script without a line `#!lua`, or with an invalid one."""
+    WRITES = auto()
+    NO_WRITES = auto()
+
+
+def declaration_of(keyspace: Keyspace, command: Command, args: Args) -> Declaration:
+    """Return what the script of an EVAL, EVALSHA or FCALL declares."""
+    flags: Collection[str] | None = None
     if command.name == "FCALL":
         found = keyspace.tables.libraries.find(args[1])
-        return found is None or "no-writes" in found[1].flags
-    text = args[1] if command.name == "EVAL" else keyspace.tables.scripts.texts.get(args[1].lower())
-    if text is None:
-        return True
-    try:
-        return text.startswith(b"#!") and "no-writes" in (script_of(text).flags or ())
-    except CommandError:
-        return False
+        if found is None:
+            return Declaration.MISSING
+        flags = found[1].flags
+    else:
+        text = args[1] if command.name == "EVAL" else keyspace.tables.scripts.texts.get(args[1].lower())
+        if text is None:
+            return Declaration.MISSING
+        if text.startswith(b"#!"):
+            with suppress(CommandError):
+                flags = script_of(text).flags
+    if flags is None:
+        return Declaration.NOTHING
+    return Declaration.NO_WRITES if "no-writes" in flags else Declaration.WRITES
+
+
+_CANNOT_WRITE: Final = (Declaration.MISSING, Declaration.NO_WRITES)
+
+
+def cannot_write(keyspace: Keyspace, command: Command, args: Args) -> bool:
+    """Return whether a script or function has the flag `no-writes`, or does not exist."""
+    return declaration_of(keyspace, command, args) in _CANNOT_WRITE
 
 
 def needs_no_log(keyspace: Keyspace, command: Command, args: Args) -> bool:
     """Return whether a script or function changes nothing. The first EVAL of a script caches it."""
-    return cannot_write(keyspace, command, args) and (
+    return declaration_of(keyspace, command, args) in _CANNOT_WRITE and (
         command.name != "EVAL" or script_of(args[1]).sha in keyspace.tables.scripts.texts
     )

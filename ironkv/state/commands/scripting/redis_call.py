@@ -7,7 +7,7 @@ that were chosen at random. The log holds the effects, never the script.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
 from operator import length_hint
@@ -25,13 +25,21 @@ from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.costs.feed_estimates import costs_on_draft
 from ironkv.state.commands.costs.meter import HELD_FREE, TooCostly, WriteMeter, check_read
 from ironkv.state.commands.costs.model import Cost, Sizes, cost_of_state
+from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.effects import EFFECTS, MESSAGE
-from ironkv.state.commands.slot_checks import refusal_of_request, refuse_with_shards
-from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, command_named, find
+from ironkv.state.commands.slot_checks import (
+    NO_WAIT_AT_REPLICA,
+    NO_WAITAOF_AT_REPLICA,
+    refusal_of_request,
+    refuse_with_shards,
+)
+from ironkv.state.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.slots import slot_of
 from ironkv.state.tables.migration import READ_ONLY
+from ironkv.state.tables.sharding import Sharding
 
 EFFECTS_BYTES: Final = 128 << 20
 """Maximum bytes of the effects of one script, as the log holds them."""
@@ -148,6 +156,10 @@ class Context(Struct):
     """Permissions of the script's user. None allows everything."""
     no_room: NotAvailable | None = None
     """Error for commands that add data while the memory or the disk is full, else None."""
+    redirect: NotAvailable | None = None
+    """On a follower, the reply that ends the script before its first write; None on the leader."""
+    is_cluster: bool = False
+    """Whether the node presents itself as part of a Redis Cluster."""
     meter: WriteMeter | None = None
     """Costs of the writes so far. None if no limits apply."""
     before_long_write: Callable[[], None] = lambda: None
@@ -298,7 +310,10 @@ class NoCommands:
 class ScriptCommands:
     """Executor of the commands that one script calls. Implements `state.lua.interpreter.Caller`."""
 
-    __slots__ = ("_context", "_is_checked", "_may_add", "_memory", "_read_only", "_stats", "db", "now_ms")
+    __slots__ = (
+        "_context", "_has_one_slot", "_is_checked", "_may_add", "_memory", "_read_only", "_slot", "_stats",
+        "db", "now_ms",
+    )  # fmt: skip
 
     def __init__(self, context: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
         self.db = db
@@ -310,12 +325,21 @@ class ScriptCommands:
         """Whether commands may add data. They always may after the first write of the script."""
         self._memory = context.activity.memory
         self._stats = context.calls
-        is_restricted = (
-            read_only or not may_add or context.permissions is not None or db.keyspace.sharding is not None
-        )
+        self._has_one_slot = False
+        """Whether all keys of the script must be in `_slot`."""
+        self._slot: int | None = None
+        """Slot of the script's first key; None until it has one."""
+        may_write = may_add and not read_only and context.redirect is None
+        is_restricted = not may_write or context.permissions is not None or db.keyspace.sharding is not None
         is_observed = context.shown is not None or context.reads is not None
         self._is_checked = is_restricted or is_observed
         """Whether `_admit` must see every command."""
+
+    def confine_to_slot(self, declared: Sequence[bytes]) -> None:
+        """Allow only keys in the slot of the declared keys. Without any, the script's first key decides."""
+        self._has_one_slot = True
+        if declared:
+            self._slot = slot_of(declared[0])
 
     def poll(self) -> None:
         """Raise an exception if the script must end."""
@@ -421,17 +445,34 @@ class ScriptCommands:
                 if denial is None:
                     raise error
                 raise CommandError(f"NOPERM ACL failure in script: {str(error).partition(' ')[2]}")
-        sharding = self.db.keyspace.sharding
-        if (
-            sharding is not None
-            and command.route is not LOCAL
-            and refusal_of_request(sharding, command, args)
-        ):
-            raise CommandError("ERR Script attempted to access a non local key in a cluster node")
         if self._read_only and ("write" in command.flags or command.may_replicate):
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
+        if command.route is WRITE and self._context.redirect is not None:
+            raise Abandoned(self._context.redirect)
         if not self._may_add and command.is_refused_for(self._context.no_room):
             raise CommandError(str(self._context.no_room))
+        if (sharding := self.db.keyspace.sharding) is not None:
+            self._check_slots(sharding, command, args)
+
+    def _check_slots(self, sharding: Sharding, command: Command, args: Args) -> None:
+        """Raise CommandError unless a command keeps the rules of Redis Cluster for scripts.
+
+        Two slots of this shard could be served together. But then a script would work until one of them
+        moves, and from then on would stop halfway.
+        """
+        slots = {*map(slot_of, keys_of(command, args))}
+        if len(slots) > 1:
+            raise CommandError(
+                f"ERR Command '{command.lower_name}' in script attempted to access keys that don't hash to "
+                "the same slot"
+            )
+        for slot in slots:
+            if not sharding.served[slot]:
+                raise CommandError("ERR Script attempted to access a non local key in a cluster node")
+            if self._slot is None:
+                self._slot = slot
+            if self._has_one_slot and slot != self._slot:
+                raise CommandError("ERR Script attempted to access keys that do not hash to the same slot")
 
     def _write_audited(self, command: Command, args: Args) -> Reply:
         """Run a write as `call` does, and record it for the audit log."""
@@ -451,7 +492,8 @@ class ScriptCommands:
         answer = _OF_THE_CONNECTION.get(command.name)
         if answer is not None:
             return answer(self, args)
-        if self._context.env is not None and TABLE[command.wire_name].describes_node:
+        describes_node = command.describes_node or TABLE[command.wire_name].describes_node
+        if self._context.env is not None and describes_node:
             return self._context.env.describe(self._context.client, command, args)
         raise _not_allowed()
 
@@ -572,6 +614,11 @@ def _select(commands: ScriptCommands, args: Args) -> Reply:
     return OK
 
 
+def _without_effect(commands: ScriptCommands, args: Args) -> Reply:
+    """Reply to a command that only concerns the routing of a connection's later requests."""
+    return OK
+
+
 def _time(commands: ScriptCommands, args: Args) -> Reply:
     """Reply to TIME with the entry's timestamp, which does not advance while the script runs."""
     seconds, milliseconds = divmod(commands.now_ms, 1000)
@@ -584,6 +631,8 @@ def _publish(commands: ScriptCommands, args: Args) -> Reply:
 
 def _wait(commands: ScriptCommands, args: Args) -> Reply:
     """Reply to WAIT and WAITAOF at once: no replica can have the script's writes yet."""
+    if commands._context.is_cluster and commands._context.redirect is not None:
+        raise CommandError(NO_WAIT_AT_REPLICA if len(args) == 3 else NO_WAITAOF_AT_REPLICA)
     numbers = list(map(integer, args[1:]))
     if numbers[-1] < 0:
         raise CommandError("ERR timeout is negative")
@@ -594,6 +643,9 @@ _OF_THE_CONNECTION: Final[dict[str, Callable[[ScriptCommands, Args], Reply]]] = 
     "PING": _ping,
     "ECHO": _echo,
     "SELECT": _select,
+    "ASKING": _without_effect,
+    "READONLY": _without_effect,
+    "READWRITE": _without_effect,
     "TIME": _time,
     "PUBLISH": _publish,
     "SPUBLISH": _publish,

@@ -1,0 +1,124 @@
+"""Topology: the shards and nodes that CLUSTER shows, also while this node cannot know them itself.
+
+A client library asks any node for the map of slots, and some give up if that map is empty. But a node that
+loads its state takes no part in Raft, so it knows no leader, and the map of shards is part of that state.
+Redis reads such facts from `nodes.conf`. A file would name the leader from before the restart, often the
+restarting node itself, and an empty directory would have none. So the other members send their own view to a
+loading node instead. Like every map that a client gets, it is only a hint: MOVED corrects it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from ironkv.features.cluster.peers import Peer, ShardView, node_id
+from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.replication import messages
+from ironkv.replication.messages import Message
+from ironkv.replication.presence import BEAT_S, Health
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.state.commands.table import Args, Command
+
+WAIT_S: Final = 1.0
+"""Time for which a node that has just started holds requests for the map, until it has heard a member.
+
+The members need up to `links.RETRY_MAX_S` to notice that the node has started.
+"""
+
+_decode_views: Final = unpacker_of(list[ShardView])
+
+
+class Topology(Feature):
+    """Source of the views of all shards. `own_views` returns those that this node has by itself."""
+
+    def __init__(self, server: Server, own_views: Callable[[], list[ShardView]]) -> None:
+        super().__init__(server)
+        self._own_views = own_views
+        self._id = node_id(self.settings.cluster.name, self.settings.node.id)
+        self._received: list[ShardView] | None = None
+        """The views that a member has last sent, until this node has its own."""
+        self._waiting: list[Client] = []
+        self._may_wait = len(self.group.address_book.clients) > 1
+        if self.settings.redirects:
+            self.route(self._run, lambda command: command.shows_topology)
+            self.group.channel.on([messages.TOPOLOGY], self._on_message, while_loading=True)
+            self.group.events.peer_connected.subscribe(self._send)
+            self.group.events.role_changed.subscribe(self._on_role_changed)
+            self.group.cron.every(BEAT_S, self._send_to_all)
+
+    def views(self) -> list[ShardView]:
+        """Return all shards."""
+        if self._knows_by_itself:
+            return self._own_views()
+        if self._received is not None:
+            return [replace(view, peers=[*map(self._seen_from_here, view.peers)]) for view in self._received]
+        if self.group.loading or self.group.machine.applied:  # a new cluster has never had a master
+            return [*map(_with_any_master, self._own_views())]
+        return self._own_views()
+
+    @property
+    def _knows_by_itself(self) -> bool:
+        return self.server.presence.is_ready and self.group.redirects.last_leader is not None
+
+    def _seen_from_here(self, peer: Peer) -> Peer:
+        if peer.id != self._id:
+            return replace(peer, is_me=False)
+        return replace(peer, is_me=True, health=self.server.presence.health(peer.name))
+
+    # -- on a node that has just started
+
+    def _run(self, client: Client, command: Command, args: Args) -> bool:
+        """Answer a command that shows the map, once there is one. This is a `Step`."""
+        has_just_started = self.group.loading or self.group.redirects.last_leader is None
+        if not (self._may_wait and has_just_started):
+            return self.server.loop.run_local(client, command, args)
+        if not self._waiting:
+            self.group.scheduler.call_later(WAIT_S, self._end_wait)
+        self._waiting.append(client)
+        client.suspend(self)
+        return False
+
+    def _on_role_changed(self) -> None:
+        if self._waiting and self.group.redirects.last_leader is not None:
+            self._end_wait()
+
+    def _end_wait(self) -> None:
+        self._may_wait = False
+        for client in self._waiting:
+            if client.waits_for is self:
+                client.resume()
+        self._waiting.clear()
+
+    def _on_message(self, peer: str, message: Message) -> None:
+        try:
+            self._received = _decode_views(message[1])
+        except Mismatch as error:
+            raise ValueError(str(error)) from error
+        self._end_wait()
+
+    # -- on the other members
+
+    def _send_to_all(self) -> None:
+        if self._knows_by_itself:
+            self._received = None
+        for peer in self.group.reachable():
+            self._send(peer)
+
+    def _send(self, peer: str) -> None:
+        if self._knows_by_itself and self.server.presence.health(peer) is Health.LOADING:
+            views = self._own_views()
+            if any(view.slots for view in views):
+                self.group.channel.send(peer, [messages.TOPOLOGY, pack_fast(views)])
+
+
+def _with_any_master(view: ShardView) -> ShardView:
+    """Return a view in which some member is the master: if possible another one, which can answer MOVED."""
+    if view.master is not None or not view.peers:
+        return view
+    first, *others = sorted(view.peers, key=lambda peer: peer.is_me)
+    return replace(view, peers=[replace(first, is_master=True), *others])
