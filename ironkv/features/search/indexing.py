@@ -220,6 +220,8 @@ class Indexing(Feature, Observer):
             definition = catalog.get(args[1]) if command.queries_index else None
             if definition is not None:
                 index = self.indexer.indexes[definition.name]
+                if command.shows_progress and not index.is_built:
+                    continue
                 index.note_expired()
                 if not self._is_ready(index):
                     self._suspend(client, request, definition.name, _timeout_ms(args))

@@ -127,6 +127,8 @@ class Traits:
     """
     queries_index: bool = False
     """READ: whether it needs the contents of the index in its first argument, and so may wait for them."""
+    shows_progress: bool = False
+    """With `queries_index`: whether it waits only for dirty keys, and not for the index to be built."""
 
     # -- scripts
     runs_lua: bool = False

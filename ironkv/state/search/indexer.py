@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.observers import Observer, Observers, Replacement
-from ironkv.state.slots import SLOTS
+from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.indexes import INDEXED_DATABASE, DocumentType, IndexDefinition
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
@@ -112,7 +112,13 @@ class LocalIndex:
         return max(self._next_slot - SCANNED_SLOTS, 0) / SLOTS
 
     def note(self, key: bytes, has_new_value: bool) -> None:
-        """Make a key dirty."""
+        """Make a key dirty, unless the scan has yet to reach its slot.
+
+        Otherwise each key of the log that a starting node replays would be indexed twice. And as a leader,
+        the node would take these keys for a backlog, and hold back its writers until it had built the index.
+        """
+        if self._next_slot < SLOTS and slot_of(key) >= self._next_slot:
+            return
         if has_new_value or key not in self.dirty:
             self.dirty[key] = has_new_value
         self._unfinished[self] = None

@@ -10,7 +10,6 @@ from ironkv.features.memory import machine_memory
 from ironkv.features.memory.eviction import _size_of
 from ironkv.features.search import indexing
 from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
-from ironkv.state.commands.search import views
 from ironkv.state.commands.table import find
 from ironkv.state.search.contents import IndexContents
 from tests.features.search.requests import COUNT, CREATE, fill, info, pairs
@@ -31,9 +30,8 @@ def client(cluster: Cluster) -> Client:
 
 
 @pytest.fixture
-def building(client: Client, slowly: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def building(client: Client, slowly: None) -> None:
     """Begin to build an index of 50 documents, which takes 500 ms."""
-    monkeypatch.setattr(views, "APART_MAX", 2)
     fill(client, 50)
     assert client.ask(CREATE) == [b"OK"]
 
@@ -82,7 +80,9 @@ def test_a_backlog_holds_back_only_the_writers_of_indexed_keys(
 ) -> None:
     monkeypatch.setattr(indexing, "BACKLOG_KEYS", 10)
     client.ask(CREATE)
+    cluster.advance(20)
     fill(client, 20)
+    counting = cluster.leader().client().send("FT.INFO i")
     writer = cluster.leader().client()
     in_transaction = cluster.leader().client()
     assert writer.ask("HSET d:more t red") == []
@@ -91,7 +91,21 @@ def test_a_backlog_holds_back_only_the_writers_of_indexed_keys(
     assert info(client)["search_writers_slowed"] == "1"
     cluster.advance(250)
     assert (writer.take(), in_transaction.take()) == ([1], [[1]])
+    assert pairs(counting.take()[0])[b"num_docs"] == 20
     assert not cluster.leader().server.clients.gates
+
+
+@pytest.mark.usefixtures("slowly")
+def test_the_replayed_log_is_no_backlog(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+    client.ask(CREATE)
+    fill(client, 200)
+    cluster.crash(client.node.id)
+    monkeypatch.setattr(indexing, "BACKLOG_KEYS", 10)
+    client = cluster.boot().elect().client()
+    assert info(client)["search_indexes_building"] == "1"
+    assert client.ask("HSET d:more t red") == [1]
 
 
 def test_an_exception_while_indexing_loses_no_document(

@@ -198,9 +198,9 @@ class Cluster:
         """`raft.priority` during the storm. The checks after it need a leader that stays."""
         if has_priorities:
             self.knobs.constants.setdefault("replication.priority.STABLE_MS", 1.0)
-        may_index = not self.is_serial and seed not in seeds.UNINDEXED
+        may_index = not (self.is_serial or self.is_tight) and seed not in seeds.UNINDEXED
         self.searches = Searches(self) if may_index and self.knobs.chance("indexes").random() < 0.5 else None
-        """Indexes and their clients. The Redis of the serial oracle has no search."""
+        """Indexes and their clients. The serial oracle has none, and tight limits refuse FT.CREATE."""
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)

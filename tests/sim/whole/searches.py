@@ -195,7 +195,9 @@ class Searches:
     def _check_indexes(self, keyspace: Keyspace) -> None:
         db = keyspace.database(0)
         for index in indexer_of(keyspace).indexes.values():
-            contents = index.contents or new_contents(index.definition)
+            contents = index.contents
+            if contents is None:
+                contents = new_contents(index.definition)
             if not index.is_built or index.dirty or contents.due(keyspace.stamp_ms):
                 continue
             new = new_contents(index.definition)

@@ -19,6 +19,8 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.indexes import FieldType, IndexDefinition, IndexField
 
 MEGABYTE: Final = 1 << 20
+COUNTED_APART_MAX: Final = 20
+"""Maximum documents that FT.INFO indexes by itself. Clients repeat it often while an index is being built."""
 
 
 @command("FT._LIST", 1, READ, "readonly noscript @search")
@@ -36,7 +38,7 @@ def ft_aliaslist(db: Database, args: Args, now_ms: int) -> Reply:
     return Members(alias for alias, name in catalog.aliases.items() if name == args[1])
 
 
-@command("FT.INFO", 2, READ, "readonly noscript @search +uses_index")
+@command("FT.INFO", 2, READ, "readonly noscript @search +uses_index +queries_index +shows_progress")
 def ft_info(db: Database, args: Args, now_ms: int) -> Reply:
     """Describe an index, and its contents on this node: FT.INFO index."""
     definition = definition_of(db, args[1])
@@ -92,9 +94,8 @@ def _statistics(db: Database, definition: IndexDefinition) -> dict[bytes, Reply]
     """
     index = local_index(db.keyspace, definition)
     view = None
-    if index is None or len(index.dirty) <= views.APART_MAX:
-        with contextlib.suppress(NotBuilt):
-            view = views.view_of(db, definition.name)
+    with contextlib.suppress(NotBuilt):
+        view = views.view_of(db, definition.name, apart_max=COUNTED_APART_MAX)
     if view is not None:
         layers = view.layers
         documents = len(view)
@@ -102,7 +103,7 @@ def _statistics(db: Database, definition: IndexDefinition) -> dict[bytes, Reply]
     else:
         layers = [] if index is None or index.contents is None else [index.contents]
         documents = sum(map(len, layers))
-        share = 0.0 if index is None else min(index.scanned_share, 0.99)
+        share = 0.0 if index is None else index.scanned_share
     failures = sum(each.failure_count for each in layers)
     last_key, last_reason = next(
         (each.last_failure for each in reversed(layers) if each.last_failure), (b"N/A", "N/A")

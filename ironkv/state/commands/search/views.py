@@ -89,17 +89,17 @@ def local_index(keyspace: Keyspace, definition: IndexDefinition) -> LocalIndex |
     return index
 
 
-def view_of(db: Database, name: bytes) -> IndexView:
+def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> IndexView:
     """Return the index with this name or alias, as a query on `db` must see it.
 
-    Raises CommandError and ExpiryNotLogged.
+    `apart_max` replaces `APART_MAX`. Raises CommandError and ExpiryNotLogged.
     """
     definition = definition_of(db, name)
     keyspace = db.keyspace
     indexed = keyspace.database(INDEXED_DATABASE)
     index = local_index(keyspace, definition)
     if index is None or not index.is_built:
-        changed = _few_covered_keys(indexed, definition)
+        changed = _few_covered_keys(indexed, definition, APART_MAX if apart_max is None else apart_max)
         contents = new_contents(definition)
     else:
         index.note_expired()
@@ -121,13 +121,13 @@ def _keys_of_draft(keyspace: Keyspace, definition: IndexDefinition) -> list[byte
     return [key for key in changes.keys if key.startswith(definition.prefixes)]
 
 
-def _few_covered_keys(db: Database, definition: IndexDefinition) -> list[bytes]:
-    """Return all keys with the prefixes of an index. Raises NotBuilt if they are too many for one query."""
+def _few_covered_keys(db: Database, definition: IndexDefinition, maximum: int) -> list[bytes]:
+    """Return all keys with the prefixes of an index. Raises NotBuilt if they are more than `maximum`."""
     if len(db) > SEARCHED_KEYS_MAX:
         raise NotBuilt(definition.name)
     covered = (key for key in chain.from_iterable(db.values) if key.startswith(definition.prefixes))
-    keys = [*islice(covered, APART_MAX + 1)]
-    if len(keys) > APART_MAX:
+    keys = [*islice(covered, maximum + 1)]
+    if len(keys) > maximum:
         raise NotBuilt(definition.name)
     return keys
 
