@@ -24,6 +24,7 @@ from ironkv.state.search.postings import Postings, TextPostings
 from ironkv.state.search.vectors import VectorRows
 from ironkv.state.tables.indexes import FieldType, IndexDefinition, IndexField
 from ironkv.state.types.field_expiry import NEVER
+from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.json.effort import Effort
 from ironkv.state.types.values import Value
 
@@ -195,7 +196,8 @@ class IndexContents:
         """
         self._forget(key)
         self.set_deadline(key, deadline_ms)
-        document = LoadedDocument(self.definition, value, effort=Effort(PATHS_NS_MAX, PATHS_BYTES_MAX))
+        effort = Effort(PATHS_NS_MAX, PATHS_BYTES_MAX) if type(value) is JsonDocument else None
+        document = LoadedDocument(self.definition, value, effort=effort)
         try:
             extracted = self._extractor.extract(document)
             sort_texts = list(map(document.sort_value, self._sorted_fields))
@@ -209,9 +211,10 @@ class IndexContents:
                 store.add(number, values)
         if self.text_postings:
             self._add_text(number, extracted)
-        for column, text in zip(self.sort_texts.values(), sort_texts, strict=True):
-            if isinstance(text, bytes):
-                column.add(number, text)
+        if sort_texts:
+            for column, text in zip(self.sort_texts.values(), sort_texts, strict=True):
+                if isinstance(text, bytes):
+                    column.add(number, text)
         for position, missing in self.missing.items():
             if extracted[position] is None:
                 missing.add(number)

@@ -156,7 +156,9 @@ def _tags(field: IndexField, text: bytes) -> list[bytes]:
         return [tag for part in parts for tag in _tags(field, part)]
     if not tag and not field.index_empty:
         return []
-    return [tag if field.case_sensitive else fold(tag)]
+    if field.case_sensitive:
+        return [tag]
+    return [tag.lower() if tag.isascii() else fold(tag)]  # saves a call for nearly all tags
 
 
 def _words(field: IndexField, stop_words: frozenset[bytes], text: bytes) -> list[list[bytes]]:

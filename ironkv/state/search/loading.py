@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any, Final
 
 from ironkv.errors import CommandError
@@ -53,7 +54,7 @@ def identifier_of(definition: IndexDefinition, name: bytes) -> bytes | None:
 class LoadedDocument:
     """One document. Its methods raise CommandError if a JSON path takes too much work or memory."""
 
-    __slots__ = ("_decoded", "_definition", "_dialect", "_effort", "_value")
+    __slots__ = ("_decoded", "_definition", "_dialect", "_effort", "_stored", "_value")
 
     def __init__(
         self, definition: IndexDefinition, value: Value | None, dialect: int = 2, effort: Effort | None = None
@@ -66,6 +67,7 @@ class LoadedDocument:
         else:
             assert isinstance(value, (Hash, JsonDocument))
             self._value = value
+        self._stored = value
         self._definition = definition
         self._dialect = dialect
         self._effort = effort
@@ -83,6 +85,15 @@ class LoadedDocument:
                 return [_decoded(text, self._meter(value)) for text in self._texts(value, identifier)]
             self._decoded = value.decoded()
         return path.values(self._decoded, self._meter(value) if path.selectors else None)
+
+    def size_bytes(self) -> int:
+        """Return about the bytes of all names and values."""
+        stored = self._stored
+        if isinstance(stored, JsonDocument):
+            return stored.size
+        if isinstance(stored, Hash):
+            return sum(map(len, stored.fields())) + sum(map(len, stored.values()))
+        return sys.getsizeof(stored)
 
     def hash_values(self, fields: list[bytes]) -> list[bytes | None]:
         """Return the value of each of some fields of a hash."""

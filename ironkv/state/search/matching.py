@@ -91,8 +91,14 @@ class Matches:
 
     # -- orders. Each returns the keys of the first `count` matches.
 
+    def by_key(self, count: int) -> list[bytes]:
+        keys = [map(each.contents.keys.__getitem__, found) for each, found in self._found.items()]
+        return first_in_order(chain.from_iterable(keys), count) if count else []
+
     def by_score(self, count: int) -> list[bytes]:
         """Return the keys with the highest scores. Equal scores are in ascending order of their keys."""
+        if self._scoring.are_all_zero:
+            return self.by_key(count)
 
         def ranked(evaluator: Evaluator, found: BitMap) -> Iterator[_Ranked]:
             scores = self._scoring.scores(evaluator, found)
@@ -166,8 +172,7 @@ class Matches:
         if self._query.nearest is not None:
             keys = self.by_distance(self._query.nearest.name, len(self), descending=False)
         else:
-            all_keys = (each.contents.keys[number] for each, found in self._found.items() for number in found)
-            keys = first_in_order(all_keys, len(self))
+            keys = self.by_key(len(self))
         return self.hits_of(keys, with_scores)
 
     def hits_of(self, keys: list[bytes], with_scores: bool) -> Iterator[Hit]:

@@ -54,10 +54,14 @@ class Scoring:
         self._evaluators = evaluators
         self._rarities: dict[tuple[TermSelector, int | None], float] = {}
 
+    @property
+    def are_all_zero(self) -> bool:
+        """Whether the index has no text. Both formulas divide by its length, so Redis gives 0 or NaN."""
+        return not self.view.total_length
+
     def scores(self, evaluator: Evaluator, matches: BitMap) -> Floats:
         """Return the scores of some matches of the query, in the order of their numbers."""
-        # Both formulas divide by a measure of the text. Without any text, Redis's scores are 0 or NaN.
-        if not self.view.total_length or not matches:
+        if self.are_all_zero or not matches:
             return np.zeros(len(matches))
         with np.errstate(all="ignore"):  # weights can be large enough to overflow
             return _ScoreSheet(self, evaluator, matches).scores()

@@ -5,7 +5,7 @@ https://redis.io/docs/latest/commands/ft.search/
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import groupby
 from typing import Final
@@ -308,24 +308,29 @@ class _SearchReply:
     def _document(self, key: bytes) -> LoadedDocument:
         return LoadedDocument(self._view.definition, self._view.read(key), self._options.query.dialect)
 
-    def _content(self, hit: Hit) -> dict[bytes, bytes | None]:
+    def _content(self, hit: Hit) -> Mapping[bytes, bytes | None]:
+        if self._options.returned is not None:
+            return self._named_content(hit, self._document(hit.key) if self._returned_values else None)
+        document = self._document(hit.key)
+        whole = document.all()
+        self._charge(_PAIR_BYTES * len(whole) + document.size_bytes())
+        if not self._returned_distances and not self._returned_values:
+            return whole
+        named = self._named_content(hit, document)
+        # The named values come first, and a hash field with the name of a distance must not replace it.
+        return {**named, **whole, **named}
+
+    def _named_content(self, hit: Hit, document: LoadedDocument | None) -> dict[bytes, bytes | None]:
         content: dict[bytes, bytes | None] = {}
         for name, source in self._returned_distances.items():
             if source in hit.distances:
                 content[name] = format_number(hit.distances[source])
                 self._charge(_PAIR_BYTES + len(name))
-        if self._options.returned is not None and not self._returned_values:
-            return content
-        document = self._document(hit.key)
-        for name, identifier in self._returned_values.items():
-            for value in document.shown(identifier):
-                content[name] = value
-                self._charge(_PAIR_BYTES + len(name) + len(value or b""))
-        if self._options.returned is None:
-            whole = document.all()
-            self._charge(_PAIR_BYTES * len(whole) + sum(map(len, whole)) + sum(map(len, whole.values())))
-            # A hash field with the name of a distance must not pass for that distance.
-            return {**content, **whole, **content}
+        if document is not None:
+            for name, identifier in self._returned_values.items():
+                for value in document.shown(identifier):
+                    content[name] = value
+                    self._charge(_PAIR_BYTES + len(name) + len(value or b""))
         return content
 
     def _sort_key(self, hit: Hit) -> bytes | None:

@@ -78,12 +78,14 @@ def test_an_interrupted_query_changes_nothing(request_: tuple[str, str]) -> None
 
     def step(frame: FrameType, event: str) -> None:
         nonlocal steps_left
+        if event != "line":
+            return  # closing a generator is a call, too, but no signal handler runs there
         steps_left -= 1
         if steps_left == 0:
             interrupt(frame, Ended)
 
     errors = []
-    for steps in range(100, 6000, 190):
+    for steps in range(100, 5000, 160):
         steps_left = steps
         try:
             with np.errstate(), at_each_step(step):
