@@ -65,7 +65,6 @@ DIFFERING: Final = {
     "JSON.DEBUG MEMORY": "an estimate of Python's memory",
     "JSON.GET": "without FORMAT; the members for several paths are in the order of the request",
     "JSON.MGET": "all keys count for ACL rules and slots; Redis declares only the first",
-    "JSON.NUMPOWBY": "a negative exponent gives a float",
     "JSON.SET": "without FORMAT and FPHA; a document has at most 127 levels and 512 MB",
     "LSET": "an index beyond 32 bits is out of range; Redis truncates it",
     "SET": "for ACL rules, IFEQ and its kind also read the key",

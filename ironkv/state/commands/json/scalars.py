@@ -31,7 +31,7 @@ from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.json.nodes import BOOLEANS, NUMBERS, STRING, Node, kind_of, text_of
 from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.text import canonical, decode, encode
+from ironkv.state.types.json.text import canonical, check_syntax, decode, encode
 
 NUMBER_BYTES_MAX: Final = 1_000
 """Maximum bytes of a number in a request."""
@@ -45,9 +45,17 @@ _WRAP: Final = 1 << 64
 def _parse_number(args: Args) -> int | float:
     """Check a request `NAME key path number`, and return its number. Raises CommandError."""
     compile_path(args[2])
-    if len(args[3]) > NUMBER_BYTES_MAX or (text := canonical(args[3]))[0] not in NUMBERS:
+    text = args[3]
+    if len(text) <= NUMBER_BYTES_MAX:
+        check_syntax(text)
+    if len(text) > NUMBER_BYTES_MAX or text.lstrip()[0] not in NUMBERS:
         raise CommandError("bad input number")
-    number: int | float = decode(text)
+    if text == b"-0":  # no integer has this sign, so Redis takes it for a float
+        return -0.0
+    try:
+        number: int | float = decode(canonical(text))
+    except CommandError:
+        raise CommandError(f"ERR number out of range at line 1 column {len(text)}") from None
     return number
 
 
@@ -82,8 +90,8 @@ def _calculate(db: Database, args: Args, operation: Callable[[Any, Any], int | f
 
 def _power(base: int | float, exponent: int | float) -> int | float:
     """Return a power, with the same bits on every machine. Those of the C library's `pow` may differ."""
-    if isinstance(base, int) and isinstance(exponent, int) and exponent >= 0:
-        return pow(base, exponent, _WRAP)
+    if isinstance(base, int) and isinstance(exponent, int):
+        return pow(base, exponent % (1 << 32), _WRAP)  # Redis cuts the exponent to 32 bits without a sign
     if exponent == 0:
         return 1.0
     context = Context(prec=POWER_DIGITS, Emin=-999, Emax=999, traps=[])
