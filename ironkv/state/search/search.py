@@ -78,7 +78,6 @@ class SearchOptions(Struct):
     with_sort_keys: bool = False
     returned: dict[bytes, bytes] | None = None
     """What RETURN names, by the name in the reply; None for the whole document."""
-    timeout_ms: int | None = None
 
 
 def parse_search(definition: IndexDefinition, args: list[bytes]) -> SearchRequest:
@@ -136,7 +135,7 @@ def _parse_reply_option(keyword: bytes, words: Words, options: SearchOptions) ->
         case b"SCORER":
             options.scorer = parse_scorer(words)
         case b"TIMEOUT":
-            options.timeout_ms = parse_timeout(words)
+            parse_timeout(words)  # it limits the wait for the index, which is over by now
         case b"FORMAT":
             parse_format(words)
         case _:
