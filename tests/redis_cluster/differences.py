@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from ironkv.errors import CommandError
 from ironkv.state.commands.table import Args
 from tests.redis_cluster.cases import CALL, Case
 from tests.state.commands import compare
@@ -108,6 +109,14 @@ def _has_an_option_of_valkey(replies: Replies) -> bool:
     return replies.case.row.name == "HSETEX" and bool(options) and bool(replies.their_error)
 
 
+def _finds_no_keys_in_a_malformed_request(replies: Replies) -> bool:
+    try:
+        replies.case.row.key_args(replies.case.args)
+    except CommandError:
+        return any(word in replies.their_error for word in ("MOVED ", "same slot", "non local key"))
+    return False
+
+
 CHANGE_THE_NODE: Final = frozenset({"SLOWLOG|RESET", "MEMORY|PURGE", "MEMORY|MALLOC-STATS"})
 
 FOLLOWERS_READ: Final = "A follower serves reads without READONLY"
@@ -120,6 +129,7 @@ DIFFERENCES: Final[dict[str, Callable[[Replies], bool]]] = {
     "Scripts may not call": _keeps_scripts_from_changing_the_node,
     "Other databases are refused": _refuses_another_database_differently,
     "SORT accepts a GET pattern": _accepts_a_constant_pattern,
+    "A malformed request": _finds_no_keys_in_a_malformed_request,
     "Options of Valkey": _has_an_option_of_valkey,
     "The differences of a single server": _also_without_shards,
 }

@@ -123,6 +123,8 @@ class SlotGate(Gate):
             return command if client.state(TransactionQueue) is None else NOT_IN_TRANSACTION
         if command.shows_epoch and self._awaits_slots:
             return None
+        if command.changes_subscriptions and not command.subscribes:
+            return command  # a subscription ends on the node that has it, whatever its slot
         if command.name != "EXEC":
             return self._verdict(command, keys_of(command, args))
         queue = client.state(TransactionQueue)
