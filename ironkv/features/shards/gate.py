@@ -24,7 +24,13 @@ from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.named_keys import keys_of
-from ironkv.state.commands.slot_checks import NO_OWNER, ONE_DATABASE, SLOT_IS_MOVING
+from ironkv.state.commands.slot_checks import (
+    CROSS_SLOT,
+    NO_OWNER,
+    NOT_IN_TRANSACTION,
+    ONE_DATABASE,
+    SLOT_IS_MOVING,
+)
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 from ironkv.state.tables.shard_map import Move, bits_of, table_of
@@ -35,8 +41,6 @@ HOLD_MS: Final = 3_000.0
 
 After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
 """
-CROSS_SLOT: Final = CommandError("CROSSSLOT Keys in request don't hash to the same slot")
-NOT_IN_TRANSACTION: Final = CommandError("ERR Command not allowed inside a transaction in cluster mode")
 
 
 class SlotGate(Gate):

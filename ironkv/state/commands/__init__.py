@@ -13,6 +13,7 @@ Reading order
     local             the rows of commands that need their client or the node; `ironkv.features` serves them
     registry          imports all handlers, which fills the table
     key_specs, fills  which keys a request uses, and which it fills for blocked clients
+    routing           which shards a request needs
     bulk              consecutive calls of one write command, applied in one step
     ordering          sorting that does not block the heartbeats
     costs/            estimates of work and memory, made before a command runs

@@ -153,7 +153,10 @@ declare("CLIENT|CACHING", 3, "noscript loading stale @connection +restores_conne
 declare("CLIENT|GETREDIR", 2, "noscript loading stale @connection")
 declare("CLIENT|TRACKINGINFO", 2, "noscript loading stale @connection")
 declare(
-    "MONITOR", 1, "admin noscript loading stale +needs_connection +changes_connection +after_pending +audited"
+    "MONITOR",
+    1,
+    "admin noscript loading stale +needs_connection +changes_connection +after_pending +audited "
+    "+not_with_shards",
 )
 declare(
     "IRONKV|WATCHED-SINCE",
@@ -201,8 +204,8 @@ declare(
 declare(
     "UNWATCH", 1, "noscript loading stale fast allow_busy @transaction +needs_connection +changes_connection"
 )
-declare("WAIT", 3, "blocking @connection +after_pending +needs_leader")
-declare("WAITAOF", 4, "blocking @connection +after_pending +needs_leader")
+declare("WAIT", 3, "blocking @connection +after_pending +needs_leader +on_every_shard")
+declare("WAITAOF", 4, "blocking @connection +after_pending +needs_leader +on_every_shard")
 
 # -- publish and subscribe
 
@@ -232,7 +235,7 @@ declare(
     "SSUBSCRIBE",
     -2,
     "pubsub noscript loading stale +after_pending +for_subscribers +subscribes +needs_connection "
-    "+changes_subscriptions",
+    "+changes_subscriptions +not_with_shards",
     keys=(1, -1, 1),
     key_flags="not_key",
 )
@@ -247,7 +250,7 @@ declare("PUBLISH", 3, "pubsub loading stale fast +publishes +may_replicate +any_
 declare(
     "SPUBLISH",
     3,
-    "pubsub loading stale fast +publishes +may_replicate +any_node",
+    "pubsub loading stale fast +publishes +may_replicate +any_node +not_with_shards",
     keys=(1, 1, 1),
     key_flags="not_key",
 )
@@ -279,10 +282,10 @@ declare("IRONKV|FEED-COUNT", 3, f"noscript stale no_auth no_multi skip_monitor {
 
 # -- scripts
 
-declare("SCRIPT|KILL", 2, "noscript allow_busy @scripting +audited")
+declare("SCRIPT|KILL", 2, "noscript allow_busy @scripting +audited +on_every_shard")
 declare("SCRIPT|DEBUG", 3, "noscript @scripting +changes_connection")
 declare("FUNCTION|STATS", 2, "noscript allow_busy @scripting")
-declare("FUNCTION|KILL", 2, "noscript allow_busy @scripting +audited")
+declare("FUNCTION|KILL", 2, "noscript allow_busy @scripting +audited +on_every_shard")
 declare("IRONKV|REFUSED-SCRIPTS", 2, "admin noscript @scripting")
 
 # -- users
@@ -310,7 +313,7 @@ REWRITE
 """,
 )
 declare("CONFIG|GET", -3, "admin noscript loading stale")
-declare("CONFIG|SET", -4, "admin noscript loading stale +after_pending +audited")
+declare("CONFIG|SET", -4, "admin noscript loading stale +after_pending +audited +on_every_shard")
 declare("CONFIG|RESETSTAT", 2, "admin noscript loading stale +audited")
 declare("CONFIG|REWRITE", 2, "admin noscript loading stale +audited")
 declare("INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply +shows_role")

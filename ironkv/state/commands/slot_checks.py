@@ -16,6 +16,8 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.sharding import Sharding
 
 ONE_DATABASE: Final = "ERR SELECT is not allowed in cluster mode"
+CROSS_SLOT: Final = CommandError("CROSSSLOT Keys in request don't hash to the same slot")
+NOT_IN_TRANSACTION: Final = CommandError("ERR Command not allowed inside a transaction in cluster mode")
 NO_OWNER: Final = NotAvailable("CLUSTERDOWN Hash slot not served")
 SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
 NO_WAIT_AT_REPLICA: Final = (

@@ -69,6 +69,12 @@ class Traits:
     # -- shards
     for_all_shards: bool = False
     """WRITE: whether it changes users, functions or encoding limits. The first shard runs it for all."""
+    splits: bool = False
+    """Whether the proxy may divide its keys among the shards, and merge the replies (`commands.routing`)."""
+    on_every_shard: bool = False
+    """Whether it names no key, and the proxy must ask every shard."""
+    not_with_shards: bool = False
+    """Whether the proxy refuses it in front of shards."""
     founds_shard: bool = False
     """WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
     needs_slots: bool = False

@@ -29,7 +29,7 @@ _TYPE_REPLIES: Final = {name: Status(name) for name in (b"none", *VALUE_TYPES)}
     "DEL",
     -2,
     Route.WRITE,
-    "write @keyspace +deletes +heavy +counts_changes",
+    "write @keyspace +deletes +heavy +counts_changes +splits",
     keys=ALL_KEYS,
     key_flags="RM delete",
 )
@@ -44,7 +44,7 @@ def del_(db: Database, args: Args, now_ms: int) -> Reply:
     "UNLINK",
     -2,
     Route.WRITE,
-    "write fast @keyspace +deletes +counts_changes",
+    "write fast @keyspace +deletes +counts_changes +splits",
     keys=ALL_KEYS,
     key_flags="RM delete",
 )
@@ -53,7 +53,7 @@ def unlink(db: Database, args: Args, now_ms: int) -> Reply:
     return del_(db, args, now_ms)
 
 
-@command("EXISTS", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, key_flags="RO")
+@command("EXISTS", -2, Route.READ, "readonly fast @keyspace +splits", keys=ALL_KEYS, key_flags="RO")
 def exists(db: Database, args: Args, now_ms: int) -> Reply:
     """Count the keys that exist: EXISTS key [key ...]. A key that is given twice counts twice."""
     if len(args) == 2:
@@ -61,7 +61,7 @@ def exists(db: Database, args: Args, now_ms: int) -> Reply:
     return len(args) - 1 - [db.peek(key) for key in args[1:]].count(None)
 
 
-@command("TOUCH", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, key_flags="RO")
+@command("TOUCH", -2, Route.READ, "readonly fast @keyspace +splits", keys=ALL_KEYS, key_flags="RO")
 def touch(db: Database, args: Args, now_ms: int) -> Reply:
     """Record a use of keys, and count those that exist: TOUCH key [key ...].
 
@@ -81,7 +81,7 @@ def type_(db: Database, args: Args, now_ms: int) -> Reply:
     return _TYPE_REPLIES[b"none" if value is None else type_name(value)]
 
 
-@command("RANDOMKEY", 1, Route.READ, "readonly @keyspace")
+@command("RANDOMKEY", 1, Route.READ, "readonly @keyspace +on_every_shard")
 def randomkey(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a random key."""
     return db.random_key(db.keyspace.read_rng)
@@ -190,7 +190,15 @@ def parse_move(args: Args) -> int:
     return database_index(args[2])
 
 
-@command("MOVE", 3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_move, fills=fills.moved)
+@command(
+    "MOVE",
+    3,
+    Route.WRITE,
+    "write fast @keyspace +not_with_shards",
+    keys=ONE_KEY,
+    check=parse_move,
+    fills=fills.moved,
+)
 def move(db: Database, args: Args, now_ms: int) -> Reply:
     """Move a key to another database: MOVE key db."""
     refuse_with_shards(db, "MOVE")
@@ -230,7 +238,7 @@ def _same_object() -> CommandError:
 # -- whole databases
 
 
-@command("DBSIZE", 1, Route.READ, "readonly fast @keyspace")
+@command("DBSIZE", 1, Route.READ, "readonly fast @keyspace +on_every_shard")
 def dbsize(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the number of keys. Expired keys count until they are purged."""
     return db.key_count()
@@ -243,7 +251,11 @@ def check_flush(args: Args) -> None:
 
 
 @command(
-    "FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous +deletes +heavy +audited", check=check_flush
+    "FLUSHALL",
+    -1,
+    Route.WRITE,
+    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard",
+    check=check_flush,
 )
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of all databases: FLUSHALL [ASYNC | SYNC]. Both options do the same here."""
@@ -253,7 +265,13 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous +deletes +heavy +audited", check=check_flush)
+@command(
+    "FLUSHDB",
+    -1,
+    Route.WRITE,
+    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard",
+    check=check_flush,
+)
 def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of the database: FLUSHDB [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
@@ -275,7 +293,7 @@ def parse_swapdb(args: Args) -> tuple[int, int]:
     "SWAPDB",
     3,
     Route.WRITE,
-    "write fast @keyspace @dangerous +heavy +audited +audits_arguments",
+    "write fast @keyspace @dangerous +heavy +audited +audits_arguments +not_with_shards",
     check=parse_swapdb,
     fills=fills.swapped,
 )

@@ -30,7 +30,7 @@ SLOT_BITS: Final = 14
 COUNT_DEFAULT: Final = 10
 
 
-@command("KEYS", 2, Route.READ, "readonly @keyspace @dangerous")
+@command("KEYS", 2, Route.READ, "readonly @keyspace @dangerous +on_every_shard")
 def keys(db: Database, args: Args, now_ms: int) -> Reply:
     """Return all keys that match a pattern: KEYS pattern."""
     matches = None if args[1] == b"*" else matcher(args[1])
@@ -84,7 +84,7 @@ def split_flag(words: list[bytes], flag: bytes) -> tuple[list[bytes], bool]:
     return others, len(others) < len(words)
 
 
-@command("SCAN", -2, Route.READ, "readonly @keyspace")
+@command("SCAN", -2, Route.READ, "readonly @keyspace +on_every_shard")
 def scan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some keys and the next cursor: SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     start = cursor(args[1])

@@ -309,7 +309,10 @@ LOAD <script>
 
 
 @command(
-    "SCRIPT|LOAD", 3, Route.WRITE, "noscript stale @scripting +heavy +runs_on_leader +adds_data +for_replicas"
+    "SCRIPT|LOAD",
+    3,
+    Route.WRITE,
+    "noscript stale @scripting +heavy +runs_on_leader +adds_data +for_replicas +on_every_shard",
 )
 def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """SCRIPT LOAD script."""
@@ -325,7 +328,7 @@ def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Repl
     return script.sha
 
 
-@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting")
+@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting +on_every_shard")
 def script_exists(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT EXISTS sha1 [sha1 ...]."""
     return [1 if sha.lower() in db.keyspace.tables.scripts.texts else 0 for sha in args[2:]]
@@ -347,7 +350,7 @@ def check_script_flush(args: Args) -> None:
     "SCRIPT|FLUSH",
     -2,
     Route.WRITE,
-    "noscript @scripting +deletes +heavy +audited +for_replicas",
+    "noscript @scripting +deletes +heavy +audited +for_replicas +on_every_shard",
     check=check_script_flush,
 )
 def script_flush(db: Database, args: Args, now_ms: int) -> Reply:

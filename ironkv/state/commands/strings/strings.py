@@ -344,7 +344,7 @@ def getex(db: Database, args: Args, now_ms: int) -> Reply:
     return value
 
 
-@command("MGET", -2, Route.READ, "readonly fast @string", keys=ALL_KEYS)
+@command("MGET", -2, Route.READ, "readonly fast @string +splits", keys=ALL_KEYS)
 def mget(db: Database, args: Args, now_ms: int) -> Reply:
     """Return several strings: MGET key [key ...]. A key of another type counts as missing."""
     find = db.find
@@ -355,7 +355,7 @@ def mget(db: Database, args: Args, now_ms: int) -> Reply:
     "MSET",
     -3,
     Route.WRITE,
-    "write denyoom @string +heavy",
+    "write denyoom @string +heavy +splits",
     keys=EVERY_OTHER,
     key_flags="OW update",
     check=check_pairs,
