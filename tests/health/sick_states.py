@@ -175,6 +175,29 @@ def restart_loop(directory: Path) -> Iterator[Node]:
 # -- writes and clients
 
 
+@sick("warning", "change feeds", "has missed records")
+def group_behind_its_change_feed(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1) as cluster:
+        node = cluster.nodes[0]
+        call(node, "CHANGEFEED", "CREATE", "feed", "PREFIX", "k", "MAXLEN", "1")
+        call(node, "XGROUP", "CREATE", "feed", "slow", "$")
+        call(node, "MSET", "k1", "a", "k2", "b")
+        yield node
+        call(node, "XGROUP", "DESTROY", "feed", "slow")
+        wait_until_healthy(node)
+
+
+@sick("error", "change feeds", "drops all its records")
+def change_feed_whose_key_is_no_stream(directory: Path) -> Iterator[Node]:
+    with healthy(directory, 1) as cluster:
+        node = cluster.nodes[0]
+        call(node, "CHANGEFEED", "CREATE", "feed", "PREFIX", "k", "MAXLEN", "9")
+        call(node, "SET", "feed", "a string")
+        yield node
+        call(node, "DEL", "feed")
+        wait_until_healthy(node)
+
+
 @sick("error", "memory", "without any key")
 def maxmemory_below_an_empty_follower(directory: Path) -> Iterator[Node]:
     with healthy(directory) as cluster:

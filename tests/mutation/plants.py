@@ -2108,6 +2108,59 @@ PLANTS: Final = (
         LARGE_VALUES,
     ),
     Plant(
+        "feeds, trap 1: records need another observer",
+        "state/machine/change_recorder.py",
+        "keyspace.observers.add(self, keys=KeyPrefixes(prefixes))",
+        "keyspace.observers.add(self, keys=KeyPrefixes(prefixes if keyspace.observers.want_keys else {}))",
+        ("tests/change_feeds/test_records.py",),
+    ),
+    Plant(
+        "feeds, trap 2: an overwritten key that has expired gets no record",
+        "state/keyspace/database.py",
+        "self._publish_expiry(key, value, deadline)\n",
+        'self.publish_event(b"expired", key)\n',
+        ("tests/change_feeds/test_records.py",),
+    ),
+    Plant(
+        "feeds, trap 3: a change without a named event gets no record",
+        "state/machine/change_recorder.py",
+        "        if event == _EXPIRED:\n",
+        "        if event == _EXPIRED or event in _UNNAMED or event == b'pfadd':\n",
+        ("tests/change_feeds/test_every_command.py",),
+    ),
+    Plant(
+        "feeds, trap 4: a packed hash has no value in its record",
+        "state/machine/change_recorder.py",
+        "        fields = fields_of(value, self.rule.value_bytes)\n",
+        '        fields = [] if "Packed" in str(type(value)) else fields_of(value, self.rule.value_bytes)\n',
+        ("tests/change_feeds/test_records.py",),
+    ),
+    Plant(
+        "feeds, trap 5: nothing notices the append",
+        "state/machine/change_recorder.py",
+        '    database.notify(b"xadd", name)\n',
+        "",
+        ("tests/change_feeds/test_nodes.py",),
+    ),
+    Plant(
+        "feeds, trap 5: WATCH overlooks records in flight",
+        "replication/item_keys.py",
+        "if feeds.by_stream and feeds.last_ids(keys):",
+        "if False:",
+        ("tests/change_feeds/test_nodes.py",),
+    ),
+    Plant(
+        "feeds, trap 6: records are appended after each item",
+        "state/machine/change_recorder.py",
+        "                pending.end_item()\n",
+        "                pending.end_item()\n"
+        "                if pending.count:\n"
+        "                    _append(pending.feed, pending)\n"
+        "                pending.records.clear()\n"
+        "                pending.count = 0\n",
+        ("tests/change_feeds/test_records.py",),
+    ),
+    Plant(
         "V8: the plan takes all keys for equally large",
         "cli/online/shard_requirements.py",
         "        data = min((_counted(node)",

@@ -300,6 +300,15 @@ def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -
 
 
 @pytest.mark.nightly
+def test_overview_shows_change_feeds(page: Page, cluster: Cluster) -> None:
+    cluster.write("CHANGEFEED", "CREATE", "changes", "PREFIX", "user:", "MAXLEN", 1000, "VALUES", 64)
+    cluster.write("SET", "user:1", "Ada")
+    page.log_in(url(cluster.wait_for_leader()), TOKEN)
+    page.find("#change-feed-list", "user:")
+    cluster.write("CHANGEFEED", "DROP", "changes")
+    cluster.write("DEL", "changes", "user:1")
+
+
 def test_overview_shows_a_migration(page: Page, tmp_path: Path) -> None:
     http = {"http": {"enabled": True, "token": TOKEN}}
     with (

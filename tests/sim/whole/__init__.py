@@ -23,6 +23,7 @@ simulated:
     bystanders  clients that monitor, subscribe, pause, kill and break the protocol beside these
     subscribers checks of pub/sub across the nodes
     searches    clients of search indexes; each index is compared with a new one, and each query with a scan
+    change_feeds  writers and readers of change feeds; each copy from the records is compared with the store
     scenes      connections that act together, and requests that reach the limits of work and memory
     administration  inspection, backups, restarts and nearly full disks, beside any clients
     lifecycle   a node that loads its state, or hands over before it stops

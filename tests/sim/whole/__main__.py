@@ -14,6 +14,7 @@ import time
 import traceback
 from collections.abc import Sequence
 from dataclasses import astuple, dataclass
+from itertools import count, islice
 from multiprocessing import get_context
 from multiprocessing.queues import Queue
 from pathlib import Path
@@ -43,6 +44,7 @@ class Tally:
     evicted: int = 0
     cache_hits: int = 0
     compared: int = 0
+    records: int = 0
     marks: int = 0
     """Sum of the checksums of what clients were sent. Equal runs have equal sums."""
 
@@ -70,9 +72,15 @@ def one(seed: int, redis: Path | None) -> tuple[int, str | None, Tally]:
         run.evicted,
         run.cache_hits,
         run.serial.compared if run.serial else 0,
+        run.feeds.records if run.feeds else 0,
         run.mark,
     )
     return seed, None, tally
+
+
+def has_feeds(seed: int) -> bool:
+    with cluster.place() as path:
+        return cluster.Cluster(seed, path).feeds is not None
 
 
 class Pathless(logging.Formatter):
@@ -179,7 +187,7 @@ def report(total: Tally, failed: int, seconds: float, end: str = "\n") -> None:
         f"{total.disks_lost:,} disks lost, {total.changes:,} changes of members "
         f"({total.orders:,} orders done), {total.evicted:,} keys evicted, "
         f"{total.cache_hits:,} cached values compared, {total.compared:,} replies equal to Redis's; "
-        f"mark {total.marks & 0xFFFFFFFF:08x}; "
+        f"{total.records:,} records of changes; mark {total.marks & 0xFFFFFFFF:08x}; "
         f"{seconds:.0f} s, {speed:.0f} times real time",
         end=end,
         flush=True,
@@ -201,6 +209,7 @@ def main() -> int:
     parser.add_argument(
         "--failures", type=Path, default=FAILURES, metavar="FILE", help=f"list of failing seeds ({FAILURES})"
     )
+    parser.add_argument("--feeds", action="store_true", help="only seeds with change feeds; needs --seeds")
     parser.add_argument("--coverage", action="store_true", help="list the branches that no run has reached")
     parser.add_argument("-x", action="store_true", help="stop at the first violation")
     asked = parser.parse_args()
@@ -210,6 +219,10 @@ def main() -> int:
         return replay(asked.replay)
     first = asked.first if asked.first is not None else random.SystemRandom().randrange(1 << 40)
     chosen = seeds.FAILED[-asked.seeds :] if asked.failed else range(first, first + asked.seeds)
+    if asked.feeds:
+        if asked.seeds > 1_000_000:
+            parser.error("--feeds needs --seeds")
+        chosen = list(islice(filter(has_feeds, count(first)), asked.seeds))
     minutes = asked.minutes or (float("inf") if len(chosen) < 1_000_000_000 else 1)
     print(f"from seed {chosen[0]} on, {asked.jobs} processes")
     if asked.coverage:

@@ -40,6 +40,7 @@ from tests.sim.whole import (
 )
 from tests.sim.whole.archiver import Archiver
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
+from tests.sim.whole.change_feeds import FeedClients
 from tests.sim.whole.checks import Checks, state_of_database
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
@@ -201,6 +202,10 @@ class Cluster:
         may_index = not (self.is_serial or self.is_tight) and seed not in seeds.UNINDEXED
         self.searches = Searches(self) if may_index and self.knobs.chance("indexes").random() < 0.5 else None
         """Indexes and their clients. The serial oracle has none, and tight limits refuse FT.CREATE."""
+        may_record = not (self.is_serial or self.planting or self.upgrading or self.mode == "redirect")
+        has_feeds = may_record and seed not in seeds.UNRECORDED and self.knobs.chance("feeds").random() < 0.6
+        self.feeds = FeedClients(self) if has_feeds else None
+        """Change feeds and their clients. They need a second database, and a state that the log explains."""
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
@@ -479,6 +484,8 @@ class Cluster:
                 self.world.after(600, scenes.Stage(self, number).go_on)
             if self.searches is not None:
                 self.world.after(600, self.searches.start)
+            if self.feeds is not None:
+                self.world.after(600, self.feeds.start)
             if self.has_administrator:
                 self.world.after(600, administration.Administrator(self).go_on)
             if self.seed not in seeds.EARLY and self.knobs.chance("archive").random() < 0.3:
@@ -683,6 +690,8 @@ class Cluster:
         self.checks.same_state()
         if self.searches is not None:
             self.searches.check_all_built()
+        if self.feeds is not None:
+            self.feeds.check()
         self.checks.history.check()
         if self.proxies is not None:
             self.proxies.drain()

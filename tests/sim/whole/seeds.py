@@ -23,3 +23,5 @@ UNSIZED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
 """Seeds that failed before runs drew the sizes of values and of argument lists."""
 UNINDEXED: Final = frozenset(FAILED[: FAILED.index(4700056) + 1])
 """Seeds that failed before runs had search indexes."""
+UNRECORDED: Final = frozenset(FAILED[: FAILED.index(4700056) + 1])
+"""Seeds that failed before runs had change feeds."""

@@ -1,0 +1,18 @@
+"""Command that runs the campaign on real nodes. See `--help`."""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+from pathlib import Path
+
+from tests.change_feeds import campaign
+
+parser = argparse.ArgumentParser(prog="python -m tests.change_feeds", description=campaign.__doc__)
+parser.add_argument("--kills", type=int, default=50, metavar="N", help="leaders to kill (%(default)s)")
+parser.add_argument("--timers", type=int, default=100_000, metavar="N", help="keys that expire (%(default)s)")
+
+if __name__ == "__main__":
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="ironkv-feeds-") as directory:
+        print(campaign.run(Path(directory), options.kills, options.timers))

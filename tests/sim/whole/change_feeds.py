@@ -1,0 +1,187 @@
+"""Change feeds, writers of their keys, and readers that copy these keys. There are three checks.
+
+    In a replay of the log, a copy from the records must equal the store after every entry.
+    Each record that a reader got from any node must be one that the replay makes.
+    The copy of each reader must equal the store as of the reader's last record.
+
+Readers begin under load. Small streams, flushes, and writers that damage the stream give them gaps.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from ironkv.admin.client.change_feeds import FeedRecord
+from ironkv.state.commands.streams.stream_ids import id_text
+from ironkv.state.commands.table import Args
+from ironkv.state.machine.state_machine import StateMachine
+from tests.change_feeds.copies import CopyingReader, EntryByEntry, differences, matching_keys
+from tests.serial.grammar import GROUPS, Grammar, Scale, templates
+from tests.sim.checks import must
+from tests.sim.whole.callers import Caller, Request
+from tests.sim.whole.clients import CACHE
+
+if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
+
+DATABASE: Final = 12
+"""The writers' database, which no other client uses."""
+STREAM: Final = b"feed"
+WRITERS: Final = 2
+READERS: Final = 2
+TEMPLATES: Final = [
+    template
+    for text in GROUPS.values()
+    for template in templates(text)
+    if template and template[0] not in ("SELECT", "SWAPDB", "FLUSHALL", "MOVE", "COPY")
+]
+"""Commands of all types that stay within their database."""
+SCRIPT: Final = b"redis.pcall(unpack(ARGV)) return redis.call('XLEN', 'feed')"
+DAMAGE: Final = (b"DEL feed", b"XTRIM feed MAXLEN 0", b"XADD feed * a b", b"FLUSHDB")
+EXTRAS: Final = (
+    b"SET timer old PX 1", b"SET timer new PX 40", b"HSET timers a 1 b 2", b"HPEXPIRE timers 9 FIELDS 1 a",
+    b"PEXPIRE timers 30", b"JSON.SET document $ [1]", b"JSON.ARRAPPEND document $ 2", b"PEXPIRE document 20",
+    b"COPY timers copied REPLACE",
+)  # fmt: skip
+
+
+class FeedClients:
+    """The clients of change feeds in one run."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        chance = cluster.knobs.chance("sizes of feeds")
+        sizes = chance.choice((1, 3, 20, 200, 100_000)), chance.choice((0, 3, 40, 65_536))
+        self.create = [
+            b"CHANGEFEED",
+            b"CREATE",
+            STREAM,
+            b"PREFIX",
+            b"",
+            *(b"MAXLEN %d VALUES %d" % sizes).split(),
+        ]
+        self.databases = [DATABASE, CACHE] if cluster.evicting else [DATABASE]
+        self._readers: list[FeedFollower] = []
+        self.records = 0
+
+    def start(self) -> None:
+        for number in range(WRITERS):
+            FeedWriter(self, number).go_on()
+        for number in range(READERS):
+            reader = FeedFollower(self.cluster, number, self.databases[number % len(self.databases)])
+            self._readers.append(reader)
+            self.cluster.world.after(reader.chance.uniform(0, 3000), reader.go_on)
+
+    def check(self) -> None:
+        machine = StateMachine()
+        keyspace = machine.keyspace
+        exact = EntryByEntry(keyspace)
+        unchecked = [reader for reader in self._readers if reader.copying.last_id is not None]
+        wrong: dict[str, list[str]] = {}
+        for entry in self.cluster.checks.entries:
+            machine.apply(entry)
+            exact.check()
+            for reader in unchecked:
+                # A fetched value may be newer than its record. So only a reader that has caught up is exact.
+                copying = reader.copying
+                feed = keyspace.tables.change_feeds.by_stream.get((copying.db, STREAM))
+                is_level = feed is not None and id_text(feed.last_id) == copying.last_id
+                if is_level and reader.has_caught_up and wrong.get(reader.name) != []:
+                    database = keyspace.database(copying.db)
+                    wrong[reader.name] = differences(copying.copies, database, matching_keys(database, [b""]))
+        must(not any(wrong.values()), f"the copy of a reader differs from the store: {wrong}")
+        for reader in self._readers:
+            for record in reader.received:
+                made = exact.records.get((reader.copying.db, STREAM, record.id))
+                must(record == made, f"{reader.name} has read {record}, and the replay makes {made}")
+        self.records = len(exact.records)
+
+
+class FeedCaller(Caller):
+    """Client that sends a request at drawn times, to a drawn node."""
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        super().__init__(cluster, name)
+        self.chance = cluster.knobs.chance(name)
+
+    def go_on(self) -> None:
+        cluster = self.cluster
+        if self.is_done():
+            self.hang_up()
+            return
+        if not self.waiting:
+            if self.computer is None or self.chance.random() < 0.1:
+                self.hang_up()
+                self.connect(self.chance.choice([*cluster.computers.values(), *cluster.leaders() * 3]))
+            if self.computer is not None:
+                self.send([Request(self.commands(), None)])
+        cluster.world.after(self.chance.expovariate(1 / 20), self.go_on)
+
+    def is_done(self) -> bool:
+        raise NotImplementedError
+
+    def commands(self) -> list[Args]:
+        raise NotImplementedError
+
+
+class FeedWriter(FeedCaller):
+    """Client that creates the rules and changes their keys: alone, in transactions and in scripts."""
+
+    def __init__(self, feeds: FeedClients, number: int) -> None:
+        super().__init__(feeds.cluster, f"feed writer {number}")
+        self._feeds = feeds
+        self._grammar = Grammar(self.chance, Scale(self.chance, **feeds.cluster.knobs.sizes))
+
+    def is_done(self) -> bool:
+        return self.cluster.world.now > self.cluster.calm_from + 500
+
+    def commands(self) -> list[Args]:
+        chance = self.chance
+        if chance.random() < 0.15:
+            drop = [[b"CHANGEFEED", b"DROP", STREAM]] if chance.random() < 0.1 else []
+            return [[b"SELECT", b"%d" % chance.choice(self._feeds.databases)], *drop, self._feeds.create]
+        commands = [self._command() for _ in range(chance.choice((1, 2, 8)))]
+        if chance.random() < 0.3:
+            commands = [[b"MULTI"], *commands, [b"EXEC"]]
+        return [[b"SELECT", b"%d" % DATABASE], *commands]
+
+    def _command(self) -> Args:
+        chance = self.chance
+        kind = chance.random()
+        if kind < 0.02:
+            return chance.choice(DAMAGE).split()
+        args = chance.choice(EXTRAS).split() if kind < 0.25 else self._grammar.sound(chance.choice(TEMPLATES))
+        return [b"EVAL", SCRIPT, b"0", *args] if chance.random() < 0.15 else args
+
+    def take(self, request: Request) -> None:
+        for reply in request.replies:
+            must(
+                not (isinstance(reply, Exception) and "internal error" in str(reply)), f"{self.name}: {reply}"
+            )
+
+
+class FeedFollower(FeedCaller):
+    """Client that keeps a copy of one database."""
+
+    def __init__(self, cluster: Cluster, number: int, db: int) -> None:
+        super().__init__(cluster, f"feed reader {number}")
+        self.received: list[FeedRecord] = []
+        self.copying = CopyingReader(db, STREAM, self.received.append)
+        self._dialogue = self.copying.run(block_ms=100, count=self.chance.choice((3, 1000)))
+        self._reads = next(self._dialogue)
+        self.has_caught_up = False
+        """Whether its last read of the stream has found nothing."""
+
+    def is_done(self) -> bool:
+        return self.cluster.world.now > self.cluster.calm_from + 2500
+
+    def commands(self) -> list[Args]:
+        return [[b"SELECT", b"%d" % self.copying.db], *self._reads]
+
+    def take(self, request: Request) -> None:
+        if any(isinstance(reply, Exception) for reply in request.replies):
+            self.hang_up()
+            return
+        if self._reads[0][0] != b"CHANGEFEED":
+            self.has_caught_up = self._reads[0][0] == b"XREAD" and not request.replies[1]
+        self._reads = self._dialogue.send(request.replies[1:])
