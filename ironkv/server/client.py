@@ -90,10 +90,11 @@ class Client(RequestSender):
     __slots__ = (
         "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_reply_observers", "_states", "answered",
         "authenticated", "clients", "closing", "created", "db_index", "dirty", "ending", "fd",
-        "follows_redirects", "gates", "id", "in_exec", "is_amid_reply", "is_confirmed", "is_current",
-        "is_intercepted", "is_running", "is_tls", "largest_write", "last_active", "last_command", "later",
-        "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict", "out", "output_bytes",
-        "parser", "proto", "queue_bytes", "readonly", "reply_mode", "state", "user", "waits_for",
+        "follows_redirects", "gates", "gathers_replies", "id", "in_exec", "is_amid_reply", "is_confirmed",
+        "is_current", "is_intercepted", "is_running", "is_tls", "largest_write", "last_active",
+        "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict",
+        "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "reply_mode", "state", "user",
+        "waits_for",
     )  # fmt: skip
 
     counts_bytes = True  # `Backpressure.add`
@@ -150,6 +151,8 @@ class Client(RequestSender):
         # Its replies.
         self.out: list[bytes] = []
         """Encoded replies and messages that are not written yet."""
+        self.gathers_replies = False
+        """Whether `out` may wait for further replies (`gather_behind`). A write or a message ends that."""
         self.answered = 0
         """Number of calls of `answer` and `answer_encoded`. It tells whether a failed step has replied."""
         self._reply_observers: tuple[ReplyObserver, ...] = ()
@@ -469,6 +472,15 @@ class Client(RequestSender):
                 return
         self.out.append(wire)
 
+    def gather_behind(self, wire: bytes) -> None:
+        """Append an encoded reply that nobody waits for, and let it leave together with the next ones.
+
+        This is for the head of a proxy's request group. Its reply would otherwise cost a write here, and wake
+        the proxy for nothing. So would the replies to reads in front of the group's first write.
+        """
+        self.gathers_replies = not self.out  # earlier output may hold a message
+        self.answer_encoded(wire)
+
     def deliver(self, settled: list[Reply], skipped: int = 0) -> None:
         """Take replies that a batch has owed. `skipped` of its replies for this client have come before."""
         count = len(settled)
@@ -580,6 +592,7 @@ class Client(RequestSender):
             self._own_pushes.append(wire)
         else:
             self.out.append(wire)
+            self.gathers_replies = False
         if not self.dirty:  # as `schedule_flush`, without a call
             self.dirty = True
             self.clients.dirty.append(self)
@@ -589,6 +602,7 @@ class Client(RequestSender):
         if self._own_pushes and not self.is_amid_reply:
             self.out += self._own_pushes
             self._own_pushes.clear()
+            self.gathers_replies = False
 
     def schedule_flush(self) -> None:
         """Have `flush` called at the end of this turn of the event loop."""

@@ -27,6 +27,10 @@ That takes seconds if they are many, or have many arguments.
 """
 LINGER_S: Final = 1.0
 """Seconds for a rejected client to confirm the end of TLS. `maxclients` does not limit such connections."""
+GATHERED_PIECES: Final = 512
+"""Maximum pieces of output that wait for the replies behind them. A short reply has up to three."""
+GATHERED_BYTES: Final = 64 << 10
+"""Maximum bytes of large replies that wait in this way. Beyond either limit, one write more costs little."""
 READ_AHEAD: Final = "read ahead"
 """Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
 
@@ -257,7 +261,7 @@ class Connection(Client, asyncio.Protocol):
         if self.out:
             if self.lost:
                 self._drop_output()
-            elif HELD in self._pauses:
+            elif HELD in self._pauses or (self.gathers_replies and self._awaits_further_replies()):
                 pass
             elif self.output_bytes > OUT_SLICE:
                 self._send_slices()
@@ -270,6 +274,7 @@ class Connection(Client, asyncio.Protocol):
                 self.transport.write(data)
                 self.out.clear()
                 self.output_bytes = 0
+                self.gathers_replies = False
             if self.listens:
                 self.enforce_output_limit()
         if self._pauses:
@@ -288,6 +293,17 @@ class Connection(Client, asyncio.Protocol):
             self._loop.run(self)
             self.schedule_flush()
             self.server.group.wake()
+
+    def _awaits_further_replies(self) -> bool:
+        """Return whether the output so far should wait, because another flush is certain to follow.
+
+        A batch answers within one commit. A suspended client may wait for any time, for example in BLPOP or
+        during a pause, so only the reply that began the gathering waits with it. Output that suspends the
+        client's requests (`Client.turn`) never waits.
+        """
+        if not self.pending:
+            return self.waits_for is not None and len(self.out) == 1
+        return len(self.out) <= GATHERED_PIECES and self.output_bytes <= min(GATHERED_BYTES, OUT_SLICE)
 
     @property
     def is_finished(self) -> bool:
@@ -308,6 +324,7 @@ class Connection(Client, asyncio.Protocol):
 
         The rest follows once the client has read these.
         """
+        self.gathers_replies = False
         out = self.out
         at = 0
         while at < len(out) and "slow reader" not in self._pauses:

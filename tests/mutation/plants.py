@@ -759,6 +759,27 @@ PLANTS: Final = (
         SESSIONS,
     ),
     Plant(
+        "the reply to a head leaves in a write of its own",
+        "features/sessions/commands.py",
+        "client.gather_behind(OK.wire)",
+        "client.answer_encoded(OK.wire)",
+        SESSIONS,
+    ),
+    Plant(
+        "an invalidation waits for the replies of a request group",
+        "server/client.py",
+        "            self._own_pushes.clear()\n            self.gathers_replies = False\n",
+        "            self._own_pushes.clear()\n",
+        SESSIONS,
+    ),
+    Plant(
+        "replies wait for a blocked command behind them",
+        "server/connection.py",
+        " and len(self.out) == 1",
+        "",
+        SESSIONS,
+    ),
+    Plant(
         "a blocking pop that finds nothing counts as answered",
         "state/machine/receipts.py",
         "elif not _is_nothing(results[~form]):",

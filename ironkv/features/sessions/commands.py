@@ -105,7 +105,7 @@ class SessionCommands(Feature):
             return True
         reply = self.server.loop.call(client, command, args)
         if reply is OK:
-            client.answer_encoded(OK.wire)  # `answer` would record this as the group's first reply
+            client.gather_behind(OK.wire)  # `answer` would record this as the group's first reply
         else:
             client.answer(reply)
             client.close_after_replies()

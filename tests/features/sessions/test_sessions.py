@@ -62,6 +62,43 @@ def test_next_leader_has_all_replies_up_to_the_last_write(cluster: Cluster) -> N
     assert b"+OK\r\n" + b"".join(kept) + b"$1\r\n1\r\n" == client.transport.sent
 
 
+@pytest.mark.parametrize(
+    "requests", [["INCR n"], ["GET n", "INCR n", "GET n"], ["MULTI", "INCR n", "EXEC"], ["BLPOP jobs 0"]]
+)
+def test_the_output_of_a_short_group_leaves_once(cluster: Cluster, requests: list[str]) -> None:
+    sender = Sender(cluster)
+    sender.client().ask("RPUSH jobs a")
+    client = sender.client()
+    assert len(client.ask(sender.head(1, len(requests)), *requests)) == 1 + len(requests)
+    assert client.transport.writes == 1
+
+
+def test_a_large_reply_does_not_wait_for_the_write_behind_it(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    sender.client().ask("SETRANGE large 99999 x")
+    cluster.automatic_disk = False
+    replies = sender.client().ask(sender.head(1, 2), "GET large", "INCR n")
+    assert [len(reply) for reply in replies] == [2, 100_000]
+
+
+def test_a_reply_does_not_wait_for_a_blocked_command_behind_it(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    assert sender.client().ask(sender.head(1, 2), "GET n", "BLPOP jobs 0") == [b"OK", None]
+
+
+def test_an_invalidation_does_not_wait_for_the_replies_of_a_group(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    client = sender.client()
+    client.ask("HELLO 3", "CLIENT TRACKING ON", "GET cached")
+    cluster.automatic_disk = False
+    sender.client().ask("SET cached 1")
+    assert client.ask(sender.head(1, 1), "INCR n") == []
+    for node in cluster.nodes.values():
+        node.finish()
+    cluster.settle()
+    assert client.take() == [b"OK", [b"invalidate", [b"cached"]]]
+
+
 def test_read_of_an_expired_key_is_kept(cluster: Cluster) -> None:
     sender = Sender(cluster)
     cluster.leader().driver.expires_actively = False
@@ -113,9 +150,9 @@ def test_rate_limit_refuses_the_requests_and_not_their_head(make_cluster: Maker)
 def test_deposed_leader_ends_the_run_with_unknown_and_closes(cluster: Cluster) -> None:
     sender = Sender(cluster)
     client = sender.client()
-    assert client.ask(sender.head(1, 1), "BLPOP l 0") == [b"OK"]
+    assert client.ask(sender.head(1, 1), "BLPOP l 0") == []
     cluster.elect("node2")
-    assert [reply[:8] for reply in client.take()] == ["-UNKNOWN"]
+    assert [reply[:8] for reply in client.take()] == [b"OK", "-UNKNOWN"]
     assert client.transport.closed
 
 

@@ -78,6 +78,8 @@ CONSTANTS: Final[Table] = {
     "server.client.QUEUE_BYTES": (1, 200),
     "server.client.OUT_SLICE": (8, 64),
     "server.connection.FULL": (1, 150),
+    "server.connection.GATHERED_PIECES": (0, 3),
+    "server.connection.GATHERED_BYTES": (0, 20),
     "server.read_ahead.STALL_S": (0.001,),
     "server.read_ahead.STEP_BYTES": (1, 100),
     "server.read_ahead.JOINED_BYTES": (0, 40),
