@@ -58,6 +58,7 @@ from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.search.backlog import IndexBacklog
+from ironkv.features.search.cursors import Cursors
 from ironkv.features.search.indexing import Indexing
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.request_groups import DividedGroup
@@ -142,6 +143,7 @@ class Features:
         self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
         self.crash_reports = CrashReports(server, activity)
         self.indexing = Indexing(server)
+        self.cursors = Cursors(server, authorizer)
         self.transactions = transactions = Transactions(server, authorizer, scripts, self.indexing)
         # This comes before Blocking, so that a request group is interrupted before its blocked command gets
         # an error.
@@ -186,7 +188,9 @@ class Features:
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)
-        self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None
+        self.forwarding: Forwarding | None = None
+        if server.settings.forwards:
+            self.forwarding = Forwarding(server, authorizer, transactions, self.cursors)
         if server.settings.redirects:
             ReplicaForwarding(server, authorizer)
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)

@@ -32,6 +32,7 @@ from ironkv.state.commands.slot_checks import refusal_of_request
 from ironkv.state.commands.table import READ, Args, Command, find
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.state.machine.items import Deferred, DraftRead, Transaction
+from ironkv.state.search.aggregation.pages import PagedResult
 from ironkv.state.slots import slot_of
 
 DEFER_BEHIND_MAX: Final = 256
@@ -61,6 +62,8 @@ class Reads:
             "Reads.check_index_access"
         )
         """Raises CommandError unless the client may use the index of a read. `features.acl` provides it."""
+        self.open_cursor = ExtensionPoint[Callable[[Client, Args, PagedResult], Reply]]("Reads.open_cursor")
+        """Returns the first page of a result, and keeps the rest. `features.search` provides it."""
         group.cron.every(0.0, self._after_raft_timer)
         self._patience_ms = group.patience_ms if group.settings.forwards else 0.0
         """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""
@@ -123,7 +126,12 @@ class Reads:
             handler = command.handler  # Python 3.11 would look for a method of this name at every call
             reply = handler(database, args, now_ms)
             # Encoding may take much longer than reading. Later, it could not end with an error any more.
-            if type(reply) in COLLECTIONS and (len(reply) >= ENCODED_FROM or self.budget.is_held):
+            if command.queries_index:
+                if type(reply) is PagedResult:
+                    reply = self.open_cursor.current(client, args, reply)
+                else:
+                    reply = PreEncoded(reply, client.proto)
+            elif type(reply) in COLLECTIONS and (len(reply) >= ENCODED_FROM or self.budget.is_held):
                 reply = PreEncoded(reply, client.proto)
             elif command.cost is not None and type(reply) is bytes:
                 is_too_long = len(reply) > self._admission.limits.reply_bytes

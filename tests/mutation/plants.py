@@ -1371,6 +1371,20 @@ PLANTS: Final = (
         ("tests/state/search/test_vectors.py",),
     ),
     Plant(
+        "a repeated FT.CURSOR READ skips a page",
+        "features/search/cursors.py",
+        "if cursor is None or (id_ != cursor.id and cursor.reader is not client):",
+        "if cursor is None:",
+        ("tests/features/search/test_cursors.py",),
+    ),
+    Plant(
+        "a user reads the cursor of another user",
+        "features/search/cursors.py",
+        "cursor is None or cursor.user != client.user or",
+        "cursor is None or",
+        ("tests/features/search/test_cursors.py",),
+    ),
+    Plant(
         "a user deletes through an index what the user may only read",
         "features/scripts/runner.py",
         "if command.uses_index and context.env is not None:",

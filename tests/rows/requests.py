@@ -109,6 +109,15 @@ VALUES_IN_GROUPS: Final = {
         *_split("* 1 1|2 -1 @1:{1|2} @2:[0,(99] @x:[1,1,9,km] ismissing(@1) 1=>{$weight:2} ( @none:1"),
         b"(" * 2_000, b"1|" * 500 + b"2", b"@1:{%b1}" % (b"a|" * 2_000),
     ],
+    ("search", "expression"): [
+        *_split("@2+1 @2>3&&@1!='2' upper(@3) split(@3,'1') format('%s%s',@3,@3) timefmt(@2)"),
+        *_split("matched_terms() geodistance(@x,1,2) parsetime(@3,'%d%t%m') contains(@3,'1') @none 1+"),
+        b"(" * 2_000, b"@2" + b"+@2" * 300, b"abs(" * 60 + b"@2" + b")" * 60,
+    ],
+    ("search", "property"): _split("@1 @2 @3 @__key"),
+    ("search", "argument"): _split("@2 @1 @3 DESC 0.5"),
+    ("search", "reducer"): _split("SUM TOLIST COUNT_DISTINCT STDDEV FIRST_VALUE QUANTILE RANDOM_SAMPLE"),
+    ("search", "scorer"): _split("BM25STD TFIDF"),
 }  # fmt: skip
 """Values that replace those of `VALUES`, by the group of the command and the name of the argument."""
 COUNTED: Final = {
@@ -117,6 +126,8 @@ COUNTED: Final = {
     "numids": "id",
     "numprefixes": "prefix",
     "numwords": "stopword",
+    "numproperties": "property",
+    "numarguments": "argument",
 }
 KEY_NAMES: Final = frozenset({"key", "key1", "key2", "source", "destination", "destkey", "newkey"})
 

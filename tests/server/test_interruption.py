@@ -38,7 +38,7 @@ TAILS = """
 FIELDS 2 1 2; 1 RANK -1 COUNT 0; SAMPLES 0; ALPHA; BY hash->* GET #; IDX; g; g - + 9999; FULL COUNT 0
 1 1 999 km WITHCOORD ASC; 1 999 km WITHDIST; FROMMEMBER 1 BYBOX 999 999 km ASC; 1 1 0 0; 1 0 -1 BIT
 $..*; $.a[?(@.n>0)]; $.a 0; INDENT x $
-0 *; 0 g
+0 *; 0 g; 0 * LOAD * APPLY split(@g) AS s GROUPBY 1 @s REDUCE TOLIST 1 @2 REDUCE SUM 1 @3 SORTBY 1 @s
 """
 """Arguments behind the keys. MANY stands for a long list, and HUGE for a large number."""
 LUA = ("FUNCTION", "SCRIPT")

@@ -96,6 +96,8 @@ DIFFERING: Final = {
     "FUNCTION DUMP": "in RDB version 10, which Redis 7.0 also restores; FUNCTION RESTORE accepts what RESTORE does",
     "FAILOVER": "transfers the leadership; it ends within an election timeout, so ABORT is always too late",
     "FLUSHALL, FLUSHDB": "ASYNC and SYNC are the same: memory is freed gradually",
+    "FT.AGGREGATE": "runs to its end at once, also with a cursor. Without the reducer COLLECT ([reference](aggregations.md))",
+    "FT.CURSOR READ": "each page comes with a new id. A cursor ends with its node",
     "FT.CREATE": "not on shards. Without FILTER, TEMPORARY, PHONETIC, GEOSHAPE and SVS-VAMANA. HNSW is answered exactly, and "
     "SKIPINITIALSCAN has no effect ([guide](../guides/search.md))",
     "FT.INFO": "without the figures that describe the inner structures of Redis",

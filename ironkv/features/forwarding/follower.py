@@ -27,6 +27,7 @@ from ironkv.features.forwarding.forwarded_client import ForwardedClient, Request
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.grouping import CONFIG_SET, take_group
 from ironkv.features.forwarding.handover import Handover, tried_here
+from ironkv.features.search.cursors import Cursors
 from ironkv.features.tracking.tracked_client import TrackedClient, keys_read
 from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
@@ -135,19 +136,30 @@ class ReplicaForwarding(_SendsToLeader):
 class Forwarding(_SendsToLeader):
     """Forwarding of the requests of this node's clients while another node leads."""
 
-    def __init__(self, server: Server, authorizer: Authorizer, transactions: Transactions) -> None:
+    def __init__(
+        self, server: Server, authorizer: Authorizer, transactions: Transactions, cursors: Cursors
+    ) -> None:
         super().__init__(server, authorizer)
         self._transactions = transactions
+        self._cursors = cursors
         Handover(server, self.forwarder, self._group_of_transaction)
         server.writes.to_leader.provide(self._forward)
         transactions.elsewhere.provide(self._take_transaction)
-        self.wrap(self._run_local, lambda command: command.needs_leader or command.name == CONFIG_SET)
+        self.wrap(
+            self._run_local,
+            lambda command: command.needs_leader or command.uses_cursor or command.name == CONFIG_SET,
+        )
         transactions.unwatched.subscribe(_unwatch)
         server.clients.was_reset.subscribe(_unwatch)
 
+    def _needs_leader(self, command: Command, args: Args) -> bool:
+        """Return whether a request is LOCAL, and only the leader can answer it."""
+        # An aggregation in a request group or in a forwarded transaction has left its cursor at the leader.
+        return command.needs_leader or (command.uses_cursor and self._cursors.is_elsewhere(args))
+
     def _run_local(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Forward a LOCAL command if only the leader can answer it. This is a `Wrapper`."""
-        is_for_leader = not self.group.leading and (command.needs_leader or sets_shared(args))
+        is_for_leader = not self.group.leading and (self._needs_leader(command, args) or sets_shared(args))
         if is_for_leader and client.state(TransactionQueue) is None:
             return self._forward(client, command, args)
         return here(client, command, args)
@@ -165,7 +177,7 @@ class Forwarding(_SendsToLeader):
             return False
         forwarded = client.state(ForwardedClient)
         watches_at_leader = forwarded is not None and forwarded.watching
-        needs_leader = WRITE in queue.routes or any(command.needs_leader for command, _ in queue.commands)
+        needs_leader = WRITE in queue.routes or any(self._needs_leader(*each) for each in queue.commands)
         if not (watches_at_leader or needs_leader):
             return False
         client.leave(TransactionQueue)
@@ -211,7 +223,7 @@ class Forwarding(_SendsToLeader):
                 refusal = self.server.admission.complaint(command, args)
             if refusal is not None:
                 found[position] = Refusal(refusal)
-            elif command.route is LOCAL and not (command.any_node or command.needs_leader):
+            elif command.route is LOCAL and not (command.any_node or self._needs_leader(command, args)):
                 found[position] = LocalCommand(self.server, client, command, args, meter)
         return found
 

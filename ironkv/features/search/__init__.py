@@ -8,6 +8,7 @@ Guarantees
 Reading order
     indexing   the slices, the queries that wait, and the fields of INFO
     backlog    the gate that slows writers
+    cursors    the rows that FT.AGGREGATE leaves for FT.CURSOR READ
 
 `state.search.indexer` notes the changed keys and indexes them, and `state.commands.search.views` makes a
 query exact. docs/decisions/0049-search.md has the reasons.

@@ -133,6 +133,8 @@ class Traits:
     """
     queries_index: bool = False
     """READ: whether it needs the contents of the index in its first argument, and so may wait for them."""
+    uses_cursor: bool = False
+    """LOCAL: whether its third argument is the id of a cursor, which only one node has."""
     shows_progress: bool = False
     """With `queries_index`: whether it waits only for dirty keys, and not for the index to be built."""
 

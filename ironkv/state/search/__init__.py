@@ -15,7 +15,8 @@ Reading order
     evaluation       the documents that match a clause, by `term_selectors` and `proximity`
     scoring          BM25STD and TFIDF
     matching         KNN, and the orders of a result
-    search           the options and the reply of FT.SEARCH
+    search           the options and the reply of FT.SEARCH, with `options` and `results`
+    aggregation      FT.AGGREGATE
 
 This file imports nothing, because most modules here need numpy, and a node without indexes must not load it.
 """

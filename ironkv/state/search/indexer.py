@@ -41,7 +41,8 @@ SKIPPED_MAX: Final = 500
 _TYPE_NAMES: Final = {DocumentType.HASH: b"hash", DocumentType.JSON: b"ReJSON-RL"}
 _DEADLINE_EVENTS: Final = frozenset({b"expire", b"persist"})
 """Events that change the deadline of a key, but not its value."""
-_ENGINE: Final = "ironkv.state.search.search"
+_ENGINE: Final = "ironkv.state.search.aggregation.aggregate"
+"""The module that imports all others of the engine."""
 
 
 def is_engine_imported() -> bool:

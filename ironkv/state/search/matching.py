@@ -28,7 +28,7 @@ SORTED_AT_ONCE: Final = 1 << 14
 """Items that one call of `sorted` handles. Such a call cannot be interrupted."""
 _HITS_AT_ONCE: Final = 1 << 12
 
-Item = TypeVar("Item", bytes, tuple[Any, ...])
+Item = TypeVar("Item", bytes, float, tuple[Any, ...])
 
 _Ranked: TypeAlias = tuple[bool, float | bytes, bytes]
 """A document's place in an order: whether it sorts behind the others, its value, and its key."""

@@ -41,6 +41,7 @@ from ironkv.state.search.options import (
 from ironkv.state.search.postings import Postings
 from ironkv.state.search.query import Clause, HasKey, InCircle, InRange, Nothing, Query
 from ironkv.state.search.query_parser import QueryOptions, parse_query
+from ironkv.state.search.results import results_map
 from ironkv.state.search.scoring import Scorer
 from ironkv.state.search.view import IndexView
 from ironkv.state.tables.indexes import FieldType, IndexDefinition
@@ -91,7 +92,7 @@ def parse_search(definition: IndexDefinition, args: list[bytes]) -> SearchReques
             raise unsupported(f"the option {keyword.decode()} of FT.SEARCH")
         if not (
             _parse_reply_option(keyword, words, options)
-            or _parse_query_option(keyword, words, options.query)
+            or parse_query_option(keyword, words, options.query)
             or _parse_filter(keyword, words, definition, options.filters)
         ):
             raise CommandError(
@@ -143,7 +144,7 @@ def _parse_reply_option(keyword: bytes, words: Words, options: SearchOptions) ->
     return True
 
 
-def _parse_query_option(keyword: bytes, words: Words, options: QueryOptions) -> bool:
+def parse_query_option(keyword: bytes, words: Words, options: QueryOptions) -> bool:
     match keyword:
         case b"DIALECT":
             options.dialect = parse_dialect(words)
@@ -243,17 +244,6 @@ def search(view: IndexView, request: SearchRequest) -> Reply:
     reply = _SearchReply(view, request)
     reply.add_all(found.hits_of(keys[options.offset :], options.with_scores))
     return reply.finished(len(found))
-
-
-def results_map(total: int, results: list[dict[bytes, Reply]]) -> dict[bytes, Reply]:
-    """Return the reply to FT.SEARCH or FT.AGGREGATE in RESP3."""
-    return {
-        b"attributes": (),
-        b"format": b"STRING",
-        b"results": results,
-        b"total_results": total,
-        b"warning": (),
-    }
 
 
 class _SearchReply:

@@ -1,9 +1,11 @@
-"""Search indexes, their clients, and three checks.
+"""Search indexes, their clients, and four checks.
 
     After each slice and each query, an index without work must equal a new one that is built from the keys.
     Each query must give the result of a scan of the state on which it runs, which may be a draft.
     A query must show every write that was acknowledged before it was sent, and its own client's earlier
     writes.
+    The pages of a cursor must together be the scan of the state on which its aggregation ran, unless a
+    READ fails. Each row carries the name of its request, so that the rows of another cursor would show.
 
 The scan here shares no code with the engine. It knows only the few queries that the clients send.
 """
@@ -14,7 +16,7 @@ import contextlib
 import struct
 import sys
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import chain, count
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
@@ -71,6 +73,18 @@ def query(index: bytes, text: bytes) -> Args:
     return [*words, b"PARAMS", b"2", b"q", struct.pack("<f", 0)] if text == KNN else words
 
 
+def aggregation(index: bytes, text: bytes, name: bytes) -> Args:
+    """Return a request for the documents of a query in pages. Its last argument is its name, in quotes."""
+    options = b"WITHCURSOR COUNT 2 DIALECT 2 LOAD 3 __key n tag PARAMS 2 q".split()
+    return [b"FT.AGGREGATE", index, text, *options, struct.pack("<f", 0), b"APPLY", b"'%b'" % name]
+
+
+def rows_of(request: Args, documents: dict[bytes, Fields]) -> list[Fields]:
+    """Return the rows that an aggregation must give for some documents, in their order."""
+    name = request[-1]
+    return [{b"__key": key, **fields, name: name.strip(b"'")} for key, fields in documents.items()]
+
+
 def documents_of(reply: list[Any]) -> dict[bytes, Fields]:
     """Return the returned fields by key, from a reply in RESP2."""
     return {
@@ -92,7 +106,7 @@ def scan(db: Database, prefix: bytes, text: bytes, now_ms: int) -> dict[bytes, F
             :NEAREST
         ]
     else:
-        found = [key for key in documents if FILTERS[text](documents[key])]
+        found = sorted(key for key in documents if FILTERS[text](documents[key]))
     return {
         key: {name: documents[key][name] for name in (b"n", b"tag") if name in documents[key]}
         for key in found
@@ -125,7 +139,9 @@ class Searches:
         self.chance = cluster.knobs.chance("searches")
         self.acknowledged = dict.fromkeys(map(counter_of, range(SEARCHERS)), 0)
         """Highest value of each counter that a client has been told of."""
-        self.queries = self.queries_on_drafts = self.comparisons = 0
+        self.results: dict[bytes, list[list[Fields]]] = {}
+        """Rows of a scan for each time that an aggregation has run, by its name."""
+        self.queries = self.queries_on_drafts = self.comparisons = self.finished_cursors = 0
 
     def start(self) -> None:
         for number in range(SEARCHERS):
@@ -156,6 +172,8 @@ class Searches:
                 if not isinstance(reply, ReplyError):
                     self._check_query(db.keyspace, args, reply)
                 self._check_indexes(reads._keyspace)
+            elif command.name == "FT.AGGREGATE" and not isinstance(reply, ReplyError):
+                self._note_result(db.keyspace, args)
             return reply
 
         def checked_slice(indexing: Indexing) -> None:
@@ -191,6 +209,17 @@ class Searches:
                 raise Broken(f"the query {args[1:3]} gives {plain}, and a scan {expected}")
         self.queries += 1
         self.queries_on_drafts += db.is_draft
+
+    def _note_result(self, keyspace: Keyspace, args: Args) -> None:
+        definition = keyspace.tables.indexes.get(args[1])
+        assert definition is not None
+        db = keyspace.database(0)
+        documents = scan(db, definition.prefixes[0], args[2], keyspace.now_ms)
+        if args[2] == KNN:
+            for key, fields in documents.items():
+                (position,) = struct.unpack("<f", _live_fields(db, key, keyspace.now_ms)[b"v"])
+                fields[b"__v_score"] = b"%d" % position**2
+        self.results.setdefault(args[-1], []).append(rows_of(args, documents))
 
     def _check_indexes(self, keyspace: Keyspace) -> None:
         db = keyspace.database(0)
@@ -228,6 +257,11 @@ class Searcher(Caller):
         self._counter = counter_of(number)
         self._known: dict[bytes, int] = {}
         """Values of the counters that the current request must see at least."""
+        self._numbers = count()
+        self._aggregation: Args = []
+        self._rows: list[Fields] = []
+        self._cursor = 0
+        """The last aggregation that has succeeded, its rows so far, and the id of its next page or 0."""
 
     def go_on(self) -> None:
         cluster = self.cluster
@@ -248,6 +282,10 @@ class Searcher(Caller):
         for args, reply in _with_replies(request):
             if isinstance(reply, Exception):
                 must("internal error" not in str(reply), f"{self.name} gets {reply}")
+                if "Cursor not found" in str(reply):  # after any other error, the client tries the id again
+                    self._cursor = 0
+            elif args[0] in (b"FT.AGGREGATE", b"FT.CURSOR"):
+                self._take_page(args, reply)
             elif args[0] == b"HINCRBY":
                 acknowledged = self._searches.acknowledged
                 acknowledged[self._counter] = max(acknowledged[self._counter], reply)
@@ -258,8 +296,34 @@ class Searcher(Caller):
                     seen = int(found.get(key, {}).get(b"n", 0))
                     must(seen >= least, f"a query of {self.name} shows {key!r} at {seen}, after {least}")
 
+    def _take_page(self, args: Args, reply: Any) -> None:
+        if args[0] == b"FT.AGGREGATE":
+            self._aggregation = args
+            self._rows = []
+        page, self._cursor = reply
+        self._rows += [dict(zip(row[::2], row[1::2], strict=True)) for row in page[1:]]
+        results = self._searches.results[self._aggregation[-1]]
+        if self._cursor:
+            results = [rows[: len(self._rows)] for rows in results]
+        must(self._rows in results, f"a cursor of {self.name} gives {self._rows}, and a scan {results}")
+        self._searches.finished_cursors += args[0] == b"FT.CURSOR" and not self._cursor
+
+    def _paging(self) -> list[Args]:
+        """Return a request for the next page or for a new cursor, perhaps with writes or in a transaction."""
+        chance = self._chance
+        if self._cursor:
+            request = [b"FT.CURSOR", b"READ", self._aggregation[1], b"%d" % self._cursor]
+        else:
+            name = b"%b %d" % (self._counter, next(self._numbers))
+            request = aggregation(b"all", chance.choice((b"*", b"*", b"-@tag:{red}", KNN)), name)
+        commands = [request, *(self._write() for _ in range(chance.choice((0, 0, 1, 2))))]
+        chance.shuffle(commands)
+        return [[b"MULTI"], *commands, [b"EXEC"]] if chance.random() < 0.3 else commands
+
     def _commands(self) -> list[Args]:
         chance = self._chance
+        if chance.random() < (0.7 if self._cursor else 0.1):
+            return self._paging()
         if chance.random() < 0.03:  # no other client may see the swap, so it is undone at once
             swap = [b"SWAPDB", b"0", OTHER_DATABASE]
             return [[b"MULTI"], swap, query(b"few", b"*"), swap, self._query(), [b"EXEC"]]

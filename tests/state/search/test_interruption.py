@@ -12,6 +12,8 @@ import numpy as np
 import pytest
 
 from ironkv.interruption import interrupt, interruptible, runs_reads
+from ironkv.state.search.aggregation.aggregate import aggregate
+from ironkv.state.search.aggregation.request import parse_aggregate
 from ironkv.state.search.extraction import INDEXED_BYTES_MAX, TERMS_MAX
 from ironkv.state.search.search import parse_search, search
 from ironkv.state.search.view import IndexView
@@ -28,6 +30,8 @@ REQUESTS = [
     (QUERY, "WITHSCORES LIMIT 0 9999"),
     (QUERY, "SCORER TFIDF SORTBY range"),
     (QUERY + "=>[KNN 99 @v $origin]", "SORTBY tag DESC"),
+    (QUERY, "LOAD * APPLY matched_terms() AS t GROUPBY 1 @t REDUCE TOLIST 1 @tag REDUCE QUANTILE 2 @n 0.5"),
+    ("*", "ADDSCORES FILTER exists(@n) APPLY timefmt(@n) AS t SORTBY 3 @t DESC @tag MAX 9999"),
 ]
 
 
@@ -47,6 +51,8 @@ def reader(index: SmallIndex, query: str, options: str) -> Callable[[], object]:
     @interruptible
     def handler() -> object:
         view = IndexView(index.contents, index.values.get, index.changed)
+        if "APPLY" in options:
+            return aggregate(view, parse_aggregate(index.definition, args))
         return search(view, parse_search(index.definition, args))
 
     @runs_reads
@@ -59,7 +65,7 @@ def reader(index: SmallIndex, query: str, options: str) -> Callable[[], object]:
 def test_no_loop_over_the_documents_delays_an_interruption() -> None:
     count = 800
     index = filled(count)
-    for request in REQUESTS[::2]:
+    for request in (REQUESTS[0], *REQUESTS[2:]):
         read = reader(index, *request)
         read()  # numpy imports some modules at their first use
         wait = Wait()
@@ -122,6 +128,7 @@ def test_no_call_into_a_library_takes_long() -> None:
         ("w'*' @place:[0 0 999 km] @n>0", "NOCONTENT"),
         ("*=>[KNN 1000000000 @v $origin AS d]", "SORTBY d NOCONTENT LIMIT 199990 10"),
         ("@v:[VECTOR_RANGE 0 $origin]", "SORTBY title DESC NOCONTENT LIMIT 199990 10"),
+        ("*", "APPLY @n AS m SORTBY 2 @title DESC LIMIT 199990 10"),
     ):
         assert longest_pause_s(reader(index, *request)) < 0.2, request
 

@@ -1,7 +1,12 @@
-"""FT.SEARCH and FT.TAGVALS. `state.search` runs them, and is imported only once there is an index."""
+"""The queries: FT.SEARCH, FT.AGGREGATE and FT.TAGVALS.
+
+`state.search` runs them, and is imported only once there is an index. `features.search.cursors` serves
+FT.CURSOR.
+"""
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Final
 
 from ironkv.resp.replies import Reply
@@ -17,6 +22,12 @@ QUERY_BYTE_NS: Final = 2_000
 SCANNED_NS: Final = 20
 """Work for each document of the index: a few passes over columns."""
 TAG_NS: Final = 500
+ROW_NS: Final = 5_000
+ARGUMENT_NS: Final = 1_000
+EXPRESSION_BYTE_NS: Final = 300
+"""Work for each row of an aggregation: in any case, for each argument, and for each byte of an expression."""
+ASSUMED_ROWS: Final = 100
+"""Matches that the estimate of an aggregation assumes, unless its query is `*`."""
 
 _QUERY: Final = "readonly noscript @search +uses_index +queries_index"
 
@@ -36,6 +47,28 @@ def ft_search(db: Database, args: Args, now_ms: int) -> Reply:
     from ironkv.state.search.search import parse_search, search
 
     return search(view, parse_search(view.definition, args))
+
+
+@command("FT.AGGREGATE", -3, READ, _QUERY)
+def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the rows that some steps make of the documents that match a query.
+
+    FT.AGGREGATE index query [VERBATIM] [LOAD numfields field [field ...]] [ADDSCORES] [SCORER scorer]
+    [APPLY expression AS name] [FILTER expression]
+    [GROUPBY numproperties property [property ...]
+    [REDUCE reducer numarguments argument [argument ...] [AS name]]]
+    [SORTBY numarguments argument [argument ...] [MAX count]] [LIMIT offset count]
+    [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] [TIMEOUT timeout]
+    [PARAMS count name value [name value ...]] [DIALECT dialect]
+
+    With a cursor, the result is a `PagedResult`, which `Reads.open_cursor` turns into the reply.
+    """
+    view = view_of(db, args[1])
+
+    from ironkv.state.search.aggregation.aggregate import aggregate
+    from ironkv.state.search.aggregation.request import parse_aggregate
+
+    return aggregate(view, parse_aggregate(view.definition, args))
 
 
 @command("FT.TAGVALS", 3, READ, _QUERY)
@@ -59,6 +92,21 @@ def _cost_of_search(sizes: Sizes, args: Args) -> Cost:
     documents = 0 if contents is None else len(contents)
     work = QUERY_NS + QUERY_BYTE_NS * len(args[2]) + SCANNED_NS * documents
     return cost_of_view(sizes, args[1]) + Cost(work)
+
+
+@cost_of("FT.AGGREGATE")
+def _cost_of_aggregation(sizes: Sizes, args: Args) -> Cost:
+    """Estimate the query, and the steps for the matches that are known before it runs."""
+    contents = contents_of(sizes.db, args[1])
+    rows = 0 if contents is None else len(contents)
+    if args[2] != b"*":
+        rows = min(rows, ASSUMED_ROWS)
+    expression_bytes = sum(
+        len(text) for keyword, text in pairwise(args) if keyword[:7].upper() in (b"APPLY", b"FILTER")
+    )
+    parsing_ns = QUERY_BYTE_NS * (expression_bytes + len(args))
+    row_ns = ROW_NS + ARGUMENT_NS * len(args) + EXPRESSION_BYTE_NS * expression_bytes
+    return _cost_of_search(sizes, args) + Cost(parsing_ns + rows * row_ns)
 
 
 @cost_of("FT.TAGVALS")

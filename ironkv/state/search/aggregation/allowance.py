@@ -1,0 +1,62 @@
+"""Allowance: counts the memory and the work of one pipeline, and ends one that needs too much.
+
+The length of a request says little about either. Thirty APPLY steps that each double a string make a
+gigabyte, and a GROUPBY on three lists visits every combination of their elements. A leader ends a read after
+some seconds, but that is too late for memory, and a follower or a single node ends no read at all.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.errors import CommandError
+
+MEMORY_MAX: Final = 256 << 20
+"""Maximum bytes of a pipeline's groups, of its sorted rows, of its current row and of its result."""
+WORK_MAX_NS: Final = 30_000_000_000
+"""Maximum estimated work. It is counted and not measured, so every node gives the same answer."""
+
+
+class Allowance:
+    """What one pipeline has needed so far. The methods that add something raise CommandError at a limit."""
+
+    __slots__ = ("_held_bytes", "_row_bytes", "_work_ns")
+
+    def __init__(self) -> None:
+        self._held_bytes = 0
+        self._row_bytes = 0
+        self._work_ns = 0
+
+    def spend(self, work_ns: int) -> None:
+        """Count some work. Copying or comparing a byte counts as one nanosecond."""
+        self._work_ns += work_ns
+        if self._work_ns > WORK_MAX_NS:
+            raise CommandError(
+                "ERR this aggregation needs too much work: use a narrower query or simpler steps"
+            )
+
+    def begin_row(self) -> None:
+        """Forget the values that were made for the previous row. A step that keeps them has held them."""
+        self._row_bytes = 0
+
+    def make(self, size: int) -> None:
+        """Count the bytes of a new value for the current row, and the work of writing them."""
+        self._row_bytes += size
+        self._check_memory()
+        self.spend(size)
+
+    def hold(self, size: int) -> None:
+        """Count bytes that stay in use beyond the current row."""
+        self._held_bytes += size
+        self._check_memory()
+
+    def release(self, size: int) -> None:
+        """Give back bytes of `hold`."""
+        self._held_bytes -= size
+
+    def _check_memory(self) -> None:
+        if self._held_bytes + self._row_bytes > MEMORY_MAX:
+            raise CommandError(
+                f"ERR this aggregation would take more than {MEMORY_MAX >> 20} MB: "
+                "use a narrower query, or ask for fewer or smaller values"
+            )

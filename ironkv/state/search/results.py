@@ -1,0 +1,16 @@
+"""Results: the map around the rows of a reply in RESP3. Cursors use it, so it must not need numpy."""
+
+from __future__ import annotations
+
+from ironkv.resp.replies import Reply
+
+
+def results_map(total: int, results: list[dict[bytes, Reply]]) -> dict[bytes, Reply]:
+    """Return the reply to FT.SEARCH or FT.AGGREGATE in RESP3."""
+    return {
+        b"attributes": (),
+        b"format": b"STRING",
+        b"results": results,
+        b"total_results": total,
+        b"warning": (),
+    }
