@@ -1,12 +1,14 @@
 """CLIENT PAUSE: suspends all requests of clients, or only writes, for a while.
 
-Writes also wait during a leadership transfer, as with Redis's FAILOVER.
+Writes also wait during a leadership transfer, as with Redis's FAILOVER, and for the moment in which a new
+cluster gets its feature level.
 """
 
 from __future__ import annotations
 
 from ironkv.errors import CommandError, NotInteger
 from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.group import Group
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
@@ -59,16 +61,39 @@ class PausedForTransfer(WritesPaused):
         return command.may_replicate or (command.route is WRITE and command.name != "EXEC")
 
 
+class PausedForLevel(Gate):
+    """Gate of a leader that is about to raise the feature level.
+
+    A new cluster has the lowest level until its first entries are committed. An application that starts
+    together with the cluster would otherwise get an error for its first JSON.SET.
+    """
+
+    blocks = True
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return None if command.level or command.runs_lua else command
+
+
 class Pause(Feature):
     """Pauses of this node."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, feature_level: FeatureLevel) -> None:
         super().__init__(server)
+        self._feature_level = feature_level
+        self._raising_level = PausedForLevel()
         self._all, self._writes = AllPaused(), WritesPaused(self.group)
         self._transferring = PausedForTransfer(self.group)
         self._ends_ms: dict[Gate, float] = {}
         """Time of the steady clock at which each closed gate opens."""
         self.group.events.transfer_changed.subscribe(self._on_transfer)
+        feature_level.changed.subscribe(self._follow_level)
+        self._follow_level()
+
+    def _follow_level(self) -> None:
+        if self._feature_level.may_rise_soon:
+            self.server.clients.close_gate(self._raising_level)
+        else:
+            self.server.clients.open_gate(self._raising_level)
 
     @property
     def is_transferring(self) -> bool:

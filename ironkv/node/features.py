@@ -48,7 +48,7 @@ from ironkv.features.migration.read_gate import MigrationReadGate
 from ironkv.features.migration.sentinel_connections import FromSentinel, SentinelConnections
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
-from ironkv.features.pause import AllPaused, Pause, PausedForTransfer, WritesPaused
+from ironkv.features.pause import AllPaused, Pause, PausedForLevel, PausedForTransfer, WritesPaused
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscription_links import SubscriptionLinkCommands
 from ironkv.features.pubsub.subscriptions import Subscriptions
@@ -96,6 +96,7 @@ GATES: Final = (
     Unjoined,  # CLUSTERDOWN
     SlotGate,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
     MigrationReadGate,  # LOADING, MASTERDOWN
+    PausedForLevel,  # waits
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
     PausedForTransfer,  # waits
@@ -131,7 +132,7 @@ class Features:
         self.client_memory = ClientMemory(server)
         self.hot_keys = HotKeys(server)
         self.monitors = Monitors(server)
-        self.pause = Pause(server)
+        self.pause = Pause(server, self.feature_level)
         self.pubsub = pubsub = PubSub(server)
         self.subscription_links = SubscriptionLinkCommands(server, pubsub)
         self.notifications = Notifications(server, pubsub)

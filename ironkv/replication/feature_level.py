@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.events import Event
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import FEATURE_LEVEL
@@ -16,14 +17,31 @@ class FeatureLevel(ReplyReceiver):
     def __init__(self, group: Group) -> None:
         super().__init__()
         self._group = group
+        self._has_checked = False
+        """Whether this node has compared the members' levels since it became the leader."""
+        self.changed: Event[[]] = Event()
+        """`may_rise_soon` may have changed."""
+        group.events.role_changed.subscribe(self._on_role_change)
         group.events.applied.subscribe(self._on_applied)
         group.cron.every(STORAGE_INTERVAL_S, self.check)
+
+    @property
+    def may_rise_soon(self) -> bool:
+        """Whether this node leads, and has either logged a higher level or is still to decide about that."""
+        if not self._group.leading or self._group.keyspace.feature_level >= feature_level.LEVEL:
+            return False
+        return self.pending > 0 or not self._has_checked
+
+    def _on_role_change(self) -> None:
+        self._has_checked = False
+        self.changed()
 
     def _on_applied(self, size: int) -> None:
         if self._group.keyspace.feature_level < feature_level.LEVEL:
             self.check()
         else:  # the level never falls
             self._group.events.applied.unsubscribe(self._on_applied)
+            self.changed()
 
     def check(self) -> None:
         """Log a higher level if this node leads and all members support it.
@@ -45,3 +63,5 @@ class FeatureLevel(ReplyReceiver):
         common = min([wanted, *levels.values()])
         if common > keyspace.feature_level:
             group.submit_item(self, Effects([[FEATURE_LEVEL, common]]), FREE)
+        self._has_checked = True
+        self.changed()

@@ -70,6 +70,34 @@ def test_new_cluster_starts_at_the_newest_feature_level(make_cluster: Maker, siz
     assert mark(leader) == "1"
 
 
+@pytest.mark.parametrize(
+    "requests", [["MARK a x"], ["MULTI", "MARK a x", "EXEC"], ["EVAL return(redis.call('MARK','a','x')) 0"]]
+)
+def test_first_write_to_a_new_cluster_waits_for_the_level(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, requests: list[str]
+) -> None:
+    cluster = make_cluster()
+    cluster.levels = dict.fromkeys(cluster.names, NEW)
+    cluster.boot()
+    with monkeypatch.context() as patch:
+        # The disks stall at the first write of a leader, so that it commits nothing yet.
+        finish = VirtualNode.finish
+        patch.setattr(VirtualNode, "finish", lambda node: not has_leader(cluster) and finish(node))
+        while not has_leader(cluster):
+            cluster.advance(1)
+        assert cluster.leader().keyspace.feature_level < NEW
+        client = cluster.leader().client()
+        client.send(*requests)
+    for node in cluster.nodes.values():
+        node.do(node.finish)
+    cluster.advance(200)
+    assert client.take()[-1] in (1, [1])
+
+
+def has_leader(cluster: Cluster) -> bool:
+    return any(node.group.leading for node in cluster.nodes.values())
+
+
 def test_interrupted_bootstrap_does_not_wait_for_a_missing_node(make_cluster: Maker) -> None:
     cluster = make_cluster()
     cluster.levels = dict.fromkeys(cluster.names, NEW)
