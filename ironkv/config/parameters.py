@@ -288,6 +288,8 @@ READ_AT_START: Final = (
     "server.on_follower_write",
     "server.on_unknown_outcome",
     "server.failover_timeout_ms",
+    "server.sentinel_master_name",
+    "server.sentinel_discovery",
 )
 """Settings without a counterpart in Redis that are read at start."""
 

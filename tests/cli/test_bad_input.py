@@ -35,7 +35,7 @@ ONLINE = {
     "members promote": "n4", "members transfer": "n4", "snapshot": "", "backup": "new", "import": "rdb",
     "migrate": "redis://127.0.0.1:{port} --finish", "archive forget": "s3://bucket/prefix",
     "shards": "", "shards status": "", "shards add": "127.0.0.1:1 -y", "shards rebalance": "-y",
-    "shards move": "0 --to s2 -y", "shards remove": "s2 -y", "shards cancel": "1",
+    "shards move": "0 --to s2 -y", "shards remove": "s2 -y", "shards cancel": "1", "watch": "prefix",
 }  # fmt: skip
 """Arguments with which a subcommand gets as far as the node."""
 OFFLINE = {

@@ -42,7 +42,6 @@ def test_redis_has_all_other_commands(oracle: Oracle) -> None:
     """So `test_command_info` compares their rows with COMMAND INFO."""
     theirs = {name.decode().upper() for name in meaning(oracle.ask([b"COMMAND", b"LIST"]))}
     ours = {row.name for row in rows() if row.name.partition("|")[0] not in NOT_IN_A_REDIS_SERVER}
-    ours = {name for name in ours if not name.startswith(("FT.", "JSON."))}  # that Redis has no modules
     assert ours - theirs - NOT_IN_A_REDIS_SERVER == NOT_IN_REDIS
 
 
