@@ -181,4 +181,6 @@ def needs_slots(command: Command, args: Args) -> bool:
     if command.needs_slots or keys_of(command, args):
         return True
     # DBSIZE stays allowed, because the tools send it to wait until a node has a current state.
-    return not (command.route is LOCAL or "admin" in command.flags or command.name == "DBSIZE")
+    # `ironkv shards add` lists the change feeds of a cluster before that cluster has any slots.
+    is_for_tools = command.name == "DBSIZE" or command.name == "CHANGEFEED|LIST"
+    return not (command.route is LOCAL or "admin" in command.flags or is_for_tools)
