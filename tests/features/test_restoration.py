@@ -60,7 +60,9 @@ def test_what_it_runs_needs_no_step_of_its_own(leader: VirtualNode) -> None:
     """It calls handlers, so it must know whatever else the step of such a command does."""
     loop = leader.server.loop
     special = {each.name for each in every() if restoration.sets_up(each)}
-    known = {"WATCH", "MONITOR"}  # it confirms the state before WATCH, and writes the audit log for MONITOR
+    # It confirms the state before WATCH, and writes the audit log for MONITOR. The step of CLIENT SETNAME
+    # only recognizes Sentinel, which connects to the nodes themselves.
+    known = {"WATCH", "MONITOR", "CLIENT|SETNAME"}
     assert {name for name in special if loop.steps[name] != loop.run_local} <= known
 
 

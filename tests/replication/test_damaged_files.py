@@ -34,7 +34,7 @@ NODE = "node1"
 WAL = "journal/wal"
 MARK = "journal.mark"
 FILES = (
-    "LOCK", "identity", "crashed-scripts", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
+    "LOCK", "identity", "crashed-scripts", "recent", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
     "snapshots/data.mdb", "snapshots/lock.mdb",
 )  # fmt: skip
 Files = dict[str, bytes]

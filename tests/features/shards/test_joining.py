@@ -31,6 +31,14 @@ DIFFERENT: dict[str, Any] = {
     "http.token": "another token",
     "http.previous_token": "an old token",
     "http.tls": False,
+    "server.sentinel_discovery": "open",
+    "archive.url": "file:///another/archive",
+    "archive.uploader": "external",
+    "archive.keep_days": 1,
+    "archive.snapshot_every_s": 60,
+    "archive.interval_ms": 50,
+    "archive.recipients": "another recipient",
+    "archive.recipients_file": "/no such file",
 }
 """A second value for each access setting."""
 
