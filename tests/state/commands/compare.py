@@ -28,6 +28,10 @@ OF_MODULES = frozenset(row.name for row in every() if row.name.startswith(("JSON
 """Commands that Redis has in modules, which the Redis of the tests lacks."""
 NOT_IN_REDIS = frozenset({"DELIFEQ", "LMOVEM", "SDIFFCARD", "SUNIONCARD", *OF_MODULES})
 """Data commands of Valkey, of Redis 8.10 and of modules."""
+CHANGE_FEEDS = frozenset(
+    {"CHANGEFEED", *(f"CHANGEFEED|{name}" for name in ("CREATE", "DROP", "LIST", "HELP"))}
+)
+"""Commands on streams that only IronKV has."""
 
 
 class Difference(NamedTuple):

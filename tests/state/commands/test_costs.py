@@ -143,6 +143,7 @@ def test_every_command_has_a_sample(db: Database) -> None:
         if row.route is not LOCAL
         and not (row.subcommands or row.runs_lua or row.name.endswith("|HELP"))
         and row.name.partition("|")[0] not in WITHOUT_KEYS
+        and not row.name.startswith(("JSON.", "FT.", "CHANGEFEED"))  # `tests.rows` checks their estimates
     }
     assert needed - REMOVING == {find(args).name for args in samples(db)}
 

@@ -22,7 +22,7 @@ from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.table import Args, Command, Route, find
 from tests.profiles import scaled
 from tests.state.commands import syntax
-from tests.state.commands.compare import NOT_IN_REDIS, agree, is_refused_before_the_log
+from tests.state.commands.compare import CHANGE_FEEDS, NOT_IN_REDIS, agree, is_refused_before_the_log
 from tests.state.commands.oracle import Listener, Oracle, running_oracle
 from tests.state.commands.test_events import Recorder
 from tests.state.commands.wire import ErrorReply, items_of, meaning
@@ -53,7 +53,7 @@ LOOK: Final = [
 ]  # fmt: skip
 """Reads that show the value of the key `?`, whatever its type."""
 
-LEFT_OUT: Final = frozenset({"SPOP", "PFDEBUG", "PFSELFTEST", *NOT_IN_REDIS})
+LEFT_OUT: Final = frozenset({"SPOP", "PFDEBUG", "PFSELFTEST", *NOT_IN_REDIS, *CHANGE_FEEDS})
 ARBITRARY: Final = frozenset(
     b"SRANDMEMBER HRANDFIELD ZRANDMEMBER RANDOMKEY SCAN HSCAN SSCAN ZSCAN DUMP OBJECT".split()
 )

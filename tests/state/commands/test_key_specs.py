@@ -9,12 +9,12 @@ from ironkv.state.commands import registry  # noqa: F401  (importing fills the t
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses
 from ironkv.state.commands.table import every
-from tests.state.commands.compare import NOT_IN_REDIS
+from tests.state.commands.compare import CHANGE_FEEDS, NOT_IN_REDIS
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import ErrorReply, meaning
 
 ROWS = {row.name: row for row in every()}
-COMPARED = sorted({row.name for row in every() if row.keys[0] or row.find_keys} - NOT_IN_REDIS)
+COMPARED = sorted({row.name for row in every() if row.keys[0] or row.find_keys} - NOT_IN_REDIS - CHANGE_FEEDS)
 
 
 @pytest.mark.parametrize("name", COMPARED)

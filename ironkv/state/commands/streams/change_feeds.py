@@ -117,7 +117,7 @@ def _check_names(stream: bytes, prefixes: Collection[bytes]) -> None:
 
 @command(
     "CHANGEFEED|CREATE",
-    -3,
+    -4,
     Route.WRITE,
     f"{_CHANGES_RULES} denyoom +reads_all_keys",
     keys=SECOND,
