@@ -63,7 +63,7 @@ _LINK_HEADS: Final = {
     SubscriptionKind.PATTERN: b">7\r\n$8\r\npmessage\r\n",
     SubscriptionKind.SHARD: b">6\r\n$8\r\nsmessage\r\n",
 }
-"""The same for a subscription link, whose messages have three more items for their position."""
+"""Start of a message on a subscription link. It has three more items, which give its position."""
 
 
 class PubSub(Feature, Observer):
