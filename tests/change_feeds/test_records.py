@@ -97,7 +97,7 @@ def replica() -> Replica:
 @pytest.mark.parametrize(
     ("options", "error"),
     [
-        ("", "needs a PREFIX"),
+        ("", "wrong number of arguments"),
         ("MAXLEN 5", "needs a PREFIX"),
         ("PREFIX a", "needs MAXLEN"),
         ("PREFIX a MAXLEN", "syntax error"),
