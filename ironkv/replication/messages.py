@@ -10,8 +10,9 @@ docs/internals/forwarding.md shows the messages of one request.
         RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record*
                  Asks the leader to run a request group. The list with the user is empty, except with NEW and
                  after a change of the user. A request is a list of arguments. With TRANSACTION, the requests
-                 are those that EXEC runs, and there is one reply. `record` is [ticket, term, number of
-                 replies to keep], or missing.
+                 are those that EXEC runs, and there is one reply. From feature level 4 on, a list of requests
+                 may stand in place of a request. It is a transaction, too, and has one reply. `record` is
+                 [ticket, term, number of replies to keep], or missing.
         ACK      remote, bytes          The client's node has passed on so many bytes of PARTs.
         UNWATCH  remote
         EOF      remote                 The client sends no more. If it is blocked, it must not be served.

@@ -25,6 +25,7 @@ from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
+from itertools import islice
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from ironkv.errors import UNKNOWN, CommandError, NotAvailable, OutcomeUnknown, ReplyError, reply_for
@@ -306,6 +307,17 @@ class Client(RequestSender):
     def bytes_of(self, count: int) -> int:
         """Return the approximate wire size of the first `count` queued requests."""
         return self.queue_bytes * count // max(len(self._queue), count)
+
+    def upcoming(self) -> Iterator[Args]:
+        """Yield the requests that are left for the current `turn`, without removing them."""
+        return islice(self._queue, max(len(self._queue) - self.later, 0))
+
+    def skip(self, count: int) -> None:
+        """Remove the first `count` requests, because the step of the current one has taken them along."""
+        if count:
+            self.queue_bytes -= self.bytes_of(count)
+        for _ in range(count):
+            self._queue.popleft()
 
     def put_back(self, *requests: Args) -> None:
         """Return requests to the front of the queue."""

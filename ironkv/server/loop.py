@@ -27,7 +27,7 @@ from ironkv.server.extension_point import SecondOwner
 from ironkv.server.read_timer import ReadInterrupted
 from ironkv.server.reads import ENCODED_FROM, Reads
 from ironkv.server.shortcut import RUN_MIN, Shortcut
-from ironkv.server.states import Step
+from ironkv.server.states import Gate, Step
 from ironkv.server.step_table import StepTable
 from ironkv.server.writes import Writes
 from ironkv.state.commands.costs.meter import check_read
@@ -145,44 +145,31 @@ class RequestLoop:
         if client.pending > pending:
             self._backpressure.add(client, size)
 
-    def take_following(
-        self, client: Client, limit: int, accepts: Callable[[Command], bool]
-    ) -> list[tuple[Command, Args]]:
-        """Remove and return up to `limit` requests behind the current one, for a step that runs them, too.
-
-        This stops in front of the first request for which `run` would do more than call a plain step: one
-        that is invalid, that a gate does not simply pass, or whose step has a wrapper. So a new gate or
-        wrapper cannot be bypassed. It also stops at a command for which `accepts` is false.
-        """
-        taken: list[tuple[Command, Args]] = []
-        count = min(client.queued - client.later, limit)
-        if count <= 0:
-            return taken
-        for args in client.turn(count):
-            try:
-                command = self._command_if_plain(client, args, accepts)
-            except Exception:
-                # `run` meets the exception again, and answers that request. If it escaped here, the requests
-                # that are taken already would never get a reply.
-                command = None
-            if command is None:
-                client.put_back(args)
-                break
-            taken.append((command, args))
-        return taken
-
-    def _command_if_plain(
-        self, client: Client, args: Args, accepts: Callable[[Command], bool]
+    def preview(
+        self, client: Client, args: Args, accepts: Callable[[Command], bool], up_to: Gate | None = None
     ) -> Command | None:
-        """Return the command of a request that `take_following` may take, else None. Raises CommandError."""
-        command = find(args)
-        if not accepts(command) or self.step_table.is_wrapped(command.name):
-            return None
-        for gate in client.gates:
-            verdict = gate.admit(client, command, args)
-            if not isinstance(verdict, Command):
+        """Return the command of an upcoming request, for a step that wants to run that request, too.
+
+        The result is None if `run` would do more than call a plain step: if the request is invalid, if a gate
+        does not simply pass it, or if its step has a wrapper. So a new gate or wrapper cannot be bypassed.
+        It is also None, without a question to any gate, for a command for which `accepts` is false.
+
+        `up_to` is one of the client's gates whose work the caller does itself. It would end the way of the
+        request, so neither this gate nor a later one is asked.
+        """
+        try:
+            command = find(args)
+            if not accepts(command) or self.step_table.is_wrapped(command.name):
                 return None
-            command = verdict
+            for gate in client.gates:
+                if gate is up_to:
+                    break
+                verdict = gate.admit(client, command, args)
+                if not isinstance(verdict, Command):
+                    return None
+                command = verdict
+        except Exception:  # `run` meets the exception again, and answers the request that has caused it
+            return None
         return command
 
     def _recover(

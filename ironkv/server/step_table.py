@@ -36,6 +36,7 @@ class StepTable:
         self._wrapper_order = wrapper_order
         self._routed: dict[str, Step] = {}
         self._wrappers: dict[str, dict[type, Wrapper]] = {}
+        self._wrapped: set[str] = set()
 
     def route(self, name: str, step: Step) -> None:
         """Replace the default step of a command. Its wrappers stay. Raises SecondOwner."""
@@ -46,6 +47,18 @@ class StepTable:
 
     def wrap(self, name: str, feature: type, wrapper: Wrapper) -> None:
         """Add a feature's wrapper to a command. Raises SecondOwner, or ValueError if it has no position."""
+        self._add_wrapper(name, feature, wrapper)
+        self._wrapped.add(name)
+
+    def wrap_queued(self, feature: type, wrapper: Wrapper) -> None:
+        """Add a wrapper to EXEC that only acts if the transaction has a command which the feature wraps.
+
+        EXEC does not count as wrapped for this, because each of these commands does. So a follower can still
+        forward all other transactions together (`RequestLoop.preview`).
+        """
+        self._add_wrapper("EXEC", feature, wrapper)
+
+    def _add_wrapper(self, name: str, feature: type, wrapper: Wrapper) -> None:
         if feature not in self._wrapper_order:
             raise ValueError(f"{feature.__name__} wraps a step, so it needs a position in WRAPPERS")
         wrappers = self._wrappers.setdefault(name, {})
@@ -55,7 +68,7 @@ class StepTable:
         self._compose(name)
 
     def is_wrapped(self, name: str) -> bool:
-        return name in self._wrappers
+        return name in self._wrapped
 
     def _compose(self, name: str) -> None:
         step = self._routed.get(name, self._defaults[name])

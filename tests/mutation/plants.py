@@ -11,6 +11,7 @@ SHARDS = "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
 REPETITION: Final = ("tests/features/forwarding/test_repetition.py", "tests/proxy/test_repetition.py")
+GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
@@ -714,6 +715,69 @@ PLANTS: Final = (
         "        self._authorizer.renew_guard(remote)\n",
         "",
         ("tests/features/forwarding/test_forwarding.py",),
+    ),
+    Plant(
+        "grouped transactions: one with a watch shares its group",
+        "features/forwarding/grouping.py",
+        "(forwarded.watching or forwarded.watch_lost)",
+        "False",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: one joins behind a change of its user",
+        "features/forwarding/grouping.py",
+        " and not _changes_users(last)",
+        "",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: requests follow one with SELECT",
+        "features/forwarding/grouping.py",
+        " or LOCAL in first.queue.routes",
+        "",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: a gate that remembers does not see their commands",
+        "features/forwarding/grouping.py",
+        "if any(gate.remembers for gate in client.gates):",
+        "if False:",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: a leader of an older version gets them",
+        "features/forwarding/grouping.py",
+        "feature_level < GROUPED_TRANSACTIONS:",
+        "feature_level < 0:",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: kept replies lack those to MULTI",
+        "features/forwarding/forwarder.py",
+        "_pass_on(client, request_group, wire[request_group.passed_bytes :])",
+        "client.answer_encoded(wire[request_group.passed_bytes :])",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: only the replies up to the first write are kept",
+        "features/forwarding/forwarded_client.py",
+        "in reversed(range(len(self.requests))):",
+        "in range(len(self.requests)):",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: they run past back-pressure",
+        "features/forwarding/leader.py",
+        "not (self.is_paused or self.is_running)",
+        "not self.is_running",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: one is loaded while an earlier request waits",
+        "features/forwarding/leader.py",
+        "bool(self._chunks) and self.is_idle and",
+        "bool(self._chunks) and",
+        GROUPED,
     ),
     # -- sessions
     Plant(

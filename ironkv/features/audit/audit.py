@@ -64,7 +64,7 @@ class Audit(Feature):
             return
         path = name if name == STANDARD_OUTPUT else os.path.join(self.settings.node.data_dir, name)
         self._file = AuditFile(path, self.settings.audit.max_size)
-        self.wrap(self._run, lambda command: command.name == "EXEC")
+        server.loop.step_table.wrap_queued(Audit, self._run)
         server.clients.refused.subscribe(self._on_refusal)
         authorizer.login_failed.subscribe(self._on_failed_login)
         self.group.channel.on((messages.AUDIT,), self._on_message)

@@ -6,6 +6,7 @@ that docs/reference/guarantees.md lists. A reply arrives only after this node ha
 docs/internals/forwarding.md follows a BLPOP through a failover. Then read:
     replication.messages   what the two nodes send to each other
     follower               which requests leave this node
+    requests               the two kinds of them: a command, and a whole transaction
     grouping               which of them travel together, as a request group
     forwarded_client       the state of a request group, and of its client
     forwarder              sends a group, passes on its replies, and follows the leader

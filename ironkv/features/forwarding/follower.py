@@ -2,9 +2,11 @@
 
 The setting on_follower_write = "forward" turns this on. A request group is one of these:
 
-    a pipeline's writes, with the reads between them (`grouping`)
+    a pipeline's writes and transactions, with the reads between them (`grouping`)
     a single command that may block, or that only the leader can answer, such as WATCH or WAIT
-    a transaction, which this node has queued, and which leaves as a whole at EXEC
+    a single transaction that has a watch, or a command that concerns this node
+
+This node queues the commands of a transaction, and the transaction leaves as a whole with its EXEC.
 
 The client is suspended until its group is answered. Later requests wait in the client's queue, and form the
 next group. So replies stay in order, and after a failure only one group for each client is in doubt.
@@ -17,7 +19,6 @@ With on_follower_write = "redirect", only single commands without keys are forwa
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -25,14 +26,22 @@ from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.features.forwarding.grouping import CONFIG_SET, take_group
+from ironkv.features.forwarding.grouping import Grouping
 from ironkv.features.forwarding.handover import Handover, tried_here
+from ironkv.features.forwarding.requests import (
+    CONFIG_SET,
+    ForwardedCommand,
+    ForwardedRequest,
+    ForwardedTransaction,
+    QueuedReplies,
+)
 from ironkv.features.search.cursors import Cursors
 from ironkv.features.tracking.tracked_client import TrackedClient, keys_read
 from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watching
+from ironkv.repetition import NO_TERMS, Terms
 from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
@@ -56,9 +65,9 @@ class _SendsToLeader(Feature):
         self._authorizer = authorizer
         self.forwarder = Forwarder(server)
 
-    def _group_of(self, client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
-        """Return a request together with those that leave with it."""
-        return [(command, args)]
+    def _take_following(self, client: Client, first: ForwardedRequest) -> list[ForwardedRequest]:
+        """Remove and return the requests that leave together with the client's current one."""
+        return []
 
     def _forward(self, client: Client, command: Command, args: Args) -> bool:
         """Forward a request, together with the following ones that may join it. This is a `Step`."""
@@ -73,11 +82,7 @@ class _SendsToLeader(Feature):
         except CommandError as error:
             client.answer(error)
             return True
-        # Ask before `_group_of`: `TriedByFormerLeader` forgets its term when it sees the following request.
-        tried_in = tried_here(client)
-        commands = self._group_of(client, command, args)
-        request_group = RequestGroup(commands, client.db_index, client.resume, tried_in=tried_in)
-        self._begin(client, request_group, commands)
+        self._begin(client, ForwardedCommand(command, args), tried_here(client))
         return True
 
     def _without_password(self, command: Command, args: Args) -> tuple[Command, Args]:
@@ -93,11 +98,15 @@ class _SendsToLeader(Feature):
             command = find(args)
         return command, args
 
-    def _begin(self, client: Client, request_group: RequestGroup, cached: list[tuple[Command, Args]]) -> None:
-        """Suspend a client, and send its group. The client may cache the replies to the commands `cached`."""
+    def _begin(self, client: Client, first: ForwardedRequest, tried_in: Terms = NO_TERMS) -> None:
+        """Suspend a client, and send the group that begins with its current request."""
         forwarded = self.forwarder.state_of(client)
+        later = self._take_following(client, first)
+        request_group = RequestGroup([first, *later], client.db_index, client.resume, tried_in=tried_in)
+        if ForwardedTransaction in map(type, later):
+            request_group.queued_replies = QueuedReplies(later)
         if client.state(TrackedClient) is not None:
-            request_group.cached_keys = keys_read(cached)
+            request_group.cached_keys = keys_read(request_group.commands)
         # The future is never resolved, because the forwarder answers the client itself. The future only lets
         # CLIENT LIST show the client as blocked, and CLIENT UNBLOCK reach the leader.
         future = ReplyFuture()
@@ -142,7 +151,8 @@ class Forwarding(_SendsToLeader):
         super().__init__(server, authorizer)
         self._transactions = transactions
         self._cursors = cursors
-        Handover(server, self.forwarder, self._group_of_transaction)
+        self._grouping = Grouping(server, transactions)
+        Handover(server, self.forwarder, self._transaction_of)
         server.writes.to_leader.provide(self._forward)
         transactions.elsewhere.provide(self._take_transaction)
         self.wrap(
@@ -164,8 +174,8 @@ class Forwarding(_SendsToLeader):
             return self._forward(client, command, args)
         return here(client, command, args)
 
-    def _group_of(self, client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
-        return take_group(self.server.loop, client, command, args)
+    def _take_following(self, client: Client, first: ForwardedRequest) -> list[ForwardedRequest]:
+        return self._grouping.take_following(client, first)
 
     def _take_transaction(self, client: Client, queue: TransactionQueue) -> bool:
         """Forward a transaction at EXEC, or fail it for a lost watch. Return False if it runs here."""
@@ -181,8 +191,7 @@ class Forwarding(_SendsToLeader):
         if not (watches_at_leader or needs_leader):
             return False
         client.leave(TransactionQueue)
-        request_group = self._group_of_transaction(client, queue.commands, client.db_index, client.resume)
-        self._begin(client, request_group, queue.commands)
+        self._begin(client, self._transaction_of(client, queue.commands))
         return True
 
     def _has_lost_watch(self, client: Client) -> bool:
@@ -198,20 +207,14 @@ class Forwarding(_SendsToLeader):
             return forwarded is not None and forwarded.watching  # at the former leader
         return client.state(Watching) is not None  # from the time when this node led
 
-    def _group_of_transaction(
-        self,
-        client: Client,
-        commands: list[tuple[Command, Args]],
-        database: int,
-        finished: Callable[[], None],
-    ) -> RequestGroup:
-        """Return the group for a transaction. A PING holds the position of each command that stays here."""
+    def _transaction_of(self, client: Client, commands: list[tuple[Command, Args]]) -> ForwardedTransaction:
+        """Return a transaction for the leader. A PING holds the position of each command that stays here."""
         queue = self._transactions.queue_of(commands)
         answered_here = self._answered_here(client, queue)
         sent = [*commands]
         for position in answered_here:
             sent[position] = (TABLE[b"PING"], [b"PING"])
-        return RequestGroup(sent, database, finished, queue, answered_here)
+        return ForwardedTransaction(queue, sent, answered_here)
 
     def _answered_here(self, client: Client, queue: TransactionQueue) -> dict[int, Unlogged]:
         """Return the commands of a transaction that this node refuses or runs itself, by position."""

@@ -15,16 +15,19 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ironkv.features.forwarding.grouping import writes
-from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.features.forwarding.requests import (
+    ForwardedCommand,
+    ForwardedRequest,
+    ForwardedTransaction,
+    QueuedReplies,
+)
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.states import State
-from ironkv.state.commands.table import READ, Args, Command
-from ironkv.state.commands.transactions import Unlogged
+from ironkv.state.commands.table import Args, Command
 from ironkv.state.tables.sessions import Ticket
 
 
@@ -33,15 +36,13 @@ class RequestGroup:
     """Requests of one client that go to the leader together, until all of them are answered."""
 
     # -- what is forwarded
-    commands: list[tuple[Command, Args]]
-    """Requests that are not answered yet."""
+    requests: list[ForwardedRequest]
+    """Commands and transactions that are not answered yet."""
     database: int
     finished: Callable[[], None]
     """Called after the last reply."""
-    queue: TransactionQueue | None = None
-    """The transaction, if `commands` are its queued commands. They then have one reply together."""
-    answered_here: dict[int, Unlogged] = field(default_factory=dict)
-    """Commands of that transaction that this node answers, by position. The leader gets PING for each."""
+    queued_replies: QueuedReplies | None = None
+    """Replies that this node inserts; None unless a transaction follows the first request."""
     cached_keys: list[bytes] = field(default_factory=list)
     """Keys that the client may cache from the replies."""
     user: bytes = b""
@@ -77,8 +78,13 @@ class RequestGroup:
 
     @property
     def count(self) -> int:
-        """Number of owed replies. A transaction owes one, even if it is empty."""
-        return 1 if self.queue is not None else len(self.commands)
+        """Number of replies that the leader owes."""
+        return len(self.requests)
+
+    @property
+    def commands(self) -> list[tuple[Command, Args]]:
+        """All commands that the leader gets, including those within transactions."""
+        return [each for request in self.requests for each in request.commands]
 
     @property
     def recorded(self) -> int:
@@ -87,29 +93,28 @@ class RequestGroup:
         Reads behind the last write can simply be repeated. Earlier reads cannot, because they would then see
         the writes that follow them.
         """
-        if self.queue is not None:
-            has_effects = any(writes(command) or command.publishes for command, _ in self.commands)
-            return 1 if has_effects else 0
-        for position in reversed(range(len(self.commands))):
-            command, _ = self.commands[position]
-            if writes(command):
+        for position in reversed(range(len(self.requests))):
+            if self.requests[position].has_effects:
                 return position + 1
         return 0
 
     @property
     def blocks(self) -> bool:
-        """Whether this is a command that may block. Such a command is always alone in its group."""
-        return self.queue is None and len(self.commands) == 1 and self.commands[0][0].blocks
+        """Whether this is a command that may block. One that really waits is always alone in its group."""
+        first = self.requests[0]
+        return len(self.requests) == 1 and isinstance(first, ForwardedCommand) and first.command.blocks
+
+    @property
+    def lone_transaction(self) -> ForwardedTransaction | None:
+        """The group's transaction, if there is no other request. Only such a transaction can have a watch."""
+        first = self.requests[0]
+        if len(self.requests) == 1 and isinstance(first, ForwardedTransaction):
+            return first
+        return None
 
     @property
     def is_in_flight(self) -> bool:
         return self.term > 0 and not self.is_done
-
-    def is_read(self, position: int) -> bool:
-        """Return whether a request only reads. The commands of a transaction are judged together."""
-        if self.queue is not None:
-            return not self.recorded
-        return self.commands[position][0].route is READ
 
 
 class ForwardedClient(State):

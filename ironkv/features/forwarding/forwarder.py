@@ -29,8 +29,9 @@ from typing import Final
 
 from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, reply_for
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
-from ironkv.features.forwarding.grouping import without_refusals, writes
+from ironkv.features.forwarding.grouping import without_refusals
 from ironkv.features.forwarding.own_session import OwnSession
+from ironkv.features.forwarding.requests import ForwardedCommand, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
@@ -150,7 +151,7 @@ class Forwarder:
         is_new = not forwarded.is_connected_to(leader)
         if is_new:
             self._close(forwarded)  # a watch at the former leader is lost with it
-        if request_group.queue is not None and forwarded.watch_lost:
+        if forwarded.watch_lost and request_group.lone_transaction is not None:
             self._finish(forwarded, request_group, NULL_ARRAY)
             return
         self._begin_attempt(forwarded, request_group, leader)
@@ -201,18 +202,20 @@ class Forwarder:
         flags = 0
         if is_new:
             flags |= messages.NEW
-        if request_group.queue is not None:
-            flags |= messages.TRANSACTION
         client_info: list[bytes | str] = []
         if is_new or forwarded.user != request_group.user:
             client_info = [request_group.user, client.name, client.address]
         forwarded.user = request_group.user
+        requests: Message
         if request_group.blocks:  # a change of leader must not restart the timeout
             command, args = request_group.commands[0]
             waited_ms = self._group.scheduler.steady_ms() - request_group.began_ms
             requests = [with_less_time(command, args, waited_ms)]
+        elif (transaction := request_group.lone_transaction) is not None:  # in the form of all versions
+            flags |= messages.TRANSACTION
+            requests = transaction.sent
         else:
-            requests = [args for _, args in request_group.commands]
+            requests = [request.sent for request in request_group.requests]
         head = [messages.RUN, forwarded.number, forwarded.serial, flags]
         return [*head, request_group.database, client.proto, client_info, requests]
 
@@ -224,7 +227,8 @@ class Forwarder:
         """
         client = forwarded.client
         if is_exhausted(request_group.tried_in, self._group.driver.core.term, self._transferred_terms):
-            commands = (request_group.queue or request_group).commands
+            transaction = request_group.lone_transaction
+            commands = request_group.commands if transaction is None else transaction.queue.commands
             names = [command.lower_name for command, _ in commands]
             user = request_group.user.decode(errors="replace")
             log_refusal(names or ["exec"], f"id={client.id} addr={client.address} user={user}")
@@ -245,20 +249,20 @@ class Forwarder:
 
         This refuses GET a, and leaves the two SETs in the group. The rest comes here again after them.
         """
-        positions = range(request_group.count)
-        first_write = next((at for at in positions if not request_group.is_read(at)), None)
+        requests = request_group.requests
+        positions = range(len(requests))
+        first_write = next((at for at in positions if not requests[at].is_read), None)
         if first_write is None:
             self._refuse(forwarded, request_group, NOT_READ)
             return
-        commands = request_group.commands
-        next_read = next((at for at in positions[first_write:] if request_group.is_read(at)), None)
+        next_read = next((at for at in positions[first_write:] if requests[at].is_read), None)
         if next_read is not None:
-            rest = replace(request_group, commands=commands[next_read:], held=deque(), parts=[])
+            rest = replace(request_group, requests=requests[next_read:], held=deque(), parts=[])
             request_group.finished = partial(self._continue_with, forwarded, rest)
-            del commands[next_read:]
-        del commands[:first_write]
+            del requests[next_read:]
+        del requests[:first_write]
         for _ in range(first_write):
-            forwarded.client.answer(NOT_READ)
+            _answer(forwarded.client, request_group, NOT_READ)
         self._flush_soon(forwarded.client)
 
     def _continue_with(self, forwarded: ForwardedClient, rest: RequestGroup) -> None:
@@ -401,12 +405,13 @@ class Forwarder:
         """Pass on a part of large replies. It may end anywhere within a reply."""
         client = forwarded.client
         forwarded.unacknowledged += len(data)
-        if request_group.answered_here:
+        transaction = request_group.lone_transaction
+        if transaction is not None and transaction.answered_here:
             request_group.parts.append(data)
         else:
             request_group.passed_bytes += len(data)
             client.is_amid_reply = True
-            client.answer_encoded(data)
+            _pass_on(client, request_group, data)
             client.flush()
         forwarded.on_drain(client)
 
@@ -423,14 +428,13 @@ class Forwarder:
         if answered is None:
             self._complete(forwarded, request_group, b"".join([*request_group.parts, data]))
             return
-        if request_group.queue is not None and forwarded.watching:  # the refused EXEC has ended the watch
-            self._finish(forwarded, request_group, NULL_ARRAY)
+        if forwarded.watching and request_group.lone_transaction is not None:
+            self._finish(forwarded, request_group, NULL_ARRAY)  # the refused EXEC has ended the watch
             return
         if answered:
-            client.answer_encoded(answered)
+            _pass_on(client, request_group, answered)
             client.schedule_flush()
-        if request_group.queue is None:
-            del request_group.commands[:-refused]
+        del request_group.requests[:-refused]
         request_group.passed_bytes = 0
         client.is_amid_reply = False
         self._wait_for_leader(forwarded, request_group)
@@ -450,7 +454,7 @@ class Forwarder:
         if kept is None or len(kept) > request_group.count:
             self._give_up(forwarded, request_group)
             return
-        if request_group.queue is not None and kept and kept[0] is not None:
+        if request_group.lone_transaction is not None and kept and kept[0] is not None:
             self._complete(forwarded, request_group, kept[0][request_group.passed_bytes :])
             return
         self._pass_on_kept(client, request_group, kept)
@@ -459,7 +463,7 @@ class Forwarder:
         elif len(kept) == request_group.count:
             self._finish(forwarded, request_group)
         else:
-            del request_group.commands[: len(kept)]
+            del request_group.requests[: len(kept)]
             self._flush_soon(client)
             self._wait_for_leader(forwarded, request_group)
             self._ask_leader(forwarded, request_group)
@@ -472,32 +476,33 @@ class Forwarder:
         client.is_amid_reply = False
         for wire in kept:
             if wire is not None:
-                client.answer_encoded(wire[request_group.passed_bytes :])
+                _pass_on(client, request_group, wire[request_group.passed_bytes :])
                 request_group.passed_bytes = max(0, request_group.passed_bytes - len(wire))
             elif request_group.passed_bytes:
                 return
             else:
                 self.unknown += 1
-                client.answer(OutcomeUnknown(NOT_KEPT))
+                _answer(client, request_group, OutcomeUnknown(NOT_KEPT))
 
     def _complete(self, forwarded: ForwardedClient, request_group: RequestGroup, data: bytes) -> None:
         """Pass on the last encoded replies of a group. In a transaction, this node's commands run now."""
         client = forwarded.client
         # EXEC answers with an array if the transaction has run, and otherwise with null (*-1) or an error.
         has_run = request_group.passed_bytes > 0 or (data.startswith(b"*") and not data.startswith(b"*-"))
-        if request_group.answered_here and has_run:
+        transaction = request_group.lone_transaction
+        if transaction is not None and transaction.answered_here and has_run:
             items = items_of(data)
-            for position, command in request_group.answered_here.items():
+            for position, command in transaction.answered_here.items():
                 reply = command.answer(self._group.keyspace.database(0), 0)
                 items[position] = encode(reply, client.proto)
             data = b"*%d\r\n%b" % (len(items), b"".join(items))
         client.is_amid_reply = False
-        client.answer_encoded(data)
-        if request_group.queue is None:
-            first_command, _ = request_group.commands[0]
-            forwarded.watching |= first_command.name == "WATCH"
-        elif has_run:
-            _select(client, request_group.queue)
+        _pass_on(client, request_group, data)
+        first = request_group.requests[0]
+        if isinstance(first, ForwardedCommand):
+            forwarded.watching |= first.command.name == "WATCH"
+        elif transaction is not None and has_run:
+            _select(client, transaction.queue)
         self._finish(forwarded, request_group)
 
     def _refuse(self, forwarded: ForwardedClient, request_group: RequestGroup, error: Reply) -> None:
@@ -508,8 +513,8 @@ class Forwarder:
         """End a group with its last replies, and let the client continue."""
         client = forwarded.client
         for reply in replies:
-            client.answer(reply)
-        if request_group.queue is not None:
+            _answer(client, request_group, reply)
+        if request_group.lone_transaction is not None:
             forwarded.forget_watch()
         forwarded.request_group = None
         client.is_amid_reply = False
@@ -594,14 +599,24 @@ class Forwarder:
         if request_group.passed_bytes:  # an error cannot follow a part of a reply
             forwarded.client.kill()
             return
-        are_writes = [writes(command) for command, _ in request_group.commands]
+        self.unknown += sum(writes(command) for command, _ in request_group.commands)
         unknown = OutcomeUnknown(UNKNOWN)
-        self.unknown += sum(are_writes)
-        if request_group.queue is not None:
-            self._finish(forwarded, request_group, unknown)
-        else:
-            replies = [unknown if is_write else NOT_READ for is_write in are_writes]
-            self._finish(forwarded, request_group, *replies)
+        replies = [unknown if request.has_effects else NOT_READ for request in request_group.requests]
+        self._finish(forwarded, request_group, *replies)
+
+
+def _pass_on(client: Client, request_group: RequestGroup, data: bytes) -> None:
+    """Give a client the next bytes of its group's replies. No such bytes may reach it in another way."""
+    if request_group.queued_replies is not None:
+        data = request_group.queued_replies.insert_into(data)
+    client.answer_encoded(data)
+
+
+def _answer(client: Client, request_group: RequestGroup, reply: Reply) -> None:
+    """Give a client the next reply of its group, in place of the leader."""
+    client.answer(reply)
+    if request_group.queued_replies is not None:
+        client.answer_encoded(request_group.queued_replies.take_next())
 
 
 def _may_have_effects(request_group: RequestGroup) -> bool:

@@ -1,30 +1,115 @@
 """Grouping: which requests a follower forwards together, as one request group.
 
 A client has only one group in flight. Without groups, a pipeline would therefore cost one round trip to the
-leader and one entry for each request.
+leader and one entry for each request or transaction.
+
+A request that joins a group has not been through the request loop. So it joins only if the loop says that it
+would do nothing but call a plain step (`RequestLoop.preview`). Any other request ends the group, and stays in
+the client's queue. The same holds for a transaction as a whole: it joins only if it has arrived up to its
+EXEC, and if each of its commands would simply be queued.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
+from ironkv.features.forwarding.forwarded_client import ForwardedClient
+from ironkv.features.forwarding.requests import ForwardedCommand, ForwardedRequest, ForwardedTransaction
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.features.transactions.transactions import Transactions
+from ironkv.features.transactions.watched_keys import Watching
 from ironkv.server.client import Client, ReplyMode
-from ironkv.server.loop import RequestLoop
-from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
+from ironkv.server.server import Server
+from ironkv.state.commands.table import LOCAL, TABLE, Args, Command
+from ironkv.state.commands.transactions import EXEC
+from ironkv.state.tables.feature_level import GROUPED_TRANSACTIONS
 from ironkv.state.tables.sessions import GROUP_MAX
 
-CONFIG_SET: Final = "CONFIG|SET"
+MULTI: Final = b"MULTI"
 REQUESTS_MAX: Final = GROUP_MAX
-"""Maximum number of requests in a group. The leader would divide a longer one, and refuse the rest."""
+"""Maximum number of members of a group. The leader would divide a longer one, and refuse the rest."""
 
 
-def take_group(loop: RequestLoop, client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
-    """Return the current request and those that join it. The latter are removed from the client's queue."""
-    first = (command, args)
-    # The replies of a group arrive as one string of bytes, so CLIENT REPLY could not drop single ones.
-    if command.blocks or command.route is LOCAL or client.reply_mode is not ReplyMode.ON:
-        return [first]
-    return [first, *loop.take_following(client, REQUESTS_MAX - 1, _may_join)]
+class Grouping:
+    """Rules by which the requests in a client's queue join the one that is being forwarded."""
+
+    def __init__(self, server: Server, transactions: Transactions) -> None:
+        self._loop = server.loop
+        self._keyspace = server.group.keyspace
+        self._command_stats = server.command_stats
+        self._transactions = transactions
+
+    def take_following(self, client: Client, first: ForwardedRequest) -> list[ForwardedRequest]:
+        """Remove and return the requests that join `first`, which is the client's current request."""
+        # CLIENT REPLY drops the replies of a group as a whole, and could not drop single ones.
+        if not client.queued or client.reply_mode is not ReplyMode.ON:
+            return []
+        takes_transactions = self._may_group_transactions(client)
+        if _goes_alone(first) or (isinstance(first, ForwardedTransaction) and not takes_transactions):
+            return []
+        taken: list[ForwardedRequest] = []
+        count = 0
+        last = first
+        upcoming = client.upcoming()
+        while len(taken) < REQUESTS_MAX - 1 and (args := next(upcoming, None)) is not None:
+            # A command that the changed user may no longer send must fail its whole transaction. The leader
+            # would only refuse that command, as it does if a user changes between MULTI and EXEC.
+            takes_transactions = takes_transactions and not _changes_users(last)
+            if (command := self._loop.preview(client, args, _may_join)) is not None:
+                last = ForwardedCommand(command, args)
+                count += 1
+            elif takes_transactions and (transaction := self._transaction(client, args, upcoming)):
+                last = transaction
+                count += len(transaction.commands) + 2
+            else:
+                break
+            taken.append(last)
+        client.skip(count)
+        return taken
+
+    def _may_group_transactions(self, client: Client) -> bool:
+        """Return whether a transaction of this client may share a group with other requests."""
+        if self._keyspace.feature_level < GROUPED_TRANSACTIONS:
+            return False
+        # A transaction may turn out not to join after the gates have seen some of its commands. The loop then
+        # shows them these commands again.
+        if any(gate.remembers for gate in client.gates):
+            return False
+        # A watch can be lost with its leader. Only for a transaction that is alone in its group does the
+        # forwarder then answer null, instead of sending it to a leader that knows of no watch.
+        forwarded = client.state(ForwardedClient)
+        if forwarded is not None and (forwarded.watching or forwarded.watch_lost):
+            return False
+        return client.state(Watching) is None
+
+    def _transaction(
+        self, client: Client, first: Args, upcoming: Iterator[Args]
+    ) -> ForwardedTransaction | None:
+        """Return the transaction that `first` begins and `upcoming` continues, or None if none can join."""
+        multi = self._loop.preview(client, first, lambda command: command is TABLE[MULTI])
+        if multi is None:
+            return None
+        queue = self._transactions.queue_of([])
+        try:
+            client.enter(queue)  # some gates decide differently within a transaction
+            is_complete = self._fill(client, queue, upcoming)
+        finally:
+            client.leave(TransactionQueue)
+        if not is_complete:
+            return None
+        self._command_stats.took(client, multi, first, 0)
+        return ForwardedTransaction(queue, queue.commands)
+
+    def _fill(self, client: Client, queue: TransactionQueue, upcoming: Iterator[Args]) -> bool:
+        """Queue the requests up to the next EXEC. Return whether all of them and that EXEC have passed."""
+        for args in upcoming:
+            if args[0].upper() == EXEC:
+                return self._loop.preview(client, args, lambda command: True) is not None
+            command = self._loop.preview(client, args, _may_join, up_to=queue)
+            if command is None or self._transactions.add(client, queue, command, args) is not None:
+                return False
+        return False
 
 
 def _may_join(command: Command) -> bool:
@@ -33,12 +118,21 @@ def _may_join(command: Command) -> bool:
         return False
     if command.has_password:  # the password must be hashed before it leaves this node
         return False
-    return not (command.blocks or command.name == "EXEC")  # each of these is a group of its own
+    return not (command.blocks or command.name == "EXEC")
 
 
-def writes(command: Command) -> bool:
-    """Return whether a forwarded command may be logged."""
-    return command.route is WRITE or command.name == CONFIG_SET
+def _goes_alone(first: ForwardedRequest) -> bool:
+    """Return whether the requests behind this one must wait for its reply."""
+    if isinstance(first, ForwardedCommand):
+        return first.command.blocks or first.command.route is LOCAL
+    # A LOCAL command, such as SELECT, may change the connection state on which later requests depend.
+    return bool(first.answered_here) or LOCAL in first.queue.routes
+
+
+def _changes_users(request: ForwardedRequest) -> bool:
+    if isinstance(request, ForwardedCommand):
+        return request.command.changes_users
+    return request.queue.changes_users
 
 
 def without_refusals(data: bytes, refused: int) -> bytes | None:

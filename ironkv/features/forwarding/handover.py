@@ -22,6 +22,7 @@ from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.forwarding.forwarded_client import RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.grouping import REQUESTS_MAX
+from ironkv.features.forwarding.requests import ForwardedCommand, ForwardedRequest, ForwardedTransaction
 from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
@@ -34,10 +35,8 @@ from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.machine.items import BatchItem, Deferred, Item, Transaction
 
-GroupOfTransaction: TypeAlias = Callable[
-    [Client, list[tuple[Command, Args]], int, Callable[[], None]], RequestGroup
-]
-"""(client, commands of a transaction, database, what follows its reply) -> its request group."""
+TransactionMaker: TypeAlias = Callable[[Client, list[tuple[Command, Args]]], ForwardedTransaction]
+"""(client, queued commands) -> the transaction as it is forwarded."""
 
 
 class OwedByFormerLeader(Gate):
@@ -100,13 +99,11 @@ class _TakenItems:
 class Handover:
     """Handover of the requests of this node's own clients."""
 
-    def __init__(
-        self, server: Server, forwarder: Forwarder, group_of_transaction: GroupOfTransaction
-    ) -> None:
+    def __init__(self, server: Server, forwarder: Forwarder, transaction_of: TransactionMaker) -> None:
         self._group = server.group
         self._clients = server.clients.by_id
         self._forwarder = forwarder
-        self._group_of_transaction = group_of_transaction
+        self._transaction_of = transaction_of
         self._led_term = 0
         """Last term in which this node was the leader."""
         self._group.events.role_changed.subscribe(self._on_role_change)
@@ -205,10 +202,11 @@ class Handover:
                 if client.reply_mode is ReplyMode.ON:
                     requests += _take_following(taken, database)
                 finished = partial(self._finished, taken, len(requests))
-                return RequestGroup([(find(args), args) for args in requests], database, finished)
+                members: list[ForwardedRequest] = [ForwardedCommand(find(args), args) for args in requests]
+                return RequestGroup(members, database, finished)
             if source is not None and source.queued is not None:
                 finished = partial(self._finished, taken, 1)
-                return self._group_of_transaction(client, source.queued, database, finished)
+                return RequestGroup([self._transaction_of(client, source.queued)], database, finished)
             assert isinstance(item, Item)
             if source is None:  # a reply that has only waited for its turn
                 client.answer(item.reply(None))

@@ -4,12 +4,18 @@ A remote connection is a connection without a socket. Its requests arrive in req
 time, over the link from the client's node, and its output goes back there. The request loop cannot tell it
 from any other client. So watches, blocking pops and back-pressure work as usual, and no feature exists twice.
 
+A group may hold transactions that the client's node has queued. Each can be loaded into the connection only
+after all requests in front of it have run. So the group reaches the loop in *chunks*, each of which begins
+with a transaction. As with a socket, no further chunk follows while back-pressure has paused the connection.
+
 Both nodes check the permissions. The client's node may not yet have applied the deletion of a user.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
@@ -57,6 +63,38 @@ if TYPE_CHECKING:
     import asyncio
 
 
+@dataclass(slots=True)
+class _GroupChunk:
+    """Requests of a group that join the queue of its connection together."""
+
+    queued: list[Args] | None
+    """Commands of the transaction whose EXEC is the first request; None if there is none."""
+    requests: list[Args]
+    size: int
+    """Bytes of the arguments of both."""
+
+
+def _chunks_of(members: Message) -> deque[_GroupChunk]:
+    """Divide the requests and transactions of a RUN into chunks. Raises ValueError if one is malformed."""
+    chunks = deque[_GroupChunk]()
+    for member in members:
+        if type(member) is list and (not member or type(member[0]) is list):
+            chunks.append(_GroupChunk(member, [[EXEC]], sum(map(_checked_size, member))))
+            continue
+        if not chunks:
+            chunks.append(_GroupChunk(None, [], 0))
+        chunks[-1].size += _checked_size(member)
+        chunks[-1].requests.append(member)
+    return chunks
+
+
+def _checked_size(args: Args) -> int:
+    """Return the bytes of the arguments of a request in a message. Raises ValueError if it is malformed."""
+    if type(args) is not list or {*map(type, args)} != {bytes}:
+        raise ValueError("a request must be a list of byte strings")
+    return sum(map(len, args))
+
+
 class RemoteConnection(Connection):
     """Client connection of another node, as the leader sees it."""
 
@@ -68,6 +106,8 @@ class RemoteConnection(Connection):
         self.attach(cast("asyncio.Transport", _ChannelTransport(self)))
         self.serial = 0
         """Serial number of the RUN that has brought the current request group; 0 without a group."""
+        self._chunks = deque[_GroupChunk]()
+        """Chunks of the current group that have not joined the queue yet."""
         self.parts: list[bytes] = []
         """Replies of the current group that are not sent yet."""
         self.unread = 0
@@ -83,16 +123,51 @@ class RemoteConnection(Connection):
     def origin_node(self) -> str:
         return self.peer
 
-    def begin(self, serial: int, requests: list[Args], size: int) -> None:
-        """Run a request group of `size` bytes. The previous group must be finished."""
+    # -- requests
+
+    def begin(self, serial: int, chunks: deque[_GroupChunk]) -> None:
+        """Run a request group. The previous group must be finished."""
         self.serial = serial
         self._refused = 0
         self._has_reply_behind_refusal = False
         self.unread = 0
-        if self.enqueue(requests, size):
-            self.server.loop.run(self)
+        self._chunks = chunks
+        self._run_chunks()
+
+    def _run_chunks(self) -> None:
+        """Run the next chunk, and further ones until a request has to wait or the connection is paused."""
+        try:
+            while True:
+                chunk = self._chunks.popleft()
+                if chunk.queued is not None:
+                    self.remotes.transactions.load(self, chunk.queued)
+                if self.enqueue(chunk.requests, chunk.size):
+                    self.server.loop.run(self)
+                if not self._may_run_chunk:
+                    break
+        except Exception:  # a chunk may be lost, and later replies would be taken for its replies
+            self.abandon()
+            raise
         self.schedule_flush()
         self.server.group.wake()
+
+    @property
+    def _may_run_chunk(self) -> bool:
+        return bool(self._chunks) and self.is_idle and not (self.is_paused or self.is_running)
+
+    def continue_group(self) -> None:
+        """Have the next chunk run at the end of this loop turn, because a pause has ended."""
+        if self._chunks:
+            self.schedule_flush()
+            self.server.group.wake()
+
+    @property
+    def is_finished(self) -> bool:
+        return not self._chunks and super().is_finished
+
+    def buffer_sizes(self) -> tuple[int, int]:
+        unparsed, unsent = super().buffer_sizes()
+        return unparsed + sum(chunk.size for chunk in self._chunks), unsent
 
     # -- replies
     #
@@ -125,7 +200,9 @@ class RemoteConnection(Connection):
 
     def flush(self) -> None:
         super().flush()
-        if self.is_finished and not self.is_running:
+        if self._may_run_chunk:
+            self._run_chunks()
+        elif self.is_finished and not self.is_running:
             self.finish()
 
     def finish(self) -> None:
@@ -201,6 +278,7 @@ class _ChannelTransport:
         self.write = remote.write
         self.close = remote.end
         self.abort = remote.break_off
+        self.resume_reading = remote.continue_group
 
     def get_extra_info(self, name: str) -> None:
         return None
@@ -210,8 +288,6 @@ class _ChannelTransport:
 
     def pause_reading(self) -> None:
         """Do nothing: the next request group arrives only after the current one."""
-
-    resume_reading = pause_reading
 
 
 class RemoteConnections(Feature):
@@ -228,7 +304,7 @@ class RemoteConnections(Feature):
         """Create an empty set. `forwarding` is None if this node does not forward its own clients."""
         super().__init__(server)
         self._authorizer = authorizer
-        self._transactions = transactions
+        self.transactions = transactions
         self._sessions = sessions
         self._forwarding = forwarding
         self.group.channel.on(TO_LEADER, self._on_message)
@@ -263,7 +339,7 @@ class RemoteConnections(Feature):
         elif kind == ACK:
             remote.taken(*rest)
         elif kind == UNWATCH:
-            self._transactions.unwatch(remote)
+            self.transactions.unwatch(remote)
         elif kind == EOF:
             remote.client_ends()
         elif kind == UNBLOCK:
@@ -307,15 +383,16 @@ class RemoteConnections(Feature):
         database: int,
         proto: int,
         client_info: tuple[bytes, bytes, str],
-        requests: list[Args],
+        requests: Message,
         record: tuple[tuple[bytes, int, int], int, int] | None = None,
     ) -> None:
         """Begin the request group of a RUN, whose fields are the arguments from `serial` on, or refuse it."""
-        if any(type(args) is not list or {*map(type, args)} != {bytes} for args in requests):
-            raise ValueError("a request must be a list of byte strings")
+        if type(requests) is not list or (flags & TRANSACTION and requests and type(requests[0]) is not list):
+            raise ValueError("a run must hold a list of requests")
+        chunks = _chunks_of([requests] if flags & TRANSACTION else requests)
         if proto not in (2, 3) or (client_info and type(client_info[0]) is not bytes):  # a receipt holds both
             raise ValueError("a run must name a protocol and a user")
-        if not (requests or flags & TRANSACTION):  # after WATCH, even an empty transaction goes to the leader
+        if not chunks:
             raise ValueError("a run must hold a request")
         # A node that does not lead refuses the group. If it forwarded the group, two nodes could pass it back
         # and forth. The message names a user without a password, so it must come from a member.
@@ -342,11 +419,7 @@ class RemoteConnections(Feature):
                 self.group.channel.send(peer, [REFUSED, number, serial, refusal is NO_SESSION])
                 return
             self._sessions.note_member(peer, ticket.session)
-        size = sum(len(argument) for args in requests for argument in args)
-        if flags & TRANSACTION:
-            self._transactions.load(remote, requests)
-            requests = [[EXEC]]
-        remote.begin(serial, requests, size)
+        remote.begin(serial, chunks)
 
     def forget(self, remote: RemoteConnection) -> None:
         """Drop a connection after its client has disconnected, or when this node closes it."""

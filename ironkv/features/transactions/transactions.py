@@ -106,7 +106,7 @@ class Transactions(Feature):
         assert queue is not None
         if (tracked := client.state(TrackedClient)) is not None:
             command = tracked.in_transaction(command, args)
-        if (refusal := self._add(client, queue, command, args)) is None:
+        if (refusal := self.add(client, queue, command, args)) is None:
             client.reply(QUEUED)
         else:
             client.refuse(command, args, refusal)
@@ -122,9 +122,9 @@ class Transactions(Feature):
         """
         if (tracked := client.state(TrackedClient)) is not None:
             command = tracked.in_transaction(command, args)
-        return self._add(client, queue, command, args, is_new=False)
+        return self.add(client, queue, command, args, is_new=False)
 
-    def _add(
+    def add(
         self, client: Client, queue: TransactionQueue, command: Command, args: Args, *, is_new: bool = True
     ) -> ReplyError | None:
         """Add a request to the queue, or return why it cannot be added."""
@@ -168,7 +168,7 @@ class Transactions(Feature):
         queue = client.enter(TransactionQueue(self._enqueue))
         for args in requests:
             try:
-                queue.flawed |= self._add(client, queue, find(args), args) is not None
+                queue.flawed |= self.add(client, queue, find(args), args) is not None
             except CommandError:  # the other node runs a newer version
                 queue.flawed = True
 

@@ -65,6 +65,8 @@ SLOW_CLOCK: Final = 4
 """Level from which a cluster clock may run slowly. An older node would undo that when it is elected."""
 PRESENCE: Final = 4
 """Level of nodes that tell each other that they run and are ready (`replication.presence`)."""
+GROUPED_TRANSACTIONS: Final = 4
+"""Level from which a forwarded request group may hold transactions beside other requests."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

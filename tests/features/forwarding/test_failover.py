@@ -31,6 +31,16 @@ CASES: dict[str, tuple[list[str], list[Any], bytes]] = {
     "scripts": ([SCRIPT, "INCR n", SCRIPT], [b"1", 2, b"3"], b"3"),
     "databases": (["INCR n", "SELECT 1", "INCRBY n 5", "SELECT 0", "INCR n"], [1, b"OK", 5, b"OK", 2], b"2"),
     "pop": (["BLPOP jobs 0", "INCR n", "LLEN jobs"], [[b"jobs", b"a"], 1, 1], b"1"),
+    "group without waiting": (
+        ["XREADGROUP GROUP g c COUNT 1 STREAMS s >", "INCR n"],
+        [[[b"s", [[b"1-1", [b"f", b"v"]]]]], 1],
+        b"1",
+    ),
+    "transactions": (
+        ["MULTI", "INCR n", "EXEC", "GET n", "MULTI", "GET n", "INCR n", "EXEC"],
+        [b"OK", b"QUEUED", [1], b"1", b"OK", b"QUEUED", b"QUEUED", [b"1", 2]],
+        b"2",
+    ),
     "group": (
         ["XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >", "INCR n"],
         [[[b"s", [[b"1-1", [b"f", b"v"]]]]], 1],
