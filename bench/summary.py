@@ -18,7 +18,15 @@ from bench.workloads import STYLES
 
 SECTIONS: Final = ("workloads", "durable", "memory")
 """Sections whose results it needs."""
-PAGES: Final = ("README.md", "docs/reference/performance.md")
+PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/get-started/comparison.md")
+RECOMMENDED: Final = {
+    "job queues": "queue",
+    "locks": "locks",
+    "counters": "counters",
+    "sessions": "sessions",
+    "streams": "events",
+}
+"""Uses for which comparison.md recommends IronKV, and the workload that measures each."""
 PLOT: Final = "docs/images/workloads.svg"
 OVERLOADED: Final = "The machine was overloaded by other work, which raises all times and lowers all rates."
 BLOCK: Final = re.compile(r"(<!-- measured: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -63,10 +71,18 @@ def blocks(report: Report) -> dict[str, str]:
         "durable": _table(["connections", "IronKV, SET/s", "Redis with WAITAOF, SET/s", "ratio"], durable),
         "memory": _table(*data_sets.answers(report.memory)),
     }
+    texts["recommended"] = recommended(workloads)
     if report.load > report.machine.cores:
         for name in ("overview", "conditions"):
             texts[name] += f"\n\n{OVERLOADED}"
     return texts
+
+
+def recommended(workloads: Iterable[Sequence[str]]) -> str:
+    """Return the table of comparison.md, from the rows of the table `workloads`."""
+    speeds = {name: cells[1::2] for name, *cells in workloads}
+    rows = [[use, *speeds[name]] for use, name in RECOMMENDED.items()]
+    return _table(["use", *(f"speed, {style} clients" for style in STYLES)], rows)
 
 
 def _overview(report: Report) -> list[list[str]]:

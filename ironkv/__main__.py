@@ -59,7 +59,10 @@ def serve(arguments: Sequence[str], program: str) -> int:
     if settings.ignored:
         logging.warning("these directives have no effect in IronKV: %s", " ".join(settings.ignored))
     _fit_maxclients(settings)
-    return _serve(settings)
+    try:
+        return _serve(settings)
+    except ConfigError as error:  # the ACL file, which only the parts of the node can check
+        return error.report(program)
 
 
 def _refuse_data_of_redis(settings: Settings) -> None:
@@ -172,6 +175,8 @@ def _serve(settings: Settings) -> int:
                 uvloop.run(node.run())
     except (Fault, lmdb.Error) as fault:
         logging.critical("%s", fault)
+        if isinstance(fault.__cause__, BlockingIOError):  # another process has locked the data directory
+            return exit_status.UNAVAILABLE
         return exit_status.NO_INPUT if isinstance(fault.__cause__, FileNotFoundError) else exit_status.FAULT
     except OSError as error:
         logging.critical("%s", error)

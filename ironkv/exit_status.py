@@ -30,4 +30,4 @@ MEANINGS: Final = {
 
 def flags_among(words: Iterable[str]) -> list[str]:
     """Return the flags among words of a command line, without their values: these may be passwords."""
-    return [word.partition("=")[0] for word in words if re.match("--?[a-z]", word)]
+    return [found[0] for word in words if (found := re.match(r"--[a-z][\w.-]*|-[a-z]", word))]

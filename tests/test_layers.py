@@ -31,7 +31,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "system": {"errors"},
     "resp": {"errors"},
     "raft": {"errors"},
-    "config": {"errors", "exit_status", "resp", "system.cgroups", "system.tls"},
+    "config": {"errors", "exit_status", "resp", "system.cgroups", "system.redaction", "system.tls"},
     "state.slots": set(),
     "state.expiry": set(),
     "state.integers": set(),

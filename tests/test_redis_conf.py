@@ -117,8 +117,8 @@ def test_only_the_modules_that_are_built_in_may_be_loaded() -> None:
     "line",
     [
         "replicaof 10.0.0.1 6379", "slaveof 10.0.0.1 6379", 'rename-command FLUSHALL ""', "loadmodule a.so",
-        "aclfile users.acl", "user app on >hidden ~* +@all", "user default off", "cluster-enabled yes",
-        "user default on nopass ~* &* +@all -flushall", "min-slaves-to-write 1", "databases 17",
+        "cluster-enabled yes",
+        "min-slaves-to-write 1", "databases 17",
         "tls-ciphers HIGH", "tls-protocols TLSv1.1", "sentinel monitor a 10.0.0.1 6379 2",
     ],
 )  # fmt: skip
@@ -133,7 +133,7 @@ def test_the_default_user_that_redis_writes_is_accepted() -> None:
     assert loaded(line.format("nopass")).ignored == ("user",)
     with_hash = line.format("#" + hashlib.sha256(b"x").hexdigest())
     assert loaded(with_hash + "requirepass x").server.requirepass == "x"
-    assert "not supported" in refusal(with_hash), "the node would have no password"
+    assert loaded(with_hash).server.users, "otherwise the node would have no password"
 
 
 def test_all_wrong_lines_are_reported_at_once() -> None:
@@ -260,3 +260,26 @@ def test_bad_input_gets_one_line(words: str, status: int, capsys: pytest.Capture
     said = capsys.readouterr()
     assert (said.out, len(said.err.splitlines())) == ("", 1)
     assert FILE.read_text() == "port 1\n"
+
+
+def test_one_argument_may_hold_a_flag_with_its_values() -> None:
+    settings = load(["--maxmemory 128mb", '--save "" --requirepass "a=b c"', "--bind 127.0.0.1 -::1"], {})
+    assert (settings.limits.maxmemory, settings.server.requirepass) == (128 << 20, "a=b c")
+    assert settings.server.bind == "127.0.0.1 -::1"
+    assert load(["--requirepass", "--a b"], {}).server.requirepass == "--a b"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["--requirepass 'hunter2"], ["--requirepass hunter2 more"], ["--requirpass hunter2"],
+        ["--requirepass:hunter2"], ["requirepass hunter2"], ["none.conf --requirepass hunter2"],
+        ["--port", "1 --requirepass hunter2"], ["--join", "redis://:hunter2@host:1"], ["-a hunter2"],
+        ["--server.requirepass:hunter2", "x"], ["--aclfile a --user b >hunter2"],
+    ],
+)  # fmt: skip
+def test_no_error_repeats_a_password(words: list[str]) -> None:
+    with pytest.raises(ConfigError) as caught:
+        load(words, {})
+    assert "hunter2" not in str(caught.value)
+    assert "hunter2" not in refusal("port 1\nrequirepass=hunter2")

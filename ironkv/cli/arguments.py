@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
 from ironkv import exit_status
+from ironkv.system.redaction import without_secrets
 from ironkv.version import full_version
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ class CommandLineParser(argparse.ArgumentParser):
         if action.choices is not None and value not in action.choices:
             choices = [*map(str, action.choices)]
             hint = suggestion(str(value), choices) or f": choose from {', '.join(choices)}"
-            raise argparse.ArgumentError(action, f"invalid choice {value!r}{hint}")
+            raise argparse.ArgumentError(action, f"invalid choice {without_secrets(str(value))!r}{hint}")
 
     def error(self, message: str) -> NoReturn:
         self.exit(exit_status.USAGE, f"{self.prog}: error: {one_line(message)} (see `{self.prog} --help`)\n")
@@ -106,7 +107,9 @@ def add_quiet(parser: argparse.ArgumentParser) -> None:
 
 
 def add_directory(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("directory", type=path, metavar="DIR", help="data directory of a stopped node")
+    parser.add_argument(
+        "directory", type=path, metavar="DIR", help="data directory of a stopped node; also as --dir DIR"
+    )
 
 
 def one_line(message: str) -> str:

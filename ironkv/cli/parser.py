@@ -5,12 +5,16 @@ from __future__ import annotations
 import argparse
 import importlib
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from types import ModuleType
 from typing import Final, NamedTuple
 
 from ironkv import exit_status
 from ironkv.cli.arguments import CommandLineParser, add_command, suggestion
+from ironkv.system.redaction import without_secrets
+
+_is_url = re.compile(r"(redis|valkey)s?://").match
+_is_address = re.compile(r"([\w.-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}").fullmatch
 
 
 class Subcommand(NamedTuple):
@@ -73,7 +77,8 @@ SUBCOMMANDS: Final = {each.name: each for group in GROUPS.values() for each in g
 
 DESCRIPTION: Final = "A replicated, durable key-value store that any Redis client can use."
 EPILOG: Final = """\
-Commands that talk to a node accept -h HOST, -p PORT and -u redis://... as redis-cli does. --json prints \
+Commands that talk to a node accept its address as HOST:PORT or redis://..., or with -h, -p and -u as \
+redis-cli does. --dir names a cluster from `ironkv cluster start` instead. --json prints \
 the result as JSON, and - in place of a file means standard input or output. `ironkv COMMAND --help` \
 describes a command.
 
@@ -129,7 +134,7 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         parser = build_parser(only=())
         if words[0].startswith("-"):
             parser.parse_args(words[:1])  # --help and --version end here
-        parser.error(f"unknown command {words[0]!r}{suggestion(words[0], SUBCOMMANDS)}")
+        parser.error(f"unknown command {without_secrets(words[0])!r}{suggestion(words[0], SUBCOMMANDS)}")
     if chosen.parses_itself:
         return argparse.Namespace(program=f"ironkv {chosen.name}", run=chosen.load().run, words=words[1:])
     if words[-1] == "-h":  # without a host it asks for help, as in redis-cli
@@ -138,7 +143,52 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
     if chosen.default_action and words[1:] not in (["--help"], ["--version"]):
         actions = subparsers(subparsers(parser)[chosen.name])
         words[1:] = _moved_to_front(words[1:], actions) or [chosen.default_action, *words[1:]]
-    return parser.parse_words(words)
+    commands = subparsers(parser)
+    return parser.parse_words(_with_url_option(_with_bare_directories(words, commands), commands))
+
+
+def _with_bare_directories(words: list[str], commands: Mapping[str, argparse.ArgumentParser]) -> list[str]:
+    """Rewrite `--dir DIR` to `DIR` for a subcommand whose first argument is a data directory."""
+    if not any(action.dest in ("directory", "directories") for action in commands[words[0]]._actions):
+        return words
+    directories = []
+    others = []
+    rest = iter(words[1:])
+    for word in rest:
+        if word == "--dir":
+            directories.append(next(rest, ""))
+        elif word.startswith("--dir="):
+            directories.append(word.removeprefix("--dir="))
+        else:
+            others.append(word)
+    return [words[0], *directories, *others]
+
+
+def _with_url_option(words: list[str], commands: Mapping[str, argparse.ArgumentParser]) -> list[str]:
+    """Rewrite a bare `HOST:PORT` or `redis://...` to the option --url, if the subcommand has that.
+
+    argparse cannot do this, because such a word may stand before, between or behind the other arguments.
+    """
+    actions = [action for command in commands.values() for action in command._actions]
+    with_value = {flag for action in actions if action.nargs != 0 for flag in action.option_strings}
+    if "--url" not in with_value:
+        return words
+    bare = [
+        index
+        for index, word in enumerate(words)
+        if not word.startswith("-") and (index == 0 or words[index - 1] not in with_value)
+    ]
+    names = [words[index] for index in bare]
+    if names[0] == "migrate" or "add" in names[1:3]:  # their own argument is an address
+        return words
+    for index in bare:
+        word = words[index]
+        if _is_url(word):
+            return [*words[:index], f"--url={word}", *words[index + 1 :]]
+        # A single argument of `watch` is its prefix, even if it looks like an address, as `user:1` does.
+        if _is_address(word) and not (names[0] == "watch" and len(names) < 3):
+            return [*words[:index], f"--url=redis://{word}", *words[index + 1 :]]
+    return words
 
 
 def _command_first(words: list[str]) -> list[str]:

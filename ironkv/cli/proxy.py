@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv import exit_status
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import connection_options
 from ironkv.config import parameters
 from ironkv.system import log_format, tls
@@ -50,8 +51,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     port = arguments.integer(0, 65535)
     parser.add_argument(
-        "nodes", nargs="+", type=connection_options.address, metavar="HOST:PORT", help="client ports of nodes"
+        "nodes", nargs="*", type=connection_options.address, metavar="HOST:PORT", help="client ports of nodes"
     )
+    parser.add_argument("--dir", type=arguments.path, metavar="DIR", help=connection_options.DIR_HELP)
     parser.add_argument(
         "--failover-timeout",
         type=arguments.seconds,
@@ -128,6 +130,15 @@ def _name(options: argparse.Namespace) -> str:
     return re.sub(r"[^A-Za-z0-9._:/-]", "_", name)[:200]
 
 
+def _nodes(options: argparse.Namespace) -> list[tuple[str, int]]:
+    """Return the addresses of the nodes that the command line names. Raises Refused."""
+    if bool(options.nodes) == bool(options.dir):
+        raise WrongUsage("name the nodes either as HOST:PORT or by --dir")
+    if options.dir:
+        return [(node.host, node.port) for node in ClusterDirectory.find(options.dir).open().nodes]
+    return [*options.nodes]
+
+
 def run(options: argparse.Namespace) -> int:
     # Late, because the help of `ironkv` need not wait for the command table.
     import uvloop
@@ -137,6 +148,7 @@ def run(options: argparse.Namespace) -> int:
     from ironkv.proxy.link import NodeAddress
     from ironkv.proxy.process import HasShards, ProxyPorts, serve
 
+    nodes = _nodes(options)
     if not (options.port or options.tls_port or options.unixsocket):
         raise WrongUsage("the proxy needs --port, --tls-port or --unixsocket")
     if options.replace and not handover.IS_SUPPORTED:
@@ -153,7 +165,7 @@ def run(options: argparse.Namespace) -> int:
     if maxclients < options.maxclients:
         log.warning("--maxclients is reduced to %d: raise `ulimit -n` for more", maxclients)
     proxy = ProxyOptions(
-        tuple(NodeAddress(*each) for each in options.nodes),
+        tuple(NodeAddress(*each) for each in nodes),
         options.failover_timeout,
         maxclients,
         options.maxmemory_clients,

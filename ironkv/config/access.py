@@ -26,6 +26,8 @@ UNRELATED: Final = frozenset(
         "server.timeout",
         "server.tcp_keepalive",
         "server.notify_keyspace_events",
+        "server.aclfile",  # `ironkv shards add` compares the users themselves
+        "server.users",
         "cluster.enabled",
         "cluster.compare_every_s",
         "cluster.standby",

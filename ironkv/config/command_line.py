@@ -6,12 +6,15 @@ argparse cannot parse them, because values may be several and may begin with a d
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Sequence
 from typing import Final
 
 from ironkv.config import redis_conf
 from ironkv.config.redis_conf import Directive
 from ironkv.config.settings import ConfigError
+from ironkv.resp.inline import split_words
+from ironkv.resp.quoting import decode_text
 
 _COMMON_FLAGS: Final = (
     ("--port", "PORT", "client port (default: 6379); 0 for a free port, or for none beside --unixsocket"),
@@ -33,6 +36,9 @@ _COMMON_FLAGS: Final = (
     ("--recover-snapshot", "INDEX", "load the snapshot at this index, not the newest"),
     ("--config", "FILE", "the settings file, at any place among the flags"),
 )
+_SECRET_FLAGS: Final = ("requirepass", "masterauth", "primaryauth", "secret", "token", "-pass")
+"""Endings of the flags whose value is a secret."""
+_has_values = re.compile(r"\s*--[^\s=]+\s").match
 
 
 def describe(parser: argparse.ArgumentParser) -> None:
@@ -59,6 +65,29 @@ def describe(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def _wants_secret(word: str) -> bool:
+    """Return whether a word is a flag whose value is a secret, and comes without that value."""
+    return word.startswith("--") and "=" not in word and word.lower().endswith(_SECRET_FLAGS)
+
+
+def _split(argv: Sequence[str]) -> list[str]:
+    """Split each argument that holds a flag with its values, such as `"--maxmemory 128mb"`.
+
+    Compose files often have these, and redis-server reads them like a line of redis.conf. Raises ConfigError.
+    """
+    found: list[str] = []
+    for argument in argv:
+        is_secret = bool(found) and _wants_secret(found[-1])
+        if is_secret or not _has_values(argument):
+            found.append(argument)
+            continue
+        words = split_words(argument.strip().encode("utf-8", "surrogateescape"))
+        if words is None:
+            raise ConfigError(f"{argument.split()[0]}: unbalanced quotes")
+        found += map(decode_text, words)
+    return found
+
+
 def parse_arguments(argv: Sequence[str]) -> tuple[str, list[Directive]]:
     """Return the settings file, or an empty string, and the flags. Raises ConfigError.
 
@@ -66,8 +95,10 @@ def parse_arguments(argv: Sequence[str]) -> tuple[str, list[Directive]]:
     """
     files: list[str] = []
     flags: list[Directive] = []
-    for word in argv:
-        if word.startswith("--"):
+    for word in _split(argv):
+        if flags and not flags[-1].words and _wants_secret(flags[-1].source):
+            flags[-1] = flags[-1]._replace(words=(word,))  # a password may begin with dashes
+        elif word.startswith("--"):
             name, equals, value = word[2:].partition("=")
             flags.append(Directive(name.lower(), (value,) if equals else ()))
         elif flags:

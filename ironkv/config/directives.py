@@ -9,6 +9,7 @@ from __future__ import annotations
 import difflib
 import hashlib
 import os
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,9 +21,10 @@ from ironkv.config.parameters import (
     MemoryShare,
     parse_integer,
 )
-from ironkv.config.redis_conf import Directive, working_directory
+from ironkv.config.redis_conf import Directive, line_of, working_directory
 from ironkv.config.settings import Settings
 from ironkv.config.validation import Layer, keys, nest
+from ironkv.system.redaction import without_secrets
 
 NO_EFFECT: Final = {
     "Every write is on disk before its reply, and snapshots follow the `snapshot` settings": """
@@ -82,7 +84,6 @@ NO_EFFECT: Final = {
 }
 """Reason -> directives that are accepted with any value and ignored."""
 
-_USERS: Final = "users belong to the cluster's data: create them once with ACL SETUSER"
 _OWN_CERTIFICATE: Final = "a node uses tls-cert-file and tls-key-file in both directions"
 _CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
 UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
@@ -92,8 +93,6 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "sentinel": ((), "every node answers SENTINEL commands itself, so no Sentinel process is needed"),
     "cluster-enabled": (("no",), 'for clients of Redis Cluster, set server.on_follower_write to "redirect"'),
     "min-replicas-to-write": (("0",), "in a cluster, a majority has every write before it is acknowledged"),
-    "aclfile": (("",), _USERS),
-    "user": ((), _USERS),
     "acl-pubsub-default": (("resetchannels",), "give each user its channels with ACL SETUSER"),
     "locale-collate": (("", "c", "posix"), "strings are compared byte by byte"),
     "bind-source-addr": (("",), "the system chooses the source address of a connection"),
@@ -124,7 +123,15 @@ FLAGS: Final = {
     "log-level": "log.level",
 }
 """Short flags for settings of IronKV."""
-PATHS: Final = ("logfile", "pidfile", "unixsocket", "tls-cert-file", "tls-key-file", "tls-ca-cert-file")
+PATHS: Final = (
+    "aclfile",
+    "logfile",
+    "pidfile",
+    "unixsocket",
+    "tls-cert-file",
+    "tls-key-file",
+    "tls-ca-cert-file",
+)
 """Directives whose relative paths begin at `dir`."""
 
 _IGNORED: Final = frozenset(" ".join(NO_EFFECT.values()).split())
@@ -152,12 +159,15 @@ class Translation:
         self.changes: dict[Directive, dict[str, object]] = {}
         """Settings of each directive, by `section.key`."""
         self._last = {canonical(each.name): " ".join(each.words) for each in directives}
+        self._user_lines: list[str] = []
         self._base = working_directory(directives)
         for directive in directives:
             try:
                 self.changes[directive] = self._translate(directive)
             except InvalidParameter as refused:
-                where = f"{directive.name} ({directive.source})" if directive.file else directive.source
+                where = without_secrets(directive.source)
+                if directive.file:
+                    where = f"{without_secrets(directive.name)} ({directive.source})"
                 self.problems.append(f"{where}: {refused}")
             else:
                 if not self.changes[directive]:
@@ -193,9 +203,13 @@ class Translation:
             return {"cluster.enabled": True}
         if not directive.file and name in FLAGS:
             value = _one_value(directive)
+            if name == "join":
+                value = _without_scheme(value)
             return {FLAGS[name]: value} | ({"cluster.enabled": True} if name == "join" and value else {})
         if name in _IGNORED or (name == "user" and self._is_default_user(directive.words)):
             return {}
+        if name == "user":
+            return self._add_user(directive.words)
         if name == "loadmodule" and directive.words and _is_built_in(directive.words[0]):
             return {}
         if name in UNSUPPORTED:
@@ -228,12 +242,26 @@ class Translation:
             settings.change(PARAMETERS["maxmemory"].changes(self._last["maxmemory"], settings))
         return parameter.changes(text, settings)
 
+    def _add_user(self, words: tuple[str, ...]) -> dict[str, object]:
+        """Return the setting with all `user` lines so far. Unlike other directives, these add up."""
+        if not words:
+            raise InvalidParameter("needs a name and rules")
+        self._user_lines.append(line_of("user", *words).decode().removeprefix("user "))
+        return {"server.users": "\n".join(self._user_lines)}
+
     def _is_default_user(self, words: tuple[str, ...]) -> bool:
         """Return whether a `user` line only repeats the default user, as Redis's CONFIG REWRITE does."""
         password = self._last.get("requirepass", "").encode("utf-8", "surrogateescape")
         login = f"#{hashlib.sha256(password).hexdigest()}" if password else "nopass"
         rules = set(words[1:]) - {"sanitize-payload", "alldbs"}
         return words[:1] == ("default",) and rules == _UNRESTRICTED | {login}
+
+
+def _without_scheme(address: str) -> str:
+    """Return HOST:PORT for that or for a `redis://` URL. Raises InvalidParameter."""
+    if "@" in address:
+        raise InvalidParameter("takes no user or password; a node joins with cluster.secret")
+    return re.sub(r"^(?:redis|valkey)s?://([^/]*)/?[0-9]*$", r"\1", address)
 
 
 def _is_built_in(path: str) -> bool:

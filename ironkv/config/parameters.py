@@ -245,6 +245,10 @@ class EventClasses(Changeable):
         return "".join(letter for letter in events.LETTERS if letter in value)
 
     def parse(self, text: str, settings: Settings) -> object:
+        return self.checked(text)
+
+    def checked(self, text: str) -> str:
+        """Return the letters if each stands for a class of events. Raises InvalidParameter."""
         if not set(text) <= set(events.LETTERS):
             raise InvalidParameter("Invalid event class character. Use 'Ag$lshzxeKEtmdnoca'.")
         return text
@@ -294,6 +298,7 @@ READ_AT_START: Final = (
 """Settings without a counterpart in Redis that are read at start."""
 
 PARAMETERS: Final[dict[str, Setting]] = {
+    "aclfile": Setting("server.aclfile", immutable=True),
     "bind": Setting("server.bind"),
     "client-output-buffer-limit": OutputBufferLimits(),
     "client-query-buffer-limit": MemorySize("limits.client_query_buffer_limit"),

@@ -112,6 +112,8 @@ class ServerSection(Struct):
     failover_timeout_ms: Annotated[int, Meta(ge=100, le=120_000)] = 10_000
     requirepass: str = ""
     previous_requirepass: str = ""
+    aclfile: FileName = ""
+    users: str = ""
     protected_mode: bool = True
     sentinel_master_name: Annotated[
         str, Meta(pattern=r"^[!-~]{0,255}$", description="empty or a name without spaces")
@@ -460,6 +462,8 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
     if raft.election_timeout_ms < 2 * raft.heartbeat_ms:
         minimum = f"at least {2 * raft.heartbeat_ms}, twice raft.heartbeat_ms ({raft.heartbeat_ms})"
         yield ("raft", "election_timeout_ms"), minimum
+    if settings.server.aclfile and settings.server.users:
+        yield ("server", "aclfile"), "empty if there are `user` lines (server.users): keep one of the two"
     ids = [member.id for member in cluster.nodes]
     for place, member in enumerate(cluster.nodes):
         if member.id in ids[:place]:

@@ -43,6 +43,7 @@ from ironkv.config.validation import (
     value_at,
 )
 from ironkv.system.cgroups import default_maxmemory
+from ironkv.system.redaction import without_secrets
 
 REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
 """What a redis.conf means if it has no `bind` or no `dir`. The other defaults of Redis are IronKV's, too."""
@@ -89,7 +90,8 @@ def _file(name: str) -> tuple[list[Directive], Layer]:
         with contextlib.nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
             data = file.read(FILE_MAX + 1)
     except OSError as error:
-        raise ConfigError(f"{name if name.isprintable() else ascii(name)}: {error.strerror}") from error
+        shown = without_secrets(name)
+        raise ConfigError(f"{shown if shown.isprintable() else ascii(shown)}: {error.strerror}") from error
     if len(data) > FILE_MAX or b"\0" in data:
         raise ConfigError(f"{name}: not a redis.conf or a TOML file; `ironkv import` loads files with data")
     if redis_conf.is_redis_conf(name, data):

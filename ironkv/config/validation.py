@@ -20,6 +20,8 @@ import msgspec
 from msgspec import Meta, Struct, StructMeta
 from msgspec.structs import FieldInfo
 
+from ironkv.system.redaction import without_secrets
+
 Tree = dict[str, Any]
 """Sections and their keys, as parsed from TOML."""
 Path = tuple[str | int, ...]
@@ -40,7 +42,9 @@ DEFAULT: Final = "default"
 """Source of values that were not set."""
 PREVIOUS_SECRETS: Final = ("cluster.previous_secret", "http.previous_token", "server.previous_requirepass")
 """Settings that keep an old secret valid during a rotation."""
-SECRETS: Final = frozenset({"cluster.secret", "http.token", "server.requirepass", *PREVIOUS_SECRETS})
+SECRETS: Final = frozenset(
+    {"cluster.secret", "http.token", "server.requirepass", "server.users", *PREVIOUS_SECRETS}
+)
 """Settings whose values do not appear in messages."""
 
 
@@ -79,9 +83,9 @@ class Problem(NamedTuple):
         key = dotted(self.path)
         value = ""
         if self.value is not None:
-            hidden = self.value and key in SECRETS
-            value = " = " + ("***" if hidden else json.dumps(self.value, ensure_ascii=False, default=str))
-        return f"{key}{value} ({self.source(layers)}): {self.text}"
+            shown = without_secrets(json.dumps(self.value, ensure_ascii=False, default=str))
+            value = " = " + ("***" if self.value and key in SECRETS else shown)
+        return f"{without_secrets(key)}{value} ({without_secrets(self.source(layers))}): {self.text}"
 
 
 class Validator:

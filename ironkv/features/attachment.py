@@ -26,7 +26,7 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watch, Watching
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
-from ironkv.repetition import BLOCKED_NOTICE
+from ironkv.repetition import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.replication.item_keys import may_have_touched
 from ironkv.resp.replies import OK, Reply, Status
 from ironkv.server.client import Client
@@ -45,21 +45,26 @@ SEARCHED_BYTES: Final = 1 << 20
 """Maximum bytes of entries to search for watched keys. If there are more, the keys count as changed."""
 WATCHED_MAX: Final = 256
 """Number of keys above which a watch does not move. Each reply to WATCH must examine all of them."""
+_RETRIED: Final = tuple(f"-{code} ".encode() for code in RETRY_CODES)
 
 
 class Attached(State):
     """State of a client of the proxy."""
 
-    __slots__ = ("digest", "hears_blocked", "written_index")
+    __slots__ = ("digest", "takes_notices", "written_index")
     survives_reset = True
     is_proxy = True
 
-    def __init__(self, digest: bytes, written_index: int, *, hears_blocked: bool) -> None:
+    def __init__(self, digest: bytes, written_index: int, *, takes_notices: bool) -> None:
         self.digest = digest
         self.written_index = written_index
         """Index of an entry that is not before any of the client's writes on earlier connections."""
-        self.hears_blocked = hears_blocked
-        """Whether the proxy is told when a command begins to wait. Proxies before 0.4 would pass that on."""
+        self.takes_notices = takes_notices
+        """Whether the proxy gets the notices of `ironkv.repetition`. One before 0.4 would pass them on."""
+
+    def before_error(self, client: Client, error: ReplyError) -> None:
+        if self.takes_notices and isinstance(error, CommandError) and error.wire.startswith(_RETRIED):
+            client.out.append(FINAL_NOTICE)
 
 
 class _ResumedByPipeline(State):
@@ -86,7 +91,7 @@ class Attachment(Feature):
         The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
-        NOTICES asks for a message whenever a command blocks.
+        NOTICES asks for a message whenever a command blocks, or returns an error that reads like a refusal.
         """
         options = {word.upper() for word in args[3:]}
         by_id = self.server.clients.by_id
@@ -104,7 +109,7 @@ class Attachment(Feature):
             client.id = id_
             by_id[id_] = client
         written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
-        client.enter(Attached(digest, written_index, hears_blocked=b"NOTICES" in options))
+        client.enter(Attached(digest, written_index, takes_notices=b"NOTICES" in options))
         client.enter(RequestLinkState())
         if b"RESUMED" in options and client.state(Restoring) is None:
             client.enter(_ResumedByPipeline())
@@ -165,7 +170,7 @@ def _tell_blocked(client: Client) -> None:
     count that against the request (`ironkv.repetition`).
     """
     attached = client.state(Attached)
-    if attached is not None and attached.hears_blocked:
+    if attached is not None and attached.takes_notices:
         client.push(BLOCKED_NOTICE)
         # Send the notice now. If it came after the reply, the proxy would attribute it to the next request.
         client.push_own()

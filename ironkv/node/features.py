@@ -7,6 +7,7 @@ from typing import Final
 
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.acl.commands import AclCommands
+from ironkv.features.acl.first_users import AwaitingUsers, FirstUsers
 from ironkv.features.acl.protected_mode import ProtectedMode
 from ironkv.features.admin.archive import Archives, UploaderGate
 from ironkv.features.admin.client_list import ClientList
@@ -97,6 +98,7 @@ GATES: Final = (
     SlotGate,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
     MigrationReadGate,  # LOADING, MASTERDOWN
     PausedForLevel,  # waits
+    AwaitingUsers,  # waits
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
     PausedForTransfer,  # waits
@@ -112,6 +114,7 @@ WRAPPERS: Final = (
     ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
     Shards,  # a change of users, functions or encoding limits goes to the first shard
     SessionManager,  # a message that is part of a request group is logged
+    ConfigCommands,  # CONFIG SET waits for the feature level of a new cluster
 )
 """Features that wrap the steps of some commands, outermost first. A request meets them after the gates."""
 
@@ -140,6 +143,7 @@ class Features:
         self.tracking = Tracking(server)
         self.authorizer = authorizer = Authorizer(server)
         self.acl = AclCommands(server, authorizer.accounts)
+        self.first_users = FirstUsers(server, authorizer.accounts)
         self.protected_mode = ProtectedMode(server, authorizer)
         self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
         self.crash_reports = CrashReports(server, activity)
@@ -191,9 +195,9 @@ class Features:
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)
         self.forwarding: Forwarding | None = None
         if server.settings.forwards:
-            self.forwarding = Forwarding(server, authorizer, transactions, self.cursors)
+            self.forwarding = Forwarding(server, authorizer, transactions, self.cursors, self.config)
         if server.settings.redirects:
-            ReplicaForwarding(server, authorizer)
+            ReplicaForwarding(server, self.config)
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
         self.audit = Audit(server, authorizer, scripts.runner)
         self.restoration = Restoration(server, authorizer, transactions, self.rate_limits, self.audit)

@@ -30,7 +30,7 @@ from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
 from ironkv.proxy.session import OpenRequestGroup
 from ironkv.proxy.shard import ProxyShard
-from ironkv.repetition import BLOCKED_NOTICE, NO_TERMS, NOT_REPEATED, is_exhausted
+from ironkv.repetition import BLOCKED_NOTICE, FINAL_NOTICE, NO_TERMS, NOT_REPEATED, is_exhausted
 from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10
@@ -96,9 +96,9 @@ class Backend(LinkOwner):
     """One client's connection to whichever node leads a shard."""
 
     __slots__ = (
-        "_awaits_header", "_closed_by", "_counter", "_group", "_is_plain", "_is_restored", "_is_running",
+        "_awaits_header", "_closed_by", "_counter", "_group", "_is_final", "_is_plain", "_is_restored",
         "_needed_poll", "_owner", "_pause_s", "_proxy", "_refused_at", "_restore_tried_in", "_retry_at",
-        "_sent_at", "_shard", "_term", "attempts", "in_flight", "is_ready", "link", "refusal",
+        "_sent_at", "_shard", "_term", "attempts", "in_flight", "is_ready", "is_running", "link", "refusal",
     )  # fmt: skip
 
     def __init__(self, proxy: ProxyCore, shard: ProxyShard, owner: BackendOwner) -> None:
@@ -121,9 +121,11 @@ class Backend(LinkOwner):
         self._sent_at = 0.0
         self._awaits_header = False
         """Whether the next reply answers the group's header, IRONKV SESSION-RUN, and not the client."""
+        self._is_final = False
+        """Whether the node has said that the next error is a command's own, whatever its text."""
         self._is_plain = False
         """Whether the replies may be passed on without a look at each."""
-        self._is_running = False
+        self.is_running = False
         """Whether the leader may be running the requests. It is not if it has refused or blocked them."""
 
         # What outlives a link.
@@ -257,6 +259,7 @@ class Backend(LinkOwner):
                 link.ask(request, check)
 
         def check(wire: bytes) -> None:
+            self._is_final = False  # a notice in front of this reply must not count for the client's next one
             if wire.startswith(NOT_NOW):
                 # Keep the link. A new one would have to repeat the earlier steps as well, and a tight rate
                 # limit might never allow all of them in a row.
@@ -347,7 +350,7 @@ class Backend(LinkOwner):
         assert self.link is not None
         self.in_flight = size
         self._is_plain = is_plain
-        self._is_running = True
+        self.is_running = True
         self._sent_at = self._proxy.now
         self.link.write(wire)
 
@@ -423,16 +426,21 @@ class Backend(LinkOwner):
         if wire == BLOCKED_NOTICE:
             # The command only waits from now on. Without this notice, a worker that is blocked in BLPOP for
             # days would be blamed for each leader that dies meanwhile, and refused after the second one.
-            self._is_running = False
+            self.is_running = False
             self._excuse_first()
+            return
+        if wire == FINAL_NOTICE:
+            self._is_final = True
             return
         if self._owner.take_message(wire):
             return
+        is_final = self._is_final
+        self._is_final = False
         if self._awaits_header:
             self._on_header_reply(wire)
         elif not self.in_flight:  # the node says why it is closing the connection
             self._owner.close(wire)
-        elif wire[0] == ERROR and self._needs_other_leader(wire):
+        elif wire[0] == ERROR and not is_final and self._needs_other_leader(wire):
             if self._group is not None and not self._group.session:
                 self._end_group()  # its only open request has not happened, so it must not get UNKNOWN
             self.drop_link()
@@ -450,7 +458,7 @@ class Backend(LinkOwner):
             self._end_group()
         elif wire != OK:
             # After any other refusal, the node runs nothing of the group and closes the connection.
-            self._is_running = False
+            self.is_running = False
             if wire.startswith(b"-NOSESSION"):
                 self._shard.session.expired(group.session)
             self._end_group()
@@ -519,7 +527,7 @@ class Backend(LinkOwner):
         in_flight_s = 0.0
         if self.in_flight:
             in_flight_s = self._proxy.now - self._sent_at
-            if self._is_running:
+            if self.is_running:
                 self._count_attempt(self.in_flight)
         self._abort_link()
         self._closed_by = None
@@ -542,4 +550,5 @@ class Backend(LinkOwner):
         self._is_restored = False
         self.in_flight = 0
         self._awaits_header = False
+        self._is_final = False
         self._shard.session.abandon_opening(self)

@@ -49,8 +49,6 @@ SETTLED_S: Final = 1.0
 """Seconds in flight after which a request counts as served by its leader, even without a reply."""
 SEARCHED: Final = 1024
 """Bytes at the beginning of each arriving chunk that are searched for a SUBSCRIBE."""
-_NOT_KEPT: Final = b"\r\n-UNKNOWN "
-"""What a kept reply to EXEC has in place of the reply to a command such as AUTH."""
 _NO_TARGET: Final = b"-ERR The client ID you want redirect to"
 _MOVING: Final = b">4\r\n$6\r\nMOVING\r\n"
 """Beginning of the push by which a node tells its clients to reconnect to another node."""
@@ -413,7 +411,10 @@ class ProxyClient:
         lets the node treat the client as it treats its own, and still deliver a reply that is under way.
         """
         link = self._backend.link
-        if link is None or not link.end_requests():
+        if link is not None and link.end_requests():
+            return
+        # A link with TLS cannot be half-closed. Until the node says that the command waits, a reply may come.
+        if not self._backend.is_running:
             self.close()
 
     # -- replies
@@ -545,7 +546,9 @@ class ProxyClient:
             self.socket.partial.restart()
         self._invalidate_caches()
         self._subscriptions.abandon()
-        if self.socket.ending and self.is_blocked:
+        # A half-closed client may still read, and its command may have taken an element. So it stays until
+        # the next link tells what has happened, or until the close turns out to be the node's decision.
+        if self.socket.ending and self.is_blocked and not self.socket.is_half_closed:
             self.close()
         elif self.is_blocked and reads_from_end(self._requests[0]):
             self.give_up("its XREAD may miss entries, because the leader has not told the last ones")
@@ -561,7 +564,7 @@ class ProxyClient:
                 continue
             transaction = self.state.transaction
             self._answer(wire)
-            if transaction is not None and transaction.changes_connection and _NOT_KEPT in wire:
+            if transaction is not None and transaction.changes_connection and replies.lacks_items(wire):
                 # If an AUTH in the transaction may or may not have succeeded, the proxy cannot know as which
                 # user the next requests should run.
                 self.give_up("the outcome of its transaction's commands for the connection is unknown")

@@ -49,7 +49,8 @@ def is_not_served(wire: bytes) -> bool:
 
     Such a request has not happened, and another node can serve it. Scripts can return any error, and
     applications use codes such as TRYAGAIN for their own purposes. For those codes the text must match, too,
-    or the proxy would hide the application's error and try the request again.
+    or the proxy would hide the application's error and try the request again. If even the text matches, the
+    node sends `repetition.FINAL_NOTICE` first.
     """
     return wire[0] == ERROR and _NOT_SERVED.match(wire) is not None
 
@@ -57,6 +58,13 @@ def is_not_served(wire: bytes) -> bool:
 def is_unknown(wire: bytes) -> bool:
     """Return whether a node says that it does not know the outcome of a write. The next leader may know."""
     return wire.startswith((UNKNOWN, b"-UNKNOWN this node may differ"))
+
+
+def lacks_items(wire: bytes) -> bool:
+    """Return whether a kept reply to EXEC has UNKNOWN in place of the reply to a command such as AUTH."""
+    if wire[0] != ARRAY or b"\r\n-UNKNOWN " not in wire:
+        return False
+    return any(item.startswith(b"-UNKNOWN ") for item in items_of(wire))  # a value may have these bytes, too
 
 
 def decode(wire: bytes) -> Any:

@@ -12,6 +12,7 @@ from typing import Final
 from ironkv.raft.messages import BATCH
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.state.commands.scripting.effects import EFFECTS, FIRST_USERS
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
 from ironkv.state.tables.users import DEFAULT_NAME
@@ -97,4 +98,6 @@ def _changes_default_user(item: entry_codec.Item) -> bool:
         return False
     if item[0] == EXEC:
         return any(map(_changes_default_user, item[2]))
+    if item[0] == EFFECTS:
+        return any(type(effect) is list and effect[0] == FIRST_USERS for effect in item[1])
     return item[0] == b"ACL" and item[2:3] == [DEFAULT_NAME]

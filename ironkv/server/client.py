@@ -426,6 +426,8 @@ class Client(RequestSender):
         else:
             if isinstance(reply, ReplyError):
                 self.clients.statistics.count_error(reply)
+                for state in self._states.values():
+                    state.before_error(self, reply)
                 if type(reply) is OutcomeUnknown and self.clients.closes_if_unknown:
                     self.close_instead()
                     return 0
@@ -460,6 +462,18 @@ class Client(RequestSender):
         self.closing = True
         self.schedule_flush()
         self.clients.group.wake()
+
+    def close_while_blocked(self) -> None:
+        """Drop the blocked command and the requests behind it, and close after the earlier replies.
+
+        This is for a client that has ended its input. It may have left, so it must take no element. But it
+        may also still read, so the replies to its earlier requests must reach it, as in Redis.
+        """
+        if (future := self.future) is not None:
+            future.cancel()
+        self.waits_for = None
+        self._queue.clear()
+        self.close_after_replies()
 
     def close_instead(self, last: bytes = b"") -> None:
         """Send the replies so far and then `last`, and close the connection in place of the next reply."""

@@ -164,7 +164,7 @@ class Connection(Client, asyncio.Protocol):
         for state in self.states:
             state.on_end_of_input(self)
         if self.future is not None and self.future.idle:
-            return False  # a blocking command must not take an element for a client that has left
+            self.close_while_blocked()
         if self.transport.get_extra_info("sslcontext") is not None:
             return False  # a TLS connection cannot be half-closed
         return not self.is_finished or READ_AHEAD in self._pauses

@@ -67,6 +67,9 @@ class State:
     def on_end_of_input(self, client: Client) -> None:
         """Handle a client that sends no more, but may still read."""
 
+    def before_error(self, client: Client, error: ReplyError) -> None:
+        """Handle an error that is about to be appended to the client's output as a whole reply."""
+
     def on_drain(self, client: Client) -> None:
         """Handle a slow client that has read its replies."""
 

@@ -47,7 +47,7 @@ def test_help_imports_almost_nothing() -> None:
     modules = imports_of("--help")
     assert {name for name in modules if name.startswith("ironkv.")} <= {
         "ironkv.cli", "ironkv.cli.__main__", "ironkv.cli.arguments", "ironkv.cli.parser",
-        "ironkv.exit_status", "ironkv.version",
+        "ironkv.exit_status", "ironkv.system", "ironkv.system.redaction", "ironkv.version",
     }  # fmt: skip
     assert not modules & {"asyncio", "ssl", "subprocess", "dataclasses"}
 

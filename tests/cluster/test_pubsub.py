@@ -120,9 +120,7 @@ def test_redis_py_publishes_and_subscribes(shared_cluster: Cluster, protocol: in
 def test_every_node_sends_keyspace_notifications(shared_cluster: Cluster) -> None:
     leader = shared_cluster.wait_for_leader()
     nodes = [leader, *shared_cluster.followers(leader)]
-    for node in nodes:
-        with node.connect() as client:
-            assert client.call("CONFIG", "SET", "notify-keyspace-events", "KEA") == "OK"
+    assert shared_cluster.write("CONFIG", "SET", "notify-keyspace-events", "KEA") == "OK"
     listeners = [subscribed(node, ("SUBSCRIBE", "__keyspace@0__:told")) for node in nodes]
     try:
         for command in (("SET", "told", 1), ("APPEND", "told", 2), ("EXPIRE", "told", 100), ("DEL", "told")):
@@ -132,6 +130,4 @@ def test_every_node_sends_keyspace_notifications(shared_cluster: Cluster) -> Non
     finally:
         for listener in listeners:
             listener.close()
-        for node in nodes:
-            with node.connect() as client:
-                client.call("CONFIG", "SET", "notify-keyspace-events", "")
+        shared_cluster.write("CONFIG", "SET", "notify-keyspace-events", "")

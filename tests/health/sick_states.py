@@ -369,6 +369,18 @@ def document_that_fails_to_index(directory: Path) -> Iterator[Node]:
         yield cluster.nodes[0]
 
 
+@sick("warning", "users", "differ from those of the cluster")
+def acl_file_that_differs(directory: Path) -> Iterator[Node]:
+    aclfile = directory / "users.acl"
+    aclfile.write_text("user app on >secret ~app:* +@all -replicaof\n")
+    with healthy(directory, server={"aclfile": str(aclfile)}) as cluster:
+        cluster.write("ACL", "DELUSER", "app")
+        yield cluster.nodes[0]
+        for node in cluster.nodes:
+            call(node, "ACL", "SAVE")
+            assert b"users_differing" not in call(node, "INFO", "health")
+
+
 # -- migrations
 
 

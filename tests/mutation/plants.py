@@ -956,6 +956,20 @@ PLANTS: Final = (
         ("tests/proxy/test_failover.py", WHOLE),
     ),
     Plant(
+        "the proxy takes the error of a script for a refusal",
+        "proxy/backend.py",
+        "wire[0] == ERROR and not is_final and",
+        "wire[0] == ERROR and",
+        ("tests/proxy/test_half_close.py",),
+    ),
+    Plant(
+        "a half-closed client loses the replies in front of its blocking command",
+        "features/blocking/blocking.py",
+        "waiter.client.closing:\n            waiter.client.close_while_blocked()",
+        "waiter.client.closing:\n            waiter.client.kill()",
+        ("tests/proxy/test_half_close.py",),
+    ),
+    Plant(
         "U2: a request is sent to one leader after the other",
         "repetition.py",
         "return len(lost) >= LOST_LEADERS_MAX",

@@ -118,3 +118,24 @@ def test_expiry_of_a_field_counts_as_a_change_of_a_watched_hash(
     client.ask("HSETEX h PX 100 FIELDS 1 f v", "WATCH h", "MULTI", "SET a 1")
     cluster.advance(150)
     assert client.ask("EXEC", "EXISTS a") == [None, 0]
+
+
+@pytest.mark.parametrize(
+    "writes",
+    [
+        ["HDEL h f"], ["HPERSIST h FIELDS 1 f"], ["HSET h f w"], ["HSET h f w"] * 5, ["HGETDEL h FIELDS 1 f"],
+        ["HGETEX h PERSIST FIELDS 1 f"], ["HEXPIRE h 0 FIELDS 1 f"], ["SET h v"], ["SET h v"] * 5,
+        ["SET h v EX 9"], ["MSET h v"], ["SET k v", "RENAME k h"], ["SADD s a", "SUNIONSTORE h s"],
+        ["EVAL redis.call('hdel','h','f') 0"],
+    ],
+)  # fmt: skip
+def test_info_counts_only_hashes_that_have_deadlines(
+    cluster: Cluster, leader: VirtualNode, writes: list[str]
+) -> None:
+    client = leader.client()
+    client.ask("HSET h keep 1", "HSETEX h EX 1000 FIELDS 1 f v")
+    assert b"subexpiry=1" in client.ask("INFO keyspace")[0]
+    client.ask(*writes)
+    cluster.advance(100)
+    for node in cluster.nodes.values():
+        assert b"subexpiry=0" in node.client().ask("INFO keyspace")[0]

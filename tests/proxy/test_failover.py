@@ -96,8 +96,10 @@ def test_a_client_that_has_left_takes_no_element(proxy: VirtualProxy, app: Appli
     leaving = proxy.client().send("BLPOP list 0")
     leaving.end.write_eof()
     assert app.ask("PING") == [b"PONG"]
-    assert leaving.is_closed
     assert app.ask("RPUSH list a", "LLEN list") == [1, 1]
+    proxy.cluster.advance(200)  # the next poll shows that the node has closed the link on purpose
+    assert leaving.is_closed
+    assert app.ask("LLEN list") == [1]
 
 
 def test_errors_come_only_after_the_timeout(cluster: Cluster) -> None:

@@ -36,7 +36,7 @@ def counts(cluster: Cluster, channel: str = "a") -> set[int]:
 
 def notify(cluster: Cluster, *names: str) -> None:
     for name in names:
-        cluster.nodes[name].client().ask("CONFIG SET notify-keyspace-events KE$")
+        cluster.nodes[name].server.live_settings.change({"server.notify_keyspace_events": "KE$"})
 
 
 @pytest.mark.parametrize("proto", [2, 3])
@@ -302,7 +302,7 @@ def test_links_follow_the_leader_and_leave_an_isolated_node(proxy: VirtualProxy,
 def test_notifications_of_one_node_arrive_until_it_dies(proxy: VirtualProxy, app: Application) -> None:
     writer = proxy.client()
     app.ask("SUBSCRIBE a __keyevent@0__:set")
-    writer.ask("CONFIG SET notify-keyspace-events E$")
+    proxy.cluster.leader().server.live_settings.change({"server.notify_keyspace_events": "E$"})
     proxy.mute("node2")
     writer.send("SET k v", "PUBLISH a x")
     for end in proxy.ends_to("node2"):

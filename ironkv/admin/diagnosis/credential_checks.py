@@ -1,4 +1,4 @@
-"""Checks of certificates and secrets: expiry, differences between nodes, and unfinished rotations."""
+"""Checks of certificates, secrets and ACL files: expiry, differences, and unfinished rotations."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ def judge(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _secrets(there)
     yield from _rotation(there)
     yield from _certificates(there)
+    yield from _acl_files(there)
 
 
 def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -52,6 +53,23 @@ def _rotation(there: Sequence[NodeStatus]) -> Iterator[Finding]:
                 "secrets",
                 f"{node.id} still accepts {names.replace(',', ', ')}. Once all nodes and clients have the "
                 "new values, remove the previous ones",
+            )
+
+
+def _acl_files(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for node in there:
+        if names := node.info.get("users_differing_from_file"):
+            yield warning(
+                "users",
+                f"{node.id}: the users in its settings differ from those of the cluster, which apply: "
+                f"{names.replace(' ', ', ')}. Change users with ACL SETUSER. Then send ACL SAVE to this "
+                "node, or remove `aclfile` and the `user` lines from its settings and restart it",
+            )
+        elif "users_only_in_file" in node.info and not node.loading:
+            yield warning(
+                "users",
+                f"{node.id}: the users in its settings apply only to this node, because the cluster has no "
+                "users yet. Give the leader the same users in its settings, and complete any upgrade",
             )
 
 

@@ -55,6 +55,8 @@ class NodeFileSettings:
     """True if the file sets the cluster's secret or its file."""
     priority: int = 0
     cluster_name: str = ""
+    has_token: bool = False
+    """True if the file sets the token of the HTTP port."""
 
     @classmethod
     def read(cls, path: Path) -> NodeFileSettings:
@@ -83,6 +85,7 @@ class NodeFileSettings:
             has_secret=bool(cluster.get("secret") or cluster.get("secret_file")),
             priority=document.get("raft", {}).get("priority", 0),
             cluster_name=str(cluster.get("name", "ironkv")),
+            has_token=bool(http.get("token")),
         )
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from ironkv import exit_status
+from ironkv.admin.client.access import Access
 from ironkv.admin.local.cluster import NodeSet, Sections, TomlValue, node_file
 from ironkv.admin.local.nodes import HTTP_ABOVE, Node, NodeFileSettings
 from ironkv.admin.local.processes import port_is_free
@@ -25,6 +26,7 @@ from ironkv.system.process_info import port_holder
 VARIABLE: Final = "IRONKV_START_DIR"
 DEFAULT: Final = Path("ironkv-cluster")
 SECRET_FILE: Final = "IRONKV_CLUSTER_SECRET_FILE"
+TOKEN: Final = "IRONKV_HTTP_TOKEN"
 MODE: Final = "IRONKV_SERVER_ON_FOLLOWER_WRITE"
 SHARDED: Final = "IRONKV_CLUSTER_SHARDED"
 HOST: Final = "127.0.0.1"
@@ -155,6 +157,39 @@ class ClusterDirectory:
         share_secret(cluster, make=False)
         self.share_mode(cluster)
         return cluster
+
+    def access(self) -> Access:
+        """Return the access to a node that runs, if possible of the first shard. Raises Refused."""
+        for node in self.open().nodes:
+            if node.process() is not None:
+                return node.access
+        raise Refused(f"no node runs: `{self.command('start')}` starts them", exit_status.UNAVAILABLE)
+
+    @property
+    def token_file(self) -> Path:
+        """File with the token of the console, if `start` has created one."""
+        return self.path / "data" / "console.token"
+
+    def share_token(self, cluster: NodeSet) -> str:
+        """Pass the console's token to the nodes in their environment, and return it.
+
+        Returns an empty string if the settings have a token, or if the cluster has run without one before:
+        /metrics needs the token, too, so a new one would cut off the monitoring.
+        """
+        if os.environ.get(TOKEN) or any(node.settings.has_token for node in cluster.nodes):
+            return ""
+        if not self.token_file.exists():
+            members = {member for node in cluster.nodes for member in node.settings.members}
+            is_elsewhere = bool(members - {node.id for node in cluster.nodes})
+            if is_elsewhere or any((node.data_dir / "identity").exists() for node in cluster.nodes):
+                return ""
+            draft = self.token_file.with_suffix(".new")
+            draft.write_text(secrets.token_hex(16) + "\n")
+            draft.replace(self.token_file)
+        token = self.token_file.read_text().strip()
+        for node in cluster.nodes:
+            node.environment = {**(node.environment or os.environ), TOKEN: token}
+        return token
 
     def share_mode(self, cluster: NodeSet) -> None:
         """Pass `--forward` or `--shards` to the nodes in their environment, which overrides their files."""

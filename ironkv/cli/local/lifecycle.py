@@ -39,6 +39,7 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
         if node not in absent:
             print(f"· {node.id} is already running")
     if not absent:
+        _print_console(wanted[0], directory.share_token(cluster))
         return
     _check_ports(absent)
     for name in PER_NODE:
@@ -46,6 +47,7 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
             print(f"· ignoring {name}: it cannot apply to all nodes")
     share_secret(cluster, make=True)
     directory.share_mode(cluster)
+    token = directory.share_token(cluster)
     command = directory.command("start {id}")
     for node in absent:
         node.environment = {"IRONKV_NODE_START_COMMAND": command, **(node.environment or os.environ)}
@@ -59,10 +61,16 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
         else:  # no exception: the status table that follows shows what is missing
             logs = directory.command("logs")
             print(f"✗ no leader within {START_TIMEOUT:g} s: see `{logs}`", file=sys.stderr)
-    first = absent[0].settings
-    if first.http_port is not None and first.tls is None:
-        host = f"[{first.host}]" if ":" in first.host else first.host
-        print(f"· the console is at http://{host}:{first.http_port}/")
+    _print_console(absent[0], token)
+
+
+def _print_console(node: Node, token: str) -> None:
+    """Print the link to a node's console. The token is in the fragment, which a browser does not send."""
+    settings = node.settings
+    if settings.http_port is not None and settings.tls is None:
+        host = f"[{settings.host}]" if ":" in settings.host else settings.host
+        fragment = f"#token={token}" if token else ""
+        print(f"· the console is at http://{host}:{settings.http_port}/{fragment}")
 
 
 def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:

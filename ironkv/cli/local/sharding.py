@@ -9,9 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection
 
-from ironkv import exit_status
 from ironkv.admin.client import shards
-from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.cli.failure import Refused
@@ -19,14 +17,6 @@ from ironkv.cli.local import lifecycle
 from ironkv.cli.local.directory import ClusterDirectory, shard_name
 from ironkv.cli.online import shard_changes, shard_plan
 from ironkv.state.tables.shard_map import format_slots
-
-
-def access(directory: ClusterDirectory) -> Access:
-    """Return the access to a node that runs, if possible of the first shard. Raises Refused."""
-    for node in directory.open().nodes:
-        if node.process() is not None:
-            return node.access
-    raise Refused(f"no node runs: `{directory.command('start')}` starts them", exit_status.UNAVAILABLE)
 
 
 def form(directory: ClusterDirectory, cluster: NodeSet) -> None:

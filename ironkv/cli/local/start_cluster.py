@@ -31,7 +31,8 @@ examples:
 
 Without --dir, the directory is ${VARIABLE}, or the working directory if it has config/node1.toml, or else \
 ./{DEFAULT}. Each file config/node*.toml in it is a node, with its data in data/ and its log in \
-ironkv_<id>.log. A new cluster gets a shared secret in data/cluster.secret.
+ironkv_<id>.log. A new cluster gets a shared secret in data/cluster.secret, and a token for its console in \
+data/console.token.
 
 The nodes inherit the environment, such as IRONKV_LOG=debug. The password comes from IRONKV_PASSWORD or \
 REDISCLI_AUTH, or else from the nodes' files."""

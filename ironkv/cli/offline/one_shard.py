@@ -47,7 +47,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     choices.add_argument(
         "--unsharded", action="store_true", help="make a cluster without shards from the shard's own keys"
     )
-    connection_options.add_options(parser)
+    connection_options.add_options(parser, with_dir=False)
 
 
 def check(sharding: Sharding | None, options: argparse.Namespace) -> None:

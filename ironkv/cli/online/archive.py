@@ -109,10 +109,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _address(text: str) -> tuple[str, int]:
-    host, _, port = text.rpartition(":")
-    if not host:
+    if not text.rpartition(":")[0]:
         raise argparse.ArgumentTypeError("must have the form HOST:PORT")
-    return connection_options.host(host.strip("[]")), arguments.port(port)
+    return connection_options.address(text)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -9,6 +9,7 @@ import os
 import re
 import ssl
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -17,12 +18,14 @@ from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import PASSWORDS
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.local.directory import ClusterDirectory
 
 DEFAULTS: Final[dict[str, object]] = {
     "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,
     "sni": "", "cacert": None, "cacertdir": None, "insecure": False, "cert": None, "key": None,
 }  # fmt: skip
 URL_FORM: Final = "redis://[USER:PASSWORD@]HOST[:PORT]"
+DIR_HELP: Final = "directory of a cluster from `ironkv cluster start`, in place of an address"
 
 
 class Url(NamedTuple):
@@ -48,7 +51,12 @@ def host(text: str) -> str:
 
 
 def address(text: str) -> tuple[str, int]:
-    """Parse the client address of a node."""
+    """Parse the client address of a node, which may have the form of a URL."""
+    if "://" in text:
+        given = url(text)
+        if given.user or given.password is not None or given.tls:
+            raise argparse.ArgumentTypeError("must be an address alone: use the options for a login or TLS")
+        return given.host, given.port
     match = re.fullmatch(r"(?:\[(.+)\]|([^:]+))(?::([0-9]+))?", text)
     if match is None:
         raise argparse.ArgumentTypeError("must have the form HOST[:PORT]")
@@ -96,12 +104,17 @@ class _SetFromUrl(argparse.Action):
             options.tls = True
 
 
-def add_options(parser: argparse.ArgumentParser) -> None:
-    """Add the connection options to a parser. They have no defaults, so its parent may have them, too."""
+def add_options(parser: argparse.ArgumentParser, *, with_dir: bool = True) -> None:
+    """Add the connection options to a parser. They have no defaults, so its parent may have them, too.
+
+    `with_dir` is False for a command that reads or writes data directories, where --dir would be ambiguous.
+    """
     option = parser.add_argument_group("connection", argument_default=argparse.SUPPRESS).add_argument
     option("-h", "--host", type=host, help="address of any node of the cluster (default: 127.0.0.1)")
     option("-p", "--port", type=arguments.port, help="its client port (default: 6379)")
     option("-u", "--url", type=url, action=_SetFromUrl, help=f"{URL_FORM}, or rediss://... for TLS")
+    if with_dir:
+        option("--dir", type=arguments.path, metavar="DIR", help=DIR_HELP)
     option("--user", help="user to authenticate as (default: default)")
     option("-a", "--password", "--pass", help=f"password of the user; prefer {' or '.join(PASSWORDS)}")
     option("--askpass", action="store_true", help="prompt for the password")
@@ -130,7 +143,12 @@ def access_from(options: argparse.Namespace) -> Access:
             password = getpass.getpass("Password: ")
         except EOFError:
             raise Refused("no password was entered", exit_status.NO_PERMISSION) from None
-    return Access(given.host, given.port, given.user, password, context_of(given), given.sni)
+    if "dir" not in options:
+        return Access(given.host, given.port, given.user, password, context_of(given), given.sni)
+    if "host" in options or "port" in options:
+        raise WrongUsage("name the cluster either by --dir or by an address")
+    local = ClusterDirectory.find(options.dir).access()
+    return local if password is None else replace(local, user=given.user, password=password)
 
 
 def context_of(given: argparse.Namespace) -> ssl.SSLContext | None:

@@ -38,6 +38,8 @@ class SentinelUrl(NamedTuple):
 
 def source_url(text: str) -> connection_options.Url | SentinelUrl:
     """Parse the URL of a server or of Sentinels. The error does not repeat it: it may hold a password."""
+    if re.fullmatch(r"[^/@]+:[0-9]+", text):  # HOST:PORT
+        return connection_options.url(f"redis://{text}")
     if "sentinel" not in text.partition("://")[0] or "://" not in text:
         return connection_options.url(text)
     match = _URL.fullmatch(text)

@@ -90,10 +90,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         )
         arguments.add_quiet(each)
     for each in (parser, *commands.choices.values()):
-        each.add_argument(
-            "--dir", type=arguments.path, default=argparse.SUPPRESS, metavar="DIR",
-            help="directory of a cluster from `ironkv cluster start`, in place of -h and -p",
-        )  # fmt: skip
         arguments.add_json(each)
         connection_options.add_options(each)
 
@@ -102,18 +98,10 @@ def _directory(options: argparse.Namespace) -> ClusterDirectory | None:
     return ClusterDirectory.find(options.dir) if "dir" in options else None
 
 
-def _access(options: argparse.Namespace) -> Access:
-    given = connection_options.access_from(options)
-    if (directory := _directory(options)) is None:
-        return given
-    local = sharding.access(directory)
-    return local if given.password is None else replace(local, user=given.user, password=given.password)
-
-
 @contextlib.contextmanager
 def _first(options: argparse.Namespace) -> Iterator[ClusterClient]:
     """Provide the leader of the first shard. Raises Refused if that shard is known to be lost."""
-    access = _access(options)
+    access = connection_options.access_from(options)
     directory = _directory(options)
     nodes = [access] if directory is None else [node.access for node in directory.open().nodes]
     with shards.first_leader(access) as first:
@@ -126,7 +114,7 @@ def _first(options: argparse.Namespace) -> Iterator[ClusterClient]:
 
 def run(options: argparse.Namespace) -> int:
     """Show the status that the first shard has, or else that of the given node."""
-    access = _access(options)
+    access = connection_options.access_from(options)
     with access.connect() as client:
         if (status := shards.status_of(client)) is None:
             client.call("RAFT", "STATUS")  # Redis does not know SHARDS either

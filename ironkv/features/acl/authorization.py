@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from ironkv.errors import CommandError, ReplyError
+from ironkv.features.acl.acl_file import read_users
 from ironkv.features.acl.stale_logins import StaleLogins
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
 from ironkv.replication.events import Event
@@ -108,7 +109,9 @@ class Authorizer(Feature, Observer):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self.accounts = Accounts(self.keyspace, lambda: self.settings.server.passwords)
+        self.accounts = Accounts(
+            self.keyspace, lambda: self.settings.server.passwords, read_users(self.settings)
+        )
         self.stale_logins = StaleLogins(server, self.accounts)
         self.keyspace.observers.add(self, tables=[Tables.users])
         self._is_loading = self.group.loading

@@ -16,7 +16,7 @@ from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import wrong_subcommand
 from ironkv.state.commands.table import Args, find
-from ironkv.state.tables.users import Selector, User
+from ironkv.state.tables.users import Selector
 
 LOG_SHOWN: Final = 10
 
@@ -43,7 +43,7 @@ class AclCommands(Feature):
 
     @serves("ACL|LIST")
     def acl_list(self, client: Client, args: Args) -> Reply:
-        return [b"user %b %b" % (user.name, _rule_of(user)) for user in self._accounts.everyone()]
+        return [user.line() for user in self._accounts.everyone()]
 
     @serves("ACL|USERS")
     def acl_users(self, client: Client, args: Args) -> Reply:
@@ -104,10 +104,3 @@ def _described(selector: Selector) -> dict[bytes, Reply]:
     keys = b" ".join(word for word in selector.words() if word[:1] in (b"~", b"%"))
     channels = b"&*" if selector.all_channels else b" ".join(b"&" + name for name in selector.channels)
     return {b"commands": b" ".join(selector.command_words()), b"keys": keys, b"channels": channels}
-
-
-def _rule_of(user: User) -> bytes:
-    """Return the rule that defines a user, as in ACL LIST and in an ACL file."""
-    passwords = [b"#" + password for password in user.passwords]
-    selectors = [b"(%b)" % b" ".join(selector.words()) for selector in user.selectors]
-    return b" ".join([*user.flags(), *passwords, *user.root.words(), *selectors])

@@ -40,7 +40,7 @@ class StaleLogins(Observer):
     def on_change(self) -> None:
         """Handle a change of the users."""
         self._before = self._after
-        self._after = dict(self._group.keyspace.tables.users)
+        self._after = dict(self._accounts.defined)
         if (default := self._accounts.user(DEFAULT_NAME)) is not None:
             self._after[DEFAULT_NAME] = default  # with the passwords of the settings
         if not self._group.loading and any(is_late() for is_late in self._doubts):

@@ -4,21 +4,36 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Final
 
-from ironkv.config.parameters import Parameter
+from ironkv.config.parameters import EventClasses, Parameter
 from ironkv.errors import CommandError, IronKVError
+from ironkv.features.notifications import event_classes
 from ironkv.interruption import interruptible
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.server.states import Step
 from ironkv.state.commands.acl.users import Accounts
-from ironkv.state.commands.admin.config import Wanted, changes_of, logged_item, parameters_named, parse_set
+from ironkv.state.commands.admin.config import (
+    Wanted,
+    changes_of,
+    divided,
+    logged_item,
+    parameters_named,
+    parse_set,
+    sets_shared,
+)
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import Args, every
+from ironkv.state.commands.table import Args, Command, every, find
+from ironkv.state.tables.feature_level import KEYSPACE_EVENTS
 from ironkv.system.open_files import raise_open_files_limit
+
+LEVEL_WAIT_S: Final = 0.01
+"""Seconds after which a CONFIG SET that waits for the feature level is tried again."""
 
 
 class ConfigCommands(Feature):
@@ -32,6 +47,21 @@ class ConfigCommands(Feature):
         )
         """Logs a change of the settings that all nodes share. A shard has the first shard do that."""
         server.live_settings.on_change(self._set_log_level, "log.level")
+        self.wrap(self._await_level, lambda command: command.name == "CONFIG|SET")
+
+    def _await_level(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+        """Let a CONFIG SET wait for the first entry of a new cluster. This is a `Wrapper`.
+
+        That entry sets the feature level. An application that starts together with the cluster would
+        otherwise be refused its notify-keyspace-events, and would not try again.
+        """
+        keyspace = self.keyspace
+        is_new = keyspace.feature_level < KEYSPACE_EVENTS and not keyspace.stamp_ms
+        if is_new and self.group.leading and not keyspace.outdated_members and sets_shared(args, keyspace):
+            client.suspend(self)
+            self.group.scheduler.call_later(LEVEL_WAIT_S, client.resume)
+            return False
+        return here(client, command, args)
 
     def _set_log_level(self) -> None:
         logging.getLogger().setLevel(self.settings.log.level.upper())
@@ -59,19 +89,48 @@ class ConfigCommands(Feature):
             return parameter.shown_in(self.keyspace)
         if isinstance(parameter, Password):
             return parameter.shown_to(self._accounts)
+        if isinstance(parameter, EventClasses):
+            return parameter.shown(event_classes(self.server))
         return parameter.read(self.settings)
 
     @serves("CONFIG|SET")
     def config_set(self, client: Client, args: Args) -> Reply:
         """Change all the given settings or none: CONFIG SET parameter value [parameter value ...]."""
-        wanted = parse_set(args)
-        changes = changes_of(self.settings, wanted)
-        logged = logged_item(wanted)
-        if logged and client.in_exec:
-            what = "requirepass" if logged[0] == b"ACL" else "encoding limits"
+        own, shared = divided(parse_set(args), self.keyspace)
+        changes = changes_of(self.settings, own)
+        logged = logged_item(shared)
+        if not logged:
+            self._change(changes)
+            return OK
+        if client.in_exec:
+            what = "encoding limits" if logged[1] == b"THRESHOLDS" else shared[0][0]
             raise CommandError(f"ERR CONFIG SET failed - {what} cannot be set in a transaction")
-        if logged and not changes:
-            return self._propose(client, wanted, logged)
+        find(logged).verify(logged, self.keyspace)
+        if self.keyspace.sharding is None and not self.group.leading:  # before a setting has changed
+            raise self.group.redirects.not_leader()
+        self._change(changes)
+        return self._propose(client, shared, logged)
+
+    def set_own_part(self, args: Args) -> Args:
+        """Change this node's own settings of a CONFIG SET, and return the request that the leader must run.
+
+        That request holds no password, because links between nodes may be unencrypted. Raises CommandError,
+        and then changes nothing.
+        """
+        own, shared = divided(parse_set(args), self.keyspace)
+        changes = changes_of(self.settings, own)
+        logged = logged_item(shared)
+        self._change(changes)
+        _, parameter, text = shared[0]
+        if isinstance(parameter, Password) and text:
+            self._accounts.remember_password(text)
+            return logged
+        return [*args[:2], *(word.encode() for name, _, value in shared for word in (name, value))]
+
+    def _change(self, changes: dict[str, object]) -> None:
+        """Change settings of this node. Raises CommandError, and then changes none."""
+        if not changes:
+            return
         _check_open_files(changes.get("limits.maxclients", 0))
         try:
             self.server.live_settings.change(changes)
@@ -79,12 +138,11 @@ class ConfigCommands(Feature):
             raise
         except IronKVError as error:  # a check across several settings
             raise CommandError(f"ERR CONFIG SET failed - {error}") from None
-        return self._propose(client, wanted, logged) if logged else OK
 
-    def _propose(self, client: Client, wanted: Wanted, item: Args) -> Reply:
+    def _propose(self, client: Client, shared: Wanted, item: Args) -> Reply:
         """Log an item that changes settings of the whole cluster. Raises NotAvailable."""
         reply = self.submit.current(client, item)
-        for _, parameter, text in wanted:
+        for _, parameter, text in shared:
             if isinstance(parameter, Password):
                 self._accounts.remember_password(text)
                 if not text and self.settings.server.requirepass:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.errors import LOADING, CommandError, NotAvailable, NotInteger, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.no_touch import NoTouch
 from ironkv.features.cluster.discovery import may_discover
@@ -105,7 +105,7 @@ class ConnectionCommands(Feature):
         if not self._authorizer.authenticate(client, user, password):
             self._authorizer.login_failed(client, user)
             if self._users_may_be_old():
-                raise CommandError("LOADING Redis is loading the dataset in memory")
+                raise NotAvailable(str(LOADING))
             raise CommandError(_WRONG_PASSWORD)
 
     def _users_may_be_old(self) -> bool:

@@ -126,6 +126,8 @@ class Blocking(Feature, Observer):
         waiter.client.wait_for(waiter.future)
         if try_it:
             self._attempt(waiter)
+        elif waiter.client.ending:
+            waiter.client.close_while_blocked()
         else:
             self._enqueue(waiter)
 
@@ -206,7 +208,7 @@ class Blocking(Feature, Observer):
         elif waiter.overdue is not None:
             self.resolve(waiter, waiter.overdue)
         elif waiter.client.ending or waiter.client.closing:
-            waiter.client.kill()
+            waiter.client.close_while_blocked()
         elif not self.group.leading:
             self.resolve(waiter, STEPPED_DOWN)
         else:

@@ -24,6 +24,7 @@ from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.admin.config import ConfigCommands
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.grouping import Grouping
@@ -48,7 +49,7 @@ from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.state.commands.acl.acl import check_setuser
-from ironkv.state.commands.admin.config import password_and_rule, sets_shared
+from ironkv.state.commands.admin.config import sets_shared
 from ironkv.state.commands.costs.meter import ReadMeter
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import LOCAL, TABLE, WRITE, Args, Command, find
@@ -60,9 +61,9 @@ SETUSER: Final = "ACL|SETUSER"
 class _SendsToLeader(Feature):
     """The part that `Forwarding` and `ReplicaForwarding` share. A node has at most one of them."""
 
-    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+    def __init__(self, server: Server, config: ConfigCommands) -> None:
         super().__init__(server)
-        self._authorizer = authorizer
+        self._config = config
         self.forwarder = Forwarder(server)
 
     def _take_following(self, client: Client, first: ForwardedRequest) -> list[ForwardedRequest]:
@@ -78,23 +79,22 @@ class _SendsToLeader(Feature):
         if client.is_proxied:
             return self.server.writes.redirect(client, command, args)
         try:
-            command, args = self._without_password(command, args)
+            command, args = self._for_leader(command, args)
         except CommandError as error:
             client.answer(error)
             return True
         self._begin(client, ForwardedCommand(command, args), tried_here(client))
         return True
 
-    def _without_password(self, command: Command, args: Args) -> tuple[Command, Args]:
-        """Return the request without plain passwords, because links between nodes may be unencrypted.
+    def _for_leader(self, command: Command, args: Args) -> tuple[Command, Args]:
+        """Return what the leader gets of a request. It has no plain password: the link may be unencrypted.
 
         Raises CommandError if the request is invalid.
         """
         if command.name == SETUSER:
             check_setuser(args)  # replaces the passwords in `args` by their hashes
-        elif command.name == CONFIG_SET and (found := password_and_rule(args)):
-            password, args = found
-            self._authorizer.accounts.remember_password(password)
+        elif command.name == CONFIG_SET:
+            args = self._config.set_own_part(args)
             command = find(args)
         return command, args
 
@@ -124,8 +124,8 @@ class ReplicaForwarding(_SendsToLeader):
     all nodes, and fail if one refuses. Here these are replicated, and only the leader can change them.
     """
 
-    def __init__(self, server: Server, authorizer: Authorizer) -> None:
-        super().__init__(server, authorizer)
+    def __init__(self, server: Server, config: ConfigCommands) -> None:
+        super().__init__(server, config)
         server.writes.to_leader.provide(self._forward_or_redirect)
         self.wrap(self._run_config_set, lambda command: command.name == CONFIG_SET)
 
@@ -137,7 +137,7 @@ class ReplicaForwarding(_SendsToLeader):
 
     def _run_config_set(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Forward a CONFIG SET that must be logged, unless the first shard gets it. This is a `Wrapper`."""
-        if self.group.leading or self.keyspace.sharding is not None or not sets_shared(args):
+        if self.group.leading or self.keyspace.sharding is not None or not sets_shared(args, self.keyspace):
             return here(client, command, args)
         return self._forward(client, command, args)
 
@@ -146,9 +146,15 @@ class Forwarding(_SendsToLeader):
     """Forwarding of the requests of this node's clients while another node leads."""
 
     def __init__(
-        self, server: Server, authorizer: Authorizer, transactions: Transactions, cursors: Cursors
+        self,
+        server: Server,
+        authorizer: Authorizer,
+        transactions: Transactions,
+        cursors: Cursors,
+        config: ConfigCommands,
     ) -> None:
-        super().__init__(server, authorizer)
+        super().__init__(server, config)
+        self._authorizer = authorizer
         self._transactions = transactions
         self._cursors = cursors
         self._grouping = Grouping(server, transactions)
@@ -169,7 +175,8 @@ class Forwarding(_SendsToLeader):
 
     def _run_local(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Forward a LOCAL command if only the leader can answer it. This is a `Wrapper`."""
-        is_for_leader = not self.group.leading and (self._needs_leader(command, args) or sets_shared(args))
+        is_shared = command.name == CONFIG_SET and sets_shared(args, self.keyspace)
+        is_for_leader = not self.group.leading and (is_shared or self._needs_leader(command, args))
         if is_for_leader and client.state(TransactionQueue) is None:
             return self._forward(client, command, args)
         return here(client, command, args)

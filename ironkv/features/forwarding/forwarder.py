@@ -331,7 +331,11 @@ class Forwarder:
             request_group = None
         if kind == messages.CLOSED:
             self._close(forwarded)
-            if request_group is not None:  # the leader would have closed a client of its own, too
+            if request_group is None:
+                return
+            if request_group.blocks and forwarded.client.ending and not request_group.passed_bytes:
+                forwarded.client.close_while_blocked()
+            else:  # the leader would have closed a client of its own, too
                 forwarded.client.kill()
         elif kind == messages.INTERRUPTED:
             self._lose_connection(forwarded)

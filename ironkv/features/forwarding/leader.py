@@ -199,6 +199,10 @@ class RemoteConnection(Connection):
             super().deliver([reply], position)
 
     def flush(self) -> None:
+        if self.waits_for is None and not self.queued:
+            # The end of the client's input concerns only a blocking command. Once that has its reply, the
+            # connection must stay open, because the client's node may hold further requests.
+            self.ending = False
         super().flush()
         if self._may_run_chunk:
             self._run_chunks()
@@ -258,8 +262,11 @@ class RemoteConnection(Connection):
 
     def client_ends(self) -> None:
         """Handle the end of the client's input. A client that only waits in a blocking command is closed."""
-        if not self.eof_received():
-            self.kill()
+        if self.serial:  # otherwise the command has its reply already
+            self.eof_received()
+
+    def close_while_blocked(self) -> None:
+        self.kill()  # the client's node has all earlier replies, and DONE would stand for one more
 
     def unblock_group(self, serial: int, with_error: bool) -> None:
         """Handle CLIENT UNBLOCK, unless the command that it was meant for has ended."""

@@ -19,6 +19,7 @@ from typing import Final
 
 from ironkv.errors import LOADING, CommandError
 from ironkv.features.acl.authorization import NOAUTH
+from ironkv.features.notifications import event_classes
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState, Subscriptions
 from ironkv.resp.positions import EVENTS, LOG
@@ -64,7 +65,7 @@ class SubscriptionLinkCommands(Feature, Observer):
                 return LOADING
             client.enter(SubscriptionLinkState())
         progress = [(LOG, applied, 0)]
-        if self.settings.server.notify_keyspace_events:
+        if event_classes(self.server):
             progress.append((EVENTS, applied, 0))
         progress += self._pubsub.exchange.progress()
         return [[*row] for row in progress]

@@ -122,13 +122,13 @@ class Distribution:
         missed both changes. Its digest is right, but the update that creates the user may still arrive, and
         would bring the user back. So the shard must also have logged an update with a later index.
         """
-        if heartbeat.shared != self._own.shared.digest:
+        if heartbeat.shared != self._own.shared.at_level(heartbeat.level).digest:
             return False
         if heartbeat.level >= SHARED_IN_PIECES:
             return heartbeat.shared_index >= self._since_index
         # A node of 0.3 does not report the index. For it, a round for this state must at least have begun.
         latest = self._rounds.get(name)
-        return latest is not None and latest.digest == heartbeat.shared
+        return latest is not None and latest.digest == self._own.shared.digest
 
     def poll(self) -> None:
         """Begin the rounds that are due, and send the updates that other shards wait for."""
@@ -200,6 +200,7 @@ class Distribution:
         size = sum(user.size for user in state.users) if with_users else 0
         names = set()
         if holdings is None:
+            state = state.at_level(SHARED_IN_PIECES - 1)
             names = {library.name for library in state.libraries}
             size += sum(library.size for library in state.libraries)
         elif not with_users:

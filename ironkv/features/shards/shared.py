@@ -264,7 +264,7 @@ class FirstShardCommands:
         heard = self._directory.fresh(envelope.shard)
         if heard is None or envelope.node.id in heard.heartbeat.offline:
             return False
-        return heard.heartbeat.shared == self._own.shared.digest
+        return heard.heartbeat.shared == self._own.shared.at_level(heard.heartbeat.level).digest
 
     def _asks_for_same_password(self, request: SharedRequest) -> bool:
         """Return whether the sender protects the default user with a password that is also valid here.

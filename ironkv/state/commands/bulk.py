@@ -184,6 +184,8 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
                 accesses.note(slot, key)
         else:
             db.set(key, value)
+    if db.field_deadlines.by_name:
+        db.unlist_fields(args[1] for args in calls)
     db.keyspace.counters.changes += len(calls)
     return [OK] * len(calls)
 
@@ -273,7 +275,10 @@ def _add_members(db: Database, calls: list[Args]) -> list[Reply]:
 def _set_fields(db: Database, calls: list[Args]) -> list[Reply]:
     put = find_or_make_hash(db, calls[0][1]).set
     db.keyspace.counters.changes += len(calls)
-    return [1 if put(field, value) else 0 for _, _, field, value in calls]
+    added: list[Reply] = [1 if put(field, value) else 0 for _, _, field, value in calls]
+    if db.field_deadlines.by_name:
+        db.unlist_fields([calls[0][1]])
+    return added
 
 
 def _score_members(db: Database, calls: list[Args]) -> list[Reply]:

@@ -74,6 +74,8 @@ def hset(db: Database, args: Args, now_ms: int) -> Reply:
         db.notify(b"hset", args[1])
     else:
         db.keyspace.counters.changes += 1
+        if db.field_deadlines.by_name:
+            db.unlist_fields((args[1],))
     return added
 
 

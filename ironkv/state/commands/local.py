@@ -292,6 +292,8 @@ declare("IRONKV|REFUSED-SCRIPTS", 2, "admin noscript @scripting")
 
 declare("ACL|GETUSER", 3, "admin noscript loading stale +after_pending")
 declare("ACL|LIST", 2, "admin noscript loading stale +after_pending")
+declare("ACL|LOAD", 2, "admin noscript loading stale")
+declare("ACL|SAVE", 2, "admin noscript loading stale +after_pending")
 declare("ACL|USERS", 2, "admin noscript loading stale +after_pending")
 declare("ACL|WHOAMI", 2, "noscript loading stale +after_pending")
 declare("ACL|DRYRUN", -4, "admin noscript loading stale +after_pending")

@@ -17,7 +17,7 @@ from ironkv.state.commands import (  # noqa: F401
     transactions,
 )
 from ironkv.state.commands.acl import acl  # noqa: F401
-from ironkv.state.commands.admin import encoding_limits, follow, memory, modules  # noqa: F401
+from ironkv.state.commands.admin import encoding_limits, follow, memory, modules, shared_config  # noqa: F401
 from ironkv.state.commands.cluster import shards  # noqa: F401
 from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
 from ironkv.state.commands.json import arrays, reads, scalars, writes  # noqa: F401

@@ -32,8 +32,8 @@ Invariants between two commands
         stream may be empty, because it remembers its ids and groups.
     K4  The order of a slot's dict is part of the state, and the same on all replicas. SCAN relies on that
         order, so snapshots preserve it.
-    K5  `field_deadlines` names every hash whose fields have deadlines, with the earliest of these deadlines
-        or an earlier time.
+    K5  `field_deadlines` names exactly the hashes whose fields have deadlines, each with the earliest of
+        these deadlines or an earlier time. INFO counts them.
 
 The frequent methods compute a key's slot themselves, as `crc_hqx(key, 0) & 0x3FFF`, unless the key may have a
 hash tag. That saves the call of `slot_of`, which would cost as much as the lookup.
@@ -314,6 +314,8 @@ class Database:
         The events are those of https://redis.io/docs/latest/develop/use/keyspace-notifications/
         """
         self.keyspace.counters.changes += 1
+        if self.field_deadlines.by_name:
+            self.unlist_fields((key,))
         observers = self.keyspace.observers
         if observers.want_keys and (self.index, key) in observers.keys:
             observers.key_changed(self, event, key)
@@ -391,6 +393,8 @@ class Database:
                 self.keyspace.counters.expired += 1
         deadlines[key] = deadline_ms
         self.values[slot][key] = value
+        if self.field_deadlines.by_name:
+            self.field_deadlines.discard(key)
         if self.accesses is not None:
             self.accesses.note(slot, key)
 
@@ -401,6 +405,18 @@ class Database:
         if type(value) is ExpiringHash:
             self.field_deadlines.lower(key, value.deadlines.from_ms)
         return value
+
+    def unlist_fields(self, keys: Iterable[bytes]) -> None:
+        """Remove changed keys from `field_deadlines` if they have no field with a deadline any more (K5).
+
+        `notify` does this. A write that bypasses `notify` must do it if it may have replaced a hash.
+        """
+        listed = self.field_deadlines.by_name
+        for key in keys:
+            if key in listed:
+                value = self.values[slot_of(key)].get(key)
+                if not (type(value) is ExpiringHash and value.has_deadlines()):
+                    self.field_deadlines.discard(key)
 
     def update(self, key: bytes, value: Value) -> None:
         """Change a live key's value and keep its deadline. An expired key is replaced as by `set`."""

@@ -61,6 +61,12 @@ JSON: Final = 4
 """Level from which a key may hold a JSON document (`state.types.json`)."""
 ARCHIVE_HISTORIES: Final = 4
 """Level of nodes that tell each other of their origins, and of failures and losses of archives."""
+KEYSPACE_EVENTS: Final = 4
+"""Level from which CONFIG SET logs notify-keyspace-events (`state.tables.keyspace_events`)."""
+ALL_RULE_NAMES: Final = 4
+"""Level from which an ACL rule may name more commands than version 0.3 had (`state.commands.acl.names`)."""
+FIRST_USERS: Final = 4
+"""Level from which the leader logs the users of its ACL file (`features.acl.first_users`)."""
 SLOW_CLOCK: Final = 4
 """Level from which a cluster clock may run slowly. An older node would undo that when it is elected."""
 PRESENCE: Final = 4

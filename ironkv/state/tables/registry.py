@@ -22,6 +22,7 @@ from ironkv.state.tables.change_feeds import ChangeFeedsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.indexes import IndexesTable
+from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
 from ironkv.state.tables.libraries import LibrariesTable
 from ironkv.state.tables.master_name import MasterNameTable
 from ironkv.state.tables.migration import MigrationTable
@@ -51,6 +52,7 @@ class Tables:
     indexes = IndexesTable()
     master_name = MasterNameTable()
     change_feeds = ChangeFeedsTable()
+    keyspace_events = KeyspaceEventsTable()
 
     def __init__(
         self, on_change: Callable[[Table[Any], Any], None] | None = None, below: Tables | None = None

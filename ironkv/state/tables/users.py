@@ -93,6 +93,16 @@ class User:
             b"skip-sanitize-payload" if self.trusted_payloads else b"sanitize-payload",
         ]
 
+    def words(self) -> list[bytes]:
+        """Return the rules that create this user from an empty one."""
+        passwords = [b"#" + password for password in self.passwords]
+        selectors = [b"(%b)" % b" ".join(selector.words()) for selector in self.selectors]
+        return [*self.flags(), *passwords, *self.root.words(), *selectors]
+
+    def line(self) -> bytes:
+        """Return the line that defines this user, as in ACL LIST and in an ACL file."""
+        return b" ".join([b"user", self.name, *self.words()])
+
     def plain(self) -> list[Any]:
         """Return the fields as lists, for a snapshot. `from_plain` is the reverse."""
         return [

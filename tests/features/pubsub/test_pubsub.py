@@ -292,8 +292,8 @@ def test_a_subscriber_beyond_the_soft_limit_is_closed_after_a_delay(client: Clie
 
 def test_every_node_sends_keyspace_notifications(cluster: Cluster) -> None:
     clients = [node.client() for node in cluster.nodes.values()]
+    assert cluster.leader().client().ask("CONFIG SET notify-keyspace-events KEg$x") == [b"OK"]
     for each in clients:
-        assert each.ask("CONFIG SET notify-keyspace-events KEg$x")[0] == b"OK"
         each.ask("PSUBSCRIBE __key*__:*")
     writer = cluster.leader().client()
     writer.ask("SELECT 2", "SET k 1", "LPUSH l 1", "DEL k", "SET e 1 PX 50")

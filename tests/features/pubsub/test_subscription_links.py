@@ -43,8 +43,10 @@ def test_message_has_the_same_position_on_all_nodes(cluster: Cluster) -> None:
 
 
 def test_position_of_a_notification_does_not_depend_on_the_setting(cluster: Cluster) -> None:
-    one = open_link(cluster, "node1", "CONFIG SET notify-keyspace-events KEA", "PSUBSCRIBE *")
-    two = open_link(cluster, "node2", "CONFIG SET notify-keyspace-events Eg", "PSUBSCRIBE *")
+    for name, letters in (("node1", "KEA"), ("node2", "Eg")):
+        cluster.nodes[name].server.live_settings.change({"server.notify_keyspace_events": letters})
+    one = open_link(cluster, "node1", "PSUBSCRIBE *")
+    two = open_link(cluster, "node2", "PSUBSCRIBE *")
     cluster.leader().client().ask("SET k 1", "DEL k")
     cluster.advance(100)
     assert two.take() == one.take()[3:] != []

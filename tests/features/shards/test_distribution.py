@@ -148,3 +148,9 @@ def test_invalid_image_is_not_logged(shards: Shards, first: Shard, second: Shard
     shards.settle()
     assert "not valid" in obstacle_of(second)
     assert second.sharding.shared_index < 999
+
+
+def test_keyspace_events_reach_all_shards(first: Shard, second: Shard) -> None:
+    assert second.ask("CONFIG SET notify-keyspace-events KA") == [b"OK"]
+    for shard in (first, second):
+        assert shard.ask("CONFIG GET notify-keyspace-events") == [[b"notify-keyspace-events", b"AK"]]

@@ -152,5 +152,17 @@ document.addEventListener("click", (event) => {
   if (link.pathname !== location.pathname) scrollTo(0, 0);
   go(link.pathname + link.hash);
 });
-addEventListener("popstate", enter);
+// `ironkv cluster start` prints a link with the token. It must not stay in the address bar, or be bookmarked.
+function takeLinkedToken() {
+  const linked = location.hash.match(/^#token=(\w+)$/);
+  if (linked) {
+    setToken(linked[1]);
+    history.replaceState(null, "", location.pathname);
+  }
+  return Boolean(linked);
+}
+
+// If the page is open already, such a link changes only the fragment.
+addEventListener("popstate", () => (takeLinkedToken() ? location.reload() : enter()));
+takeLinkedToken();
 turn();

@@ -22,11 +22,6 @@ from ironkv.state.tables.size_limits import USERS_BYTES, check_total
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
 GENPASS_MAX: Final = 4096
-NO_FILE: Final = (
-    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL "
-    "SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in "
-    "order to store users in the Redis configuration."
-)
 
 
 container(
@@ -165,15 +160,3 @@ def acl_genpass(client: object, args: Args) -> Reply:
         )
     digits = (bits + 3) // 4
     return secrets.token_hex((digits + 1) // 2)[:digits].encode()
-
-
-@command("ACL|SAVE", 2, Route.LOCAL, "admin noscript loading stale")
-def acl_save(client: object, args: Args) -> Reply:
-    """Reject the command: there is no ACL file, because users are replicated."""
-    raise CommandError(NO_FILE)
-
-
-@command("ACL|LOAD", 2, Route.LOCAL, "admin noscript loading stale")
-def acl_load(client: object, args: Args) -> Reply:
-    """Reject the command, as `acl_save` does."""
-    raise CommandError(NO_FILE)

@@ -15,7 +15,9 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
+from ironkv.state.commands.acl.names import OF_LEVEL_3, is_absent
 from ironkv.state.commands.table import CATEGORIES, CATEGORY_LEVELS, TABLE, Command
+from ironkv.state.tables.feature_level import ALL_RULE_NAMES
 from ironkv.state.tables.users import READ, WRITE, Selector, User
 
 UNKNOWN: Final = "Unknown command or category name in ACL"
@@ -102,13 +104,14 @@ def changed(user: User, words: Iterable[bytes], level: int) -> User:
     """
     for word in words:
         try:
-            user = _applied(user, word, level)
+            user = applied(user, word, level)
         except InvalidRule as wrong:
             raise CommandError(f"ERR Error in ACL SETUSER modifier '{decode_text(word)}': {wrong}") from None
     return user
 
 
-def _applied(user: User, word: bytes, level: int) -> User:
+def applied(user: User, word: bytes, level: int) -> User:
+    """Return a user with one rule applied. Raises InvalidRule."""
     match word.lower():
         case b"on":
             return replace(user, enabled=True)
@@ -169,12 +172,16 @@ def _selected(selector: Selector, word: bytes, level: int) -> Selector:
             return replace(selector, all_commands=True, commands=())
         case b"nocommands" | b"-@all":
             return replace(selector, all_commands=False, commands=())
+        case b"alldbs" if level >= ALL_RULE_NAMES:  # Valkey 9.1 writes this, and every user has all databases
+            return selector
     if word[:1] in (b"~", b"%"):
         return _with_keys(selector, word)
     if word[:1] == b"&":
         return _with_channel(selector, word[1:])
     if word[:1] in (b"+", b"-"):
-        _check_level(word.lower(), level)
+        if level < ALL_RULE_NAMES or not is_absent(word[1:].lower()):
+            _check_level(word.lower(), level)
+            _check_name(word.lower())
         return replace(selector, commands=_with_command(selector.commands, word.lower()))
     raise InvalidRule(SYNTAX)
 
@@ -201,7 +208,7 @@ def _with_channel(selector: Selector, pattern: bytes) -> Selector:
 
 
 def _check_level(word: bytes, level: int) -> None:
-    """Refuse a rule that names a category above the feature level, or a command of such a category.
+    """Refuse a rule that names a command or a category above the feature level.
 
     An older version refuses it as unknown. So must this one, or the replicas would have different users
     during an upgrade, and so would a replay of the log that the older version has written.
@@ -209,7 +216,14 @@ def _check_level(word: bytes, level: int) -> None:
     if word[1:2] == b"@":
         categories = frozenset([decode_text(word[2:])])
     else:
-        command = TABLE.get(word[1:].partition(b"|")[0].upper())
+        container, _, subcommand = word[1:].partition(b"|")
+        command = TABLE.get(container.upper())
+        if command is not None and level < ALL_RULE_NAMES:
+            name = container
+            if subcommand.upper() in command.subcommands:
+                name = word[1:]
+            if name not in OF_LEVEL_3:
+                raise InvalidRule(UNKNOWN)
         rows = [] if command is None else [command, *command.subcommands.values()]
         categories = frozenset().union(*(row.acl_categories for row in rows))
     if any(CATEGORY_LEVELS.get(category, 0) > level for category in categories):
@@ -219,16 +233,15 @@ def _check_level(word: bytes, level: int) -> None:
 def _with_command(commands: tuple[bytes, ...], word: bytes) -> tuple[bytes, ...]:
     """Add a rule such as `+get`, `-config|set` or `+@read`, and drop the rules that it overrides by name."""
     name = word[1:]
-    if name[:1] == b"@":
-        if decode_text(name[1:]) not in CATEGORIES:
-            raise InvalidRule(UNKNOWN)
-    else:
-        _check_name(word)
     kept = [known for known in commands if known[1:] != name and not known[1:].startswith(name + b"|")]
     return (*kept, word)
 
 
 def _check_name(word: bytes) -> None:
+    if word[1:2] == b"@":
+        if decode_text(word[2:]) not in CATEGORIES:
+            raise InvalidRule(UNKNOWN)
+        return
     container, bar, rest = word[1:].partition(b"|")
     command = TABLE.get(container.upper())
     if command is None:

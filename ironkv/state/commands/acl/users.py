@@ -1,13 +1,14 @@
 """Users: password checks, and the ACL log of this node.
 
 Users are part of the replicated state (`Tables.users`). At first, the default user needs no password. While
-that is so, a node with the setting `requirepass` asks for the password in the setting.
+that is so, a node with the setting `requirepass` asks for the password in the setting. Likewise, the
+users of a node's ACL file apply while the state has no users at all.
 """
 
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -74,10 +75,15 @@ class AclLog:
 
 
 class Accounts:
-    """Users as this node sees them. `configured` returns the passwords in the settings, newest first."""
+    """Users as this node sees them."""
 
-    def __init__(self, keyspace: Keyspace, configured: Callable[[], tuple[str, ...]]) -> None:
+    def __init__(
+        self, keyspace: Keyspace, configured: Callable[[], tuple[str, ...]], of_file: Mapping[bytes, User]
+    ) -> None:
+        """Create the view. `configured` returns the passwords in the settings, newest first."""
         self._keyspace = keyspace
+        self.of_file = of_file
+        """Users of the node's ACL file or `user` lines at its start, with the default user; or none."""
         self._configured = configured
         self.log = AclLog()
         self._plain_password = ""
@@ -94,9 +100,14 @@ class Accounts:
                 return password
         return ""
 
+    @property
+    def defined(self) -> Mapping[bytes, User]:
+        """The users of the state, or those of the file while the state has none."""
+        return self._keyspace.tables.users or self.of_file
+
     def user(self, name: bytes) -> User | None:
         """Return a user according to the entries that this node has applied, or None."""
-        user = self._keyspace.tables.users.get(name)
+        user = self.defined.get(name)
         if name != DEFAULT_NAME:
             return user
         user = user or DEFAULT_USER
@@ -106,7 +117,7 @@ class Accounts:
 
     def everyone(self) -> list[User]:
         """Return all users, sorted by name."""
-        names = sorted({*self._keyspace.tables.users, DEFAULT_NAME})
+        names = sorted({*self.defined, DEFAULT_NAME})
         return [user for name in names if (user := self.user(name)) is not None]
 
     @property

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias
 
-from ironkv.config.parameters import ALIASES, Changeable, InvalidParameter, Parameter
+from ironkv.config.parameters import ALIASES, Changeable, EventClasses, InvalidParameter, Parameter
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.feature_level import KEYSPACE_EVENTS
 from ironkv.state.tables.users import DEFAULT_NAME
 
 if TYPE_CHECKING:
@@ -62,66 +64,66 @@ def parse_set(args: Args) -> Wanted:
     return found
 
 
-def changes_of(settings: Settings, wanted: Wanted) -> dict[str, object]:
+def divided(wanted: Wanted, keyspace: Keyspace) -> tuple[Wanted, Wanted]:
+    """Return the parameters that belong to this node, and those that all nodes share."""
+    own = [each for each in wanted if not _is_shared(each[1], keyspace)]
+    shared = [each for each in wanted if _is_shared(each[1], keyspace)]
+    return own, shared
+
+
+def _is_shared(parameter: Parameter | None, keyspace: Keyspace) -> bool:
+    if isinstance(parameter, EventClasses):
+        # During an upgrade, the parameter stays with the node, as in version 0.3. A new cluster also begins
+        # at the lowest level, but only until its first entry. The change must not be lost in that moment.
+        return keyspace.feature_level >= KEYSPACE_EVENTS or not keyspace.stamp_ms
+    return isinstance(parameter, Password | Threshold)
+
+
+def sets_shared(args: Args, keyspace: Keyspace) -> bool:
+    """Return whether a CONFIG SET names a parameter that all nodes share. Only the leader can change that."""
+    return any(_is_shared(_find(decode_text(name)), keyspace) for name in args[2::2])
+
+
+def changes_of(settings: Settings, own: Wanted) -> dict[str, object]:
     """Return the new values of this node's own settings, by `section.key`. Raises CommandError."""
     changes: dict[str, object] = {}
-    for name, parameter, text in wanted:
+    for name, parameter, text in own:
         try:
             if isinstance(parameter, Changeable):
                 changes |= parameter.changes(text, settings)
-            elif not isinstance(parameter, Threshold | Password):
+            else:
                 parameter.must_be(text, settings)
         except InvalidParameter as refused:
             raise _failed(name, str(refused)) from None
     return changes
 
 
-def logged_item(wanted: Wanted) -> Args:
-    """Return the log item that sets those parameters that all nodes share; empty if there are none."""
-    sizes = _sizes(wanted)
-    for name, parameter, text in wanted:
+def logged_item(shared: Wanted) -> Args:
+    """Return the log item that sets shared parameters; empty if there are none. Raises CommandError."""
+    words: Args = []
+    subcommand = b"THRESHOLDS"
+    for name, parameter, text in shared:
+        try:
+            if isinstance(parameter, Threshold):
+                words += ALIASES.get(name, name).encode(), b"%d" % parameter.parse(text)
+            elif isinstance(parameter, EventClasses):
+                words += name.encode(), parameter.checked(text).encode()
+                subcommand = b"CONFIG"
+        except InvalidParameter as refused:
+            raise _failed(name, str(refused)) from None
+    for name, parameter, text in shared:
         if isinstance(parameter, Password):
-            if sizes:
-                raise _failed(name, "it cannot be set together with encoding limits")
+            if words:
+                raise _failed(name, "it cannot be set together with encoding limits or keyspace events")
             return [b"ACL", b"SETUSER", DEFAULT_NAME, *parameter.rule(text)]
-    return sizes
+    return [b"IRONKV", subcommand, *words] if words else []
 
 
 def is_logged_item(args: Args) -> bool:
     """Return whether a request does nothing but what `logged_item` may do."""
     if args[:4] == [b"ACL", b"SETUSER", DEFAULT_NAME, b"resetpass"]:
         return len(args) == 5 and (args[4] == b"nopass" or args[4].startswith(b"#"))
-    return args[:2] == [b"IRONKV", b"THRESHOLDS"]
-
-
-def sets_shared(args: Args) -> bool:
-    """Return whether a CONFIG SET changes only parameters that all nodes share. The leader can run that."""
-    parameters = [_find(decode_text(name)) for name in args[2::2]]
-    return all(isinstance(parameter, Password | Threshold) for parameter in parameters)
-
-
-def password_and_rule(args: Args) -> tuple[str, Args] | None:
-    """Return the password that a CONFIG SET of shared parameters sets, and the ACL SETUSER that logs it.
-
-    The ACL SETUSER contains only the password's hash. Returns None if no password is set. Raises
-    CommandError.
-    """
-    wanted = parse_set(args)
-    item = logged_item(wanted)
-    password = wanted[0][2]
-    return (password, item) if item[0] == b"ACL" and password else None
-
-
-def _sizes(wanted: Wanted) -> Args:
-    """Return the log item that sets the encoding limits among the parameters; empty if there are none."""
-    words: Args = []
-    for name, parameter, text in wanted:
-        if isinstance(parameter, Threshold):
-            try:
-                words += ALIASES.get(name, name).encode(), b"%d" % parameter.parse(text)
-            except InvalidParameter as refused:
-                raise _failed(name, str(refused)) from None
-    return [b"IRONKV", b"THRESHOLDS", *words] if words else []
+    return args[:2] in ([b"IRONKV", b"THRESHOLDS"], [b"IRONKV", b"CONFIG"])
 
 
 def _failed(name: str, why: str) -> CommandError:

@@ -140,7 +140,6 @@ PARAMETERS: Final[dict[str, Parameter]] = {
     "replica-read-only": Fixed("yes"),
     "replicaof": Immutable(lambda settings: ""),
     "requirepass": Password(),
-    "aclfile": Immutable(lambda settings: ""),
     "save": Fixed(""),
     "cluster.secret": Parameter(lambda settings: "***" if settings.cluster.secret else ""),
     **parameters.PARAMETERS,

@@ -23,6 +23,7 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.feature_level import check_supported
 from ironkv.state.tables.libraries import Library
 from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.users import User
 
 log = logging.getLogger(__name__)
 
@@ -32,6 +33,7 @@ CHECK: Final = [EFFECTS, []]
 SCRIPT: Final = b"SCRIPT-TEXT"
 LIBRARIES: Final = b"LIBRARIES"
 FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
+FIRST_USERS: Final = b"FIRST-USERS"
 EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 MESSAGE: Final = b"MESSAGE"
@@ -104,6 +106,9 @@ def as_redis_commands(items: list[Any]) -> Iterator[Any]:
                 yield [b"FUNCTION", b"LOAD", b"REPLACE", text]
         elif each[0] in (FEATURE_LEVEL, SESSION_OPEN, SESSION_END):
             pass
+        elif each[0] == FIRST_USERS:
+            for user in map(User.from_plain, each[1]):
+                yield [b"ACL", b"SETUSER", user.name, b"reset", *user.words()]
         elif each[0] in EVICTIONS:
             yield [b"DEL", *each[1:]]
         elif each[0] == MESSAGE:
@@ -147,6 +152,14 @@ def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [FEATURE-LEVEL, number]. Raises Fault if this node does not support it."""
     check_supported(item[1])
     db.keyspace.feature_level = max(db.keyspace.feature_level, item[1])
+    return OK
+
+
+def _create_first_users(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [FIRST-USERS, [user, …]]. It has no effect once there are users (`features.acl.first_users`)."""
+    tables = db.keyspace.tables
+    if not tables.users:
+        tables.users = {user.name: user for user in map(User.from_plain, item[1])}
     return OK
 
 
@@ -204,6 +217,7 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     SCRIPT: _keep_script,
     LIBRARIES: _add_libraries,
     FEATURE_LEVEL: _raise_feature_level,
+    FIRST_USERS: _create_first_users,
     EVICT: _evict,
     EVICT_VOLATILE: _evict_volatile,
     MESSAGE: _deliver,

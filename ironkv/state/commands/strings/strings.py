@@ -213,6 +213,8 @@ def set_(db: Database, args: Args, now_ms: int) -> Reply:
         db.notify(b"set", key)
         return OK
     db.values[slot][key] = value
+    if db.field_deadlines.by_name:
+        db.unlist_fields((key,))
     if db.accesses is not None:
         db.accesses.note(slot, key)
     db.keyspace.counters.changes += 1
@@ -386,6 +388,8 @@ def set_pairs(db: Database, pairs: Args) -> None:
                 db.accesses.note(slot, key)
         else:
             db.set(key, value)
+    if db.field_deadlines.by_name:
+        db.unlist_fields(pairs[::2])
     db.keyspace.counters.changes += len(pairs) // 2
 
 

@@ -15,7 +15,7 @@ and log all libraries again, and their total size would be limited by the size o
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import blake2b
 from operator import attrgetter, is_
@@ -24,6 +24,7 @@ from typing import Any
 from ironkv.message_pack import array_header, pack, unpack
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.encoding_limits import EncodingLimits
+from ironkv.state.tables.feature_level import SHARED_IN_PIECES
 from ironkv.state.tables.libraries import Libraries, Library
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table, TableFields
@@ -64,6 +65,19 @@ class SharedState:
         keyspace.tables.encoding_limits = self.limits
         for table, contents in _decode_further(unpack(self.further) if self.further else {}).items():
             keyspace.tables.replace(table, contents)
+
+    def at_level(self, level: int) -> SharedState:
+        """Return what a shard of this feature level can hold of the state.
+
+        Nodes of version 0.3 know no further tables. An image with these would stop them when they apply it.
+        """
+        if level >= SHARED_IN_PIECES or not self.further:
+            return self
+        return self._without_further
+
+    @cached_property
+    def _without_further(self) -> SharedState:
+        return replace(self, further=b"")
 
     # -- digests
 

@@ -1,0 +1,79 @@
+"""ACL file: reads the users in a node's settings, from `aclfile` or from the `user` lines of a redis.conf.
+
+https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/#use-an-external-acl-file
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from ironkv.config.settings import ConfigError, Settings
+from ironkv.errors import CommandError
+from ironkv.resp.inline import split_words
+from ironkv.resp.quoting import decode_text
+from ironkv.state.commands.acl.acl import check_setuser
+from ironkv.state.commands.acl.rules import InvalidRule, applied
+from ironkv.state.tables.feature_level import LEVEL
+from ironkv.state.tables.size_limits import USERS_BYTES
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+
+
+def read_users(settings: Settings) -> dict[bytes, User]:
+    """Return the users in the settings by name. If there are any, the default user is among them.
+
+    Raises ConfigError, whose message holds no password.
+    """
+    users: dict[bytes, User] = {}
+    for place, words in _definitions(settings):
+        user = _user(place, words)
+        if user.name in users:
+            raise ConfigError(f"{place}: the user {decode_text(user.name)} is defined twice")
+        users[user.name] = user
+    if sum(user.size for user in users.values()) > USERS_BYTES:
+        raise ConfigError(f"the users in the settings take more than {USERS_BYTES} bytes")
+    if users:
+        users.setdefault(DEFAULT_NAME, DEFAULT_USER)
+    return users
+
+
+def _definitions(settings: Settings) -> Iterator[tuple[str, list[bytes]]]:
+    """Yield the name and the rules of each user, with their place for messages."""
+    for number, line in enumerate(settings.server.users.encode().splitlines(), 1):
+        place = f"user line {number} (server.users)"
+        words = split_words(line.strip())
+        if words is None:
+            raise ConfigError(f"{place}: unbalanced quotes")
+        if words:
+            yield place, words
+    name = settings.server.aclfile
+    if not name:
+        return
+    try:
+        data = Path(name).read_bytes()
+    except OSError as error:
+        raise ConfigError(f"cannot read {name} (aclfile): {error.strerror}") from error
+    for number, line in enumerate(data.split(b"\n"), 1):
+        words = line.split()  # unlike a redis.conf, this file has no quoting
+        if not words or words[0].startswith(b"#"):
+            continue
+        if words[0] != b"user" or len(words) < 2:
+            raise ConfigError(f"{name}:{number}: must begin with `user` and a name")
+        yield f"{name}:{number}", words[1:]
+
+
+def _user(place: str, words: list[bytes]) -> User:
+    request = [b"ACL", b"SETUSER", *words]
+    try:
+        check_setuser(request)  # joins the words of each selector
+    except CommandError:
+        raise ConfigError(f"{place}: the name contains a space, or a parenthesis is not closed") from None
+    user = User(request[2])
+    for number, rule in enumerate(request[3:], 1):
+        try:
+            user = applied(user, rule, LEVEL)
+        except InvalidRule as wrong:
+            # A word that is no rule may be a password that lacks its `>`.
+            which = decode_text(rule) if rule.startswith((b"+", b"-", b"db=")) else f"rule {number}"
+            raise ConfigError(f"{place}: {which}: {wrong}") from None
+    return user

@@ -1,0 +1,167 @@
+"""First users: the leader logs the users of its ACL file if the cluster has no users yet.
+
+Until that entry is applied, each node with a file checks its clients against the file (`Accounts.defined`).
+So no client is ever served with weaker rules. From then on the log decides, and a file that differs is only
+reported. The entry always holds the default user, which cannot be deleted. So the table is never empty again,
+and a deleted user cannot come back from a file. See docs/decisions/0016-users.md.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import stat
+from pathlib import Path
+from typing import Any, Final
+
+from ironkv.errors import CommandError
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.admission import Need
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields, Server
+from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.scripting.effects import FIRST_USERS
+from ironkv.state.commands.table import WRITE, Args, Command
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.machine.items import Effects
+from ironkv.state.tables import feature_level
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER
+from ironkv.storage.directory import replacing
+
+log = logging.getLogger(__name__)
+
+NAMES_SHOWN: Final = 10
+NO_FILE: Final = (
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL "
+    "SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in "
+    "order to store users in the Redis configuration."
+)
+NOT_LOADED: Final = (
+    "ERR the ACL file gives only the first users of a cluster: change users with ACL SETUSER and ACL DELUSER"
+)
+NOT_YET: Final = "ERR the users of the ACL file can be changed only once all nodes run version 0.4 or newer"
+
+
+class AwaitingUsers(Gate):
+    """Gate of all clients while this node leads, and has yet to log the users of its file.
+
+    A change of one user must not get into the log first. The cluster would then have users, those of the file
+    would be dropped, and the default user would lose its restrictions.
+    """
+
+    def __init__(self, server: Server) -> None:
+        self._keyspace = server.group.keyspace
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        keyspace = self._keyspace
+        if keyspace.feature_level < feature_level.FIRST_USERS and keyspace.outdated_members:
+            # An upgrade may take hours, so nothing waits for it.
+            return CommandError(NOT_YET) if command.changes_users else command
+        # EXEC counts as a write. It may bring a forwarded transaction, whose commands this gate has not seen.
+        if command.route is WRITE or command.name == "CONFIG|SET":
+            return None
+        return command
+
+
+class FirstUsers(Feature, Observer):
+    """Users in this node's settings: logs them, compares them with the cluster's, and serves ACL SAVE."""
+
+    def __init__(self, server: Server, accounts: Accounts) -> None:
+        super().__init__(server)
+        self._of_file = dict(accounts.of_file)
+        """Users that the file holds, as far as this node knows. ACL SAVE changes them."""
+        self._accounts = accounts
+        self._gate = AwaitingUsers(server)
+        self._entry = ReplyReceiver()
+        self._differing: list[str] = []
+        """Names of the users in which the file and the cluster differ."""
+        self.keyspace.observers.add(self, tables=[Tables.users])
+        self.group.events.serving_changed.subscribe(self._compare)
+        if self._of_file:
+            self.group.events.role_changed.subscribe(self._follow)
+            self.group.cron.every(0.0, self._poll)
+
+    # -- logging the users
+
+    def _is_due(self) -> bool:
+        """Return whether this node has to log its users. Further shards take those of the first one."""
+        sharding = self.keyspace.sharding
+        decides = self.group.leading and (sharding is None or sharding.is_first)
+        return decides and bool(self._accounts.of_file) and not self.keyspace.tables.users
+
+    def _follow(self) -> None:
+        if self._is_due():
+            self.server.clients.close_gate(self._gate)
+        else:
+            self.server.clients.open_gate(self._gate)
+
+    def _poll(self) -> None:
+        self._follow()
+        if not self._is_due() or self._entry.pending:
+            return
+        if self.keyspace.feature_level >= feature_level.FIRST_USERS:
+            users = [user.plain() for user in self._accounts.of_file.values()]
+            self.server.admission.submit(self._entry, Effects([[FIRST_USERS, users]]), need=Need.NOTHING)
+        else:  # an outdated member may have become known since the clients began to wait
+            self.server.clients.release(self._gate)
+
+    # -- a file that differs
+
+    def table_changed(self, table: Table[Any]) -> None:
+        self._follow()
+        self._compare()
+
+    def _compare(self) -> None:
+        if self.group.loading:
+            return
+        differing = []
+        if self._of_file and self.keyspace.tables.users:
+            logged = {DEFAULT_NAME: DEFAULT_USER, **self.keyspace.tables.users}
+            for name in sorted({*logged, *self._of_file}):
+                if logged.get(name) != self._of_file.get(name):
+                    differing.append(decode_text(name))
+        if differing and not self._differing:
+            log.warning(
+                "the users in %s differ from those of the cluster, which apply: %s",
+                self.settings.server.aclfile or "the settings",
+                ", ".join(differing[:NAMES_SHOWN]),
+            )
+        self._differing = differing
+
+    @reports("health")
+    def _health(self) -> Fields:
+        if self._differing:
+            yield "users_differing_from_file", " ".join(self._differing[:NAMES_SHOWN])
+        if self._accounts.of_file and not self.keyspace.tables.users:
+            yield "users_only_in_file", 1
+
+    # -- commands
+
+    @serves("ACL|SAVE")
+    def acl_save(self, client: Client, args: Args) -> Reply:
+        """Write the users of the cluster to this node's ACL file."""
+        if not self.settings.server.aclfile:
+            raise CommandError(NO_FILE)
+        users = {DEFAULT_NAME: DEFAULT_USER, **self._accounts.defined}
+        path = Path(self.settings.server.aclfile).resolve()  # replace the file, not a symbolic link to it
+        try:
+            with replacing(path) as out:
+                if path.exists():
+                    os.fchmod(out.fileno(), stat.S_IMODE(path.stat().st_mode))
+                out.writelines(users[name].line() + b"\n" for name in sorted(users))
+        except OSError as error:
+            raise CommandError(f"ERR There was an error trying to save the ACLs: {error.strerror}") from None
+        self._of_file = users
+        self._compare()
+        return OK
+
+    @serves("ACL|LOAD")
+    def acl_load(self, client: Client, args: Args) -> Reply:
+        """Reject the command: the old file of one node would undo the changes of the whole cluster."""
+        raise CommandError(NOT_LOADED if self.settings.server.aclfile else NO_FILE)

@@ -1,0 +1,23 @@
+"""Redaction: keeps passwords out of messages that quote a wrong argument or setting."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_SECRET: Final = re.compile(
+    r"""(
+        (?: pass | password | auth | secret | token | (?<!\w) users? | (?<!\S) -a ) ["']? [\s=:]
+        | ://(?=\S*@)
+    ) .+""",
+    re.VERBOSE | re.DOTALL | re.IGNORECASE,
+)
+
+
+def without_secrets(text: str) -> str:
+    """Return a text up to the first place where a secret may follow, and `***` for the rest.
+
+    Wrong quoting puts a flag and its value where a file name or another value is expected. Such errors end up
+    in the logs of containers and scheduled jobs, which many people can read.
+    """
+    return _SECRET.sub(r"\1***", text)

@@ -1,0 +1,119 @@
+"""Users from `aclfile` and `user` lines, and the names that rules may use."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ironkv.config.settings import ConfigError, Settings
+from ironkv.config.sources import load
+from ironkv.errors import CommandError
+from ironkv.features.acl.acl_file import read_users
+from ironkv.state.commands.acl.rules import changed
+from ironkv.state.tables.users import User
+from tests.features.migration.source_server import running_source
+from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.programs import REDIS, VALKEY, Release
+
+USERS = "# a comment\nuser default off\nuser app on >secret ~* +@all -replicaof (+get ~x)\n"
+
+
+@pytest.fixture
+def aclfile(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return the ACL file of all nodes that start from now on."""
+    path = tmp_path / "users.acl"
+    path.write_text(USERS)
+    without = Cluster._settings
+
+    def with_file(cluster: Cluster, name: str) -> Settings:
+        settings = without(cluster, name)
+        settings.server.aclfile = str(path)
+        return settings
+
+    monkeypatch.setattr(Cluster, "_settings", with_file)
+    return path
+
+
+def as_app(node: VirtualNode, *commands: str) -> list[object]:
+    client = node.client().send("AUTH app secret", *commands)
+    node.cluster.advance(100)
+    return client.take()[1:]
+
+
+def test_no_client_is_served_without_the_users(make_cluster: Maker, aclfile: Path) -> None:
+    cluster = make_cluster(3).boot()
+    early = cluster.nodes["node2"].client()
+    assert "NOAUTH" in str(early.ask("PING")[0])
+    assert early.ask("AUTH app secret") == [b"OK"]
+    leader = cluster.elect("node1")
+    assert as_app(leader, "ACL SETUSER bob on", "ACL USERS") == [b"OK", [b"app", b"bob", b"default"]]
+    assert all(not node.keyspace.tables.users[b"default"].enabled for node in cluster.nodes.values())
+    assert early.ask("ACL WHOAMI") == [b"app"]
+
+
+def test_then_the_log_decides(make_cluster: Maker, aclfile: Path, caplog: pytest.LogCaptureFixture) -> None:
+    cluster = make_cluster(1).boot()
+    assert b"users_" not in as_app(cluster.elect(), "INFO health")[0]
+    cluster.crash("node1")
+    aclfile.write_text(USERS + "user late on nopass\n")
+    leader = cluster.boot().elect()
+    users, info, refused = as_app(leader, "ACL USERS", "INFO health", "ACL LOAD")
+    assert users == [b"app", b"default"]
+    assert b"users_differing_from_file:late" in info
+    assert "only the first users" in str(refused)
+    assert "differ from those of the cluster, which apply: late" in caplog.text
+    assert b"users_" not in as_app(leader, "ACL SAVE", "INFO health")[1]
+    assert read_users(leader.server.settings) == leader.keyspace.tables.users
+
+
+def test_the_file_applies_but_is_not_logged_during_an_upgrade(make_cluster: Maker, aclfile: Path) -> None:
+    cluster = make_cluster(3)
+    cluster.levels = {"node3": 3}
+    leader = cluster.boot().elect("node1")
+    written, refused = as_app(leader, "SET k v", "ACL SETUSER bob")
+    assert (written, leader.keyspace.tables.users) == (b"OK", {})
+    assert "once all nodes run" in str(refused)
+
+
+def test_user_lines_add_up(tmp_path: Path) -> None:
+    file = tmp_path / "redis.conf"
+    file.write_text('user a on ">two words" +get\nuser b on (+set ~k) alldbs\n')
+    users = read_users(load([str(file), "--user c on nopass"], {}))
+    assert [*users] == [b"a", b"b", b"c", b"default"]
+    assert users[b"a"] == changed(User(b"a"), [b"on", b">two words", b"+get"], 4)
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("user a on hunter2", ":1: rule 2: Syntax error"),
+        ("user a >hunter2 +gett", ":1: +gett: Unknown command"),
+        ("user a >hunter2 db=1", ":1: db=1: Syntax error"),
+        ("user a\nuser a >hunter2", ":2: the user a is defined twice"),
+        ("hunter2", ":1: must begin with `user`"),
+        ("user a (>hunter2", "not closed"),
+    ],
+)
+def test_a_wrong_file_is_refused_without_its_passwords(tmp_path: Path, text: str, said: str) -> None:
+    (tmp_path / "acl").write_text(text)
+    with pytest.raises(ConfigError) as caught:
+        read_users(load(["--aclfile", str(tmp_path / "acl")], {}))
+    assert said in str(caught.value)
+    assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize("release", [REDIS, VALKEY], ids=["redis", "valkey"])
+def test_rules_may_name_all_that_the_others_have(release: Release, tmp_path: Path) -> None:
+    with running_source(tmp_path, wanted=release) as server, server.connect() as client:
+        names = [*client.call("COMMAND", "LIST"), *(b"@" + each for each in client.call("ACL", "CAT"))]
+    changed(User(b"app"), [b"-" + name for name in names], 4)
+
+
+@pytest.mark.parametrize(
+    "rule", ["-replicaof", "+cluster|meet", "-@bloom", "+ts.add", "+ironkv|config", "alldbs"]
+)
+def test_new_names_need_the_feature_level(rule: str) -> None:
+    changed(User(b"app"), [rule.encode()], 4)
+    with pytest.raises(CommandError):
+        changed(User(b"app"), [rule.encode()], 3)

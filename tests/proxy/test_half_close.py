@@ -1,0 +1,60 @@
+"""Clients that close their sending side, and replies that read like refusals."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.errors import UNKNOWN
+from tests.node.virtual import Maker, encode
+from tests.proxy.virtual import Application, VirtualProxy
+
+PIPELINES = [
+    (["INCR n", "BLPOP none 0", "INCR n"], [1]),
+    (["INCR n", "XREAD BLOCK 0 STREAMS none $", "INCR n"], [1]),
+    (["RPUSH l a", "BLPOP l 0", "INCR n", "BLPOP l 0"], [1, [b"l", b"a"], 1]),
+]
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"], ids=["leader", "follower"])
+@pytest.mark.parametrize(("requests", "replies"), PIPELINES)
+def test_a_node_sends_the_earlier_replies(
+    make_cluster: Maker, node: str, requests: list[str], replies: list[object]
+) -> None:
+    cluster = make_cluster(3, on_follower_write="forward").boot()
+    leader = cluster.elect("node1")
+    for turns in range(12):  # the input ends at each stage of the requests
+        client = cluster.nodes[node].client().send(*requests)
+        for _ in range(turns):
+            cluster.turn()
+        client.half_close()
+        cluster.advance(50)
+        assert (client.take(), client.transport.closed) == (replies, True), turns
+        assert leader.client().ask("RPUSH none x", "GET n", "DEL n none") == [1, b"1", 2]
+
+
+@pytest.mark.parametrize(("requests", "replies"), PIPELINES)
+def test_the_proxy_sends_the_earlier_replies(
+    proxy: VirtualProxy, app: Application, requests: list[str], replies: list[object]
+) -> None:
+    app.end.write(b"".join(encode(each.split()) for each in requests))
+    app.end.write_eof()
+    proxy.cluster.advance(500)
+    assert (app.take(), app.is_closed) == (replies, True)
+
+
+def test_an_element_reaches_a_half_closed_client_through_a_failover(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("RPUSH l a")
+    proxy.mute(proxy.cluster.leader().id)
+    app.send("BLPOP l 0").end.write_eof()
+    proxy.cluster.settle()
+    proxy.fail_over()
+    assert (app.take(), app.is_closed) == ([[b"l", b"a"]], True)
+
+
+@pytest.mark.parametrize("text", ["CLUSTERDOWN mine", "NOTLEADER mine", "MOVED 1 a:1", UNKNOWN])
+@pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
+def test_the_error_of_a_script_is_passed_on(app: Application, command: str, text: str) -> None:
+    request = encode([command, "return redis.error_reply(ARGV[1])", "0", text])
+    assert app.raw(request + encode(["INCR", "n"])).take() == [f"-{text}", 1]
