@@ -33,7 +33,7 @@ from typing import TypeVar
 from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.server.step_table import Wrapper
-from ironkv.state.commands.table import Command, every
+from ironkv.state.commands.table import Command
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -74,7 +74,7 @@ class Feature:
 
     def route(self, step: Step, concerns: Callable[[Command], bool]) -> None:
         """Make `step` the step of all commands for which `concerns` is true. Raises SecondOwner."""
-        for command in filter(concerns, every()):
+        for command in filter(concerns, self.server.loop.commands):
             self.server.loop.step_table.route(command.name, step)
 
     def wrap(self, wrapper: Wrapper, concerns: Callable[[Command], bool]) -> None:
@@ -83,5 +83,5 @@ class Feature:
         The class of this feature needs a position in `node.features.WRAPPERS`. The wrapper sees each request
         that a client sends alone or in a pipeline, but not the commands of a transaction or of a script.
         """
-        for command in filter(concerns, every()):
+        for command in filter(concerns, self.server.loop.commands):
             self.server.loop.step_table.wrap(command.name, type(self), wrapper)

@@ -62,10 +62,12 @@ class RequestLoop:
         self._budget = Budget(clients.group)
         """Budget of the LOCAL commands that have an estimate."""
         by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
-        self.step_table = StepTable({each.name: by_route[each.route] for each in every()}, wrapper_order)
+        self.commands = commands = every()
+        """All rows of the command table."""
+        self.step_table = StepTable({each.name: by_route[each.route] for each in commands}, wrapper_order)
         self.steps = self.step_table.steps
         """Step of each command, by `Command.name`. Only `step_table` changes it."""
-        self.handlers: dict[str, LocalHandler] = {each.name: each.handler for each in every()}
+        self.handlers: dict[str, LocalHandler] = {each.name: each.handler for each in commands}
         """Handler of each LOCAL command, by `Command.name`."""
         self._served: set[str] = set()
         self.filters: list[Filter] = []

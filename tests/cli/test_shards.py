@@ -120,6 +120,7 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
         assert ctl("shards", "move", "0", "--to", "b", *at, "--yes")[0] == 0
 
 
+@pytest.mark.nightly
 def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp_path: Path) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
         at = ("-u", a.nodes[0].url)
@@ -216,6 +217,7 @@ def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
     assert cluster.status().shards[1].slots == ((0, 511),)
 
 
+@pytest.mark.nightly
 def test_a_rebalance_survives_a_lost_reply_and_the_death_of_the_leader(
     ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

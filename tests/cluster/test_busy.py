@@ -22,6 +22,7 @@ def default_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluste
         yield running
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "name", ["EVAL of 6,000,000 iterations", "SET of 32 MB", "DEL of 50,000 keys", "DEBUG SLEEP 2"]
 )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from ironkv.testing import Cluster, surroundings, wait_for
 from tests.cluster.conftest import CALM, REJECTING
 from tests.write_load import WriteLoad
@@ -21,6 +23,7 @@ def restart_with(cluster: Cluster, load: WriteLoad, **settings: str) -> None:
         load.wait_acknowledged(50)
 
 
+@pytest.mark.nightly
 def test_a_running_cluster_gets_a_secret(tmp_path: Path) -> None:
     secret = "the first secret of all"
     open_to_all = {**CALM, **REJECTING, "cluster": {"allow_insecure": True}}

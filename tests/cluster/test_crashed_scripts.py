@@ -93,6 +93,7 @@ def test_a_script_that_crashes_a_leader_is_refused_by_the_others(cluster: Cluste
     assert [refused(node) for node in cluster.nodes] == [{}, {}, {}]
 
 
+@pytest.mark.nightly
 def test_a_script_that_hangs_a_leader_is_refused_by_the_others(tmp_path: Path) -> None:
     with running(tmp_path) as cluster:
         leader = cluster.wait_for_leader()

@@ -112,6 +112,7 @@ def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: Cluste
     cluster.wait_for_leader(other_than=leader)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(  # test_rolling_restart.py has SIGTERM, too
     "how", chosen([signal.SIGTERM, signal.SIGKILL], in_ci=[signal.SIGKILL]), ids=lambda s: s.name
 )

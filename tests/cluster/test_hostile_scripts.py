@@ -8,6 +8,8 @@ import random
 import threading
 import time
 
+import pytest
+
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node
 from tests.profiles import chosen
@@ -62,6 +64,7 @@ def ask_all(cluster: Cluster, *words: str) -> None:
             client.call(*words)
 
 
+@pytest.mark.nightly
 def test_writes_resume_after_any_hostile_script(cluster: Cluster) -> None:
     chance = random.Random(int(os.environ.get("IRONKV_SEED", "1")))
     for number in chosen(range(ROUNDS), in_ci=[0, 2]):

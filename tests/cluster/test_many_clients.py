@@ -18,6 +18,7 @@ CLIENTS = 124
 """Number of clients that 300 open files allow."""
 
 
+@pytest.mark.nightly
 def test_clients_leave_files_for_raft_and_the_disk(tmp_path: Path) -> None:
     cluster = Cluster(parent=tmp_path, settings={**VERY_CALM, "http": {"enabled": True}})
     for node in cluster.nodes:

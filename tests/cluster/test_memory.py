@@ -87,6 +87,7 @@ def test_used_memory_grows_with_the_process(alone: Node) -> None:
         wait_for(lambda: used(client) < began[0] + 8 * MB, "FLUSHDB frees what is left")
 
 
+@pytest.mark.nightly
 def test_pages_are_returned_after_large_deletes() -> None:
     with Cluster(1) as cluster, cluster.connect_to_leader() as client:
         (alone,) = cluster.nodes

@@ -61,6 +61,7 @@ def ctl(cluster: Cluster, *words: str) -> int:
     return main(["--port", str(cluster.wait_for_leader().settings.port), "migrate", *words])
 
 
+@pytest.mark.nightly
 def test_nothing_is_lost_or_doubled_when_leaders_die(
     cluster: Cluster, source: SourceServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -201,6 +202,7 @@ def test_a_source_with_tls_refuses_writes_after_a_restart(
             assert client.call("SET", "a", 1) == "OK"
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 def test_stream_that_exhausts_the_memory_stops_only_the_migration(
     cluster: Cluster, source: SourceServer

@@ -71,6 +71,7 @@ def managed(tmp_path: Path) -> Iterator[SourceServer]:
         yield running
 
 
+@pytest.mark.nightly
 def test_nothing_is_lost_after_an_interruption_and_a_dead_leader(
     cluster: Cluster, managed: SourceServer
 ) -> None:

@@ -70,6 +70,7 @@ def script(tmp_path: Path) -> Iterator[Script]:
         cluster.close()
 
 
+@pytest.mark.nightly
 def test_only_new_clusters_get_a_generated_secret(script: Script, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = script.cluster.directory / "data" / "cluster.secret"
     assert script.run("start", "node1").returncode == 1, "one of three does not lead"
@@ -147,6 +148,7 @@ def test_start_status_test_logs_and_stop_work(script: Script) -> None:
     assert script.run("stop").returncode == 0, "nothing to stop is no error"
 
 
+@pytest.mark.nightly
 def test_preferred_node_leads_after_start_and_forward_overrides_the_files(tmp_path: Path) -> None:
     script = Script(Cluster(parent=tmp_path, settings={**CALM, "server": {"on_follower_write": "reject"}}))
     first, second, _ = script.nodes
@@ -293,6 +295,7 @@ def with_password(tmp_path: Path) -> Iterator[Script]:
         cluster.close()
 
 
+@pytest.mark.nightly
 def test_commands_work_on_a_cluster_with_a_password(with_password: Script) -> None:
     script = with_password
     assert script.run("start").returncode == 0, "the nodes' files say it"

@@ -173,6 +173,7 @@ def check_of_lowering(values: dict[str, Any]) -> dict[str, Any]:
     return api.objects["/apis/batch/v1/namespaces/ironkv/jobs/ironkv-check-shards"]
 
 
+@pytest.mark.nightly
 def test_jobs_add_a_shard_and_keep_it_until_it_is_removed(tmp_path: Path) -> None:
     """The test runs the jobs' scripts with other addresses and names."""
     values = REQUIRED | REDIRECT | {"backup": {"enabled": True}}

@@ -86,6 +86,7 @@ def _quietly(question: object) -> bool:
         return False
 
 
+@pytest.mark.nightly
 def test_release_grows_from_three_to_five_pods_that_may_lose_their_volumes(tmp_path: Path) -> None:
     release = Release(tmp_path)
     try:
@@ -102,6 +103,7 @@ def test_release_grows_from_three_to_five_pods_that_may_lose_their_volumes(tmp_p
         release.kill_all()
 
 
+@pytest.mark.nightly
 def test_single_founder_with_an_empty_volume_begins_no_second_cluster(tmp_path: Path) -> None:
     release = Release(tmp_path)
     try:

@@ -23,6 +23,8 @@ from tests.programs import GIT
 
 ROOT = Path(__file__).resolve().parents[2]
 
+pytestmark = pytest.mark.nightly
+
 
 def run(*command: str | Path, cwd: Path, environment: dict[str, str] | None = None) -> str:
     done = subprocess.run(

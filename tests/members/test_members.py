@@ -155,6 +155,7 @@ def add_node3(cluster: Cluster) -> Node:
     return newcomer
 
 
+@pytest.mark.nightly
 def test_replaced_founders_do_not_found_a_second_cluster() -> None:
     """They start again with empty directories and their old files, which name no present member."""
     with Cluster(2) as cluster:
@@ -177,6 +178,7 @@ def test_replaced_founders_do_not_found_a_second_cluster() -> None:
         assert says(newcomer) == "b'1'"
 
 
+@pytest.mark.nightly
 def test_founders_with_lost_disks_found_no_second_cluster_without_contact() -> None:
     """They start empty, with their old settings, while the member that has the data is down."""
     with Cluster(2) as cluster:

@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import Command, Route, every
-from tests.profiles import scaled
+from tests.profiles import in_turn, scaled
 from tests.rows import direct, search
 from tests.rows.data import LARGE, SMALL, Data
 from tests.rows.requests import Requests
@@ -52,7 +52,7 @@ def test_hooks_handle_any_request(small: Data, route: Route) -> None:
 @pytest.mark.parametrize("part", range(PARTS))
 def test_no_handler_exceeds_its_estimate(large: Data, part: int) -> None:
     found = []
-    for row in filter(direct.runs_alone, rows_of(part)):
+    for row in filter(direct.runs_alone, in_turn(rows_of(part), part, parts_in_ci=2)):
         large.restore_all()
         requests = Requests(row, large, SEED)
         chosen = [*requests.ordinary(), *requests.extreme(), *requests.drawn(scaled(10, in_ci=5))]

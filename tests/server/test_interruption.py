@@ -28,6 +28,7 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.storage.snapshots.capture import Capture
 from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.profiles import in_turn
 from tests.server.long_reads import at_each_step, is_ended, signal
 
 KEYS = tuple(b"string counter hash expiring list set numbers zset geo stream json".split())
@@ -166,7 +167,7 @@ def test_no_read_delays_its_interruption_by_a_loop_over_its_data(monkeypatch: py
     db.set_deadline(b"{a}0", 1 << 50)
     db.keyspace.stamp_ms = db.keyspace.now_ms = 5_000  # a field of `expiring` has expired
     too_long = {}
-    for request in chain.from_iterable(requests().values()):
+    for request in in_turn([*chain.from_iterable(requests().values())], 0, parts_in_ci=3):
         wait = Wait()
         with at_each_step(wait.step):
             read(db, words(request, COUNT))
@@ -254,8 +255,11 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
     ended = set()
     # The first two meet each line that changes something when a read finds a value within an entry.
     cases = [(b"LINDEX list 3".split(), count, WAYS[-1], False) for count in (5, 20)]
-    for each in filter(None, requests().values()):
-        cases.append((chance.choice(each), chance.choice((5, 20)), chance.choice(WAYS), True))
+    reads = in_turn([*filter(None, requests().values())], 0, parts_in_ci=3)
+    for each in reads:
+        request = chance.choice(each)
+        ways = [way for way in WAYS if "MULTI" not in way or "no_multi" not in find(request).flags]
+        cases.append((request, chance.choice((5, 20)), chance.choice(ways), True))
     for request, count, way, draws in cases:
         args = words(request, count)
         name = find(args).name
@@ -280,7 +284,7 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
             assert images(captures[0]) == images(captures[1]), request
     assert digest_of_keyspace(leader.keyspace) == digest_of_keyspace(follower.keyspace)
     assert {"touch", "_detach", "add"} <= {code.co_name for code, _ in interrupter.tried}
-    assert len(ended) > len(requests()) // 3
+    assert len(ended) > len(reads) // 3
 
 
 # -- the rule itself

@@ -41,6 +41,7 @@ def test_a_seed_gives_the_same_run_in_a_campaign_and_alone() -> None:
     assert simulate("--first", "1", "--seeds", last, hash_seed="2").split()[-1] == mark
 
 
+@pytest.mark.nightly
 def test_idle_leader_sends_a_bounded_number_of_messages() -> None:
     found = scale.measure(shards=20, nodes=1, idle_s=2, moves=1)
     assert 10 * 20 < found.messages_a_second <= 16 * 20

@@ -49,6 +49,7 @@ def import_keys(node: Node, path: Path) -> None:
     assert ironkv("import", path, "-p", node.port, "--json").json["written"] == KEYS + 1
 
 
+@pytest.mark.nightly
 def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(import_target, "WHOLE_MAX", 50)
     flaws = ["so the snapshots are repeated"]

@@ -14,6 +14,7 @@ import pytest
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Reply
 from ironkv.state.lua.interpreter import ARGUMENT_BYTES, MEMORY_BYTES, PIECE, Interpreter
+from tests.profiles import in_turn
 from tests.state.lua.callers import MANY, Echo, Ended, run
 from tests.state.lua.hostile import SCRIPTS
 
@@ -204,7 +205,7 @@ def test_errors_in_a_long_script_are_fast() -> None:
     assert time.process_time() - began < 5, "it took half a minute"
 
 
-@pytest.mark.parametrize("name", SCRIPTS)
+@pytest.mark.parametrize("name", in_turn([*SCRIPTS], 0, parts_in_ci=3))
 def test_a_hostile_script_does_not_end_its_process(name: str) -> None:
     """Each script runs in its own process, which a flaw in C would end."""
     done = subprocess.run(

@@ -109,6 +109,7 @@ def test_file_is_imported_into_a_node_and_exported_again(
         assert meaning(redis.ask([b"FCALL", b"f", b"0"])) == b"here"
 
 
+@pytest.mark.nightly
 def test_import_outlives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
     keys = scaled(40_000, in_ci=15_000)
     path = tmp_path / "in.rdb"
