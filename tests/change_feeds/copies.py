@@ -11,7 +11,7 @@ from ironkv.state.commands.streams.stream_ids import id_text, parse_id
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.slots import SLOTS, slot_of
-from ironkv.state.tables.change_feeds import ChangeFeed
+from ironkv.state.tables.change_feeds import ChangeFeed, FeedRule
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types.field_expiry import LiveFields
 from ironkv.state.types.packing import readable
@@ -119,6 +119,8 @@ class EntryByEntry:
         """(Last id, keys) by the database and the stream of each rule."""
         self.records: dict[tuple[int, bytes, bytes], FeedRecord] = {}
         """All records so far, by database, stream and id."""
+        self._expired: dict[tuple[int, bytes], set[bytes]] = {}
+        """For each rule without EVENTS, the keys whose newest record is that of their expiry."""
 
     def check(self) -> None:
         """Read the records of the last entry, and require that each copy equals the store."""
@@ -134,6 +136,7 @@ class EntryByEntry:
             self._follow(name, feed)
 
     def _new_copy(self, feed: ChangeFeed) -> tuple[bytes, Copies]:
+        self._expired[feed.rule.database, feed.rule.stream] = set()
         database = self._keyspace.database(feed.rule.database)
         return id_text(feed.last_id), copy_of_keys(database, matching_keys(database, feed.rule.prefixes))
 
@@ -166,6 +169,8 @@ class EntryByEntry:
             must(record.prev == last_id, f"{where}: a gap within the entry")
             must(not rule.events or {*record.events} & {b"flush", *rule.events}, f"{where}: {record}")
             last_id = record.id
+            if not rule.events:
+                self._check_expiry(rule, copies.get(record.key), record)
             if not apply_record(copies, record):
                 copies.pop(record.key, None)
                 copies |= copy_of_keys(database, [record.key])
@@ -173,6 +178,20 @@ class EntryByEntry:
         if not rule.events:
             wrong = differences(copies, database, matching_keys(database, rule.prefixes))
             must(not wrong, f"{where}: {wrong[:3]}")
+
+    def _check_expiry(self, rule: FeedRule, copy: KeyCopy | None, record: FeedRecord) -> None:
+        """Require that a key expires only once, and with its last deadline and value."""
+        expired = self._expired[rule.database, rule.stream]
+        if record.events != [b"expired"]:
+            expired.discard(record.key)
+            return
+        must(record.key not in expired, f"a key expires twice: {record}")
+        expired.add(record.key)
+        if copy is not None:  # a new copy lacks the keys that had expired but were not purged
+            must(record.deadline_ms == copy.deadline_ms, f"{copy} expires with another deadline: {record}")
+            if copy.type == b"string" and rule.value_bytes:
+                value = copy.contents if len(copy.contents) <= rule.value_bytes else None
+                must(record.value == value, f"{copy} expires with another value: {record}")
 
 
 class CopyingReader:

@@ -12,13 +12,14 @@ import signal
 import sys
 import time
 import traceback
+from collections import Counter
 from collections.abc import Sequence
-from dataclasses import astuple, dataclass
-from itertools import count, islice
+from dataclasses import dataclass, field
 from multiprocessing import get_context
 from multiprocessing.queues import Queue
 from pathlib import Path
 
+from tests.change_feeds.trials import REFUSED, TRIALS
 from tests.programs import REDIS
 from tests.serial import server
 from tests.sim.whole import branches, cluster, seeds
@@ -47,9 +48,11 @@ class Tally:
     records: int = 0
     marks: int = 0
     """Sum of the checksums of what clients were sent. Equal runs have equal sums."""
+    trials: Counter[str] = field(default_factory=Counter)
+    """Successful trials of change feeds, by command."""
 
     def __add__(self, other: Tally) -> Tally:
-        return Tally(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
+        return Tally(*(a + b for a, b in zip(vars(self).values(), vars(other).values(), strict=True)))
 
 
 def one(seed: int, redis: Path | None) -> tuple[int, str | None, Tally]:
@@ -74,13 +77,9 @@ def one(seed: int, redis: Path | None) -> tuple[int, str | None, Tally]:
         run.serial.compared if run.serial else 0,
         run.feeds.records if run.feeds else 0,
         run.mark,
+        run.feeds.trials if run.feeds else Counter(),
     )
     return seed, None, tally
-
-
-def has_feeds(seed: int) -> bool:
-    with cluster.place() as path:
-        return cluster.Cluster(seed, path).feeds is not None
 
 
 class Pathless(logging.Formatter):
@@ -173,6 +172,12 @@ def many(
     for process in processes:
         process.join()
     report(total, len(failed), time.monotonic() - started)
+    if total.trials:
+        rarest = min(sorted({trial.name for trial in TRIALS} - {REFUSED}), key=total.trials.__getitem__)
+        print(
+            f"{total.trials.total():,} successful trials of {len(total.trials)} writing commands; "
+            f"the fewest are {total.trials[rarest]:,}, of {rarest}"
+        )
     if failed:
         print(f"the seeds that failed are in {failures}")
     return 1 if failed else 0
@@ -209,7 +214,9 @@ def main() -> int:
     parser.add_argument(
         "--failures", type=Path, default=FAILURES, metavar="FILE", help=f"list of failing seeds ({FAILURES})"
     )
-    parser.add_argument("--feeds", action="store_true", help="only seeds with change feeds; needs --seeds")
+    parser.add_argument(
+        "--feeds", action="store_true", help="only clients of change feeds, with every writing command"
+    )
     parser.add_argument("--coverage", action="store_true", help="list the branches that no run has reached")
     parser.add_argument("-x", action="store_true", help="stop at the first violation")
     asked = parser.parse_args()
@@ -218,11 +225,9 @@ def main() -> int:
     if asked.replay is not None:
         return replay(asked.replay)
     first = asked.first if asked.first is not None else random.SystemRandom().randrange(1 << 40)
+    if asked.feeds and first < seeds.FEED_HISTORIES:
+        first += seeds.FEED_HISTORIES
     chosen = seeds.FAILED[-asked.seeds :] if asked.failed else range(first, first + asked.seeds)
-    if asked.feeds:
-        if asked.seeds > 1_000_000:
-            parser.error("--feeds needs --seeds")
-        chosen = list(islice(filter(has_feeds, count(first)), asked.seeds))
     minutes = asked.minutes or (float("inf") if len(chosen) < 1_000_000_000 else 1)
     print(f"from seed {chosen[0]} on, {asked.jobs} processes")
     if asked.coverage:

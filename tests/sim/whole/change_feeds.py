@@ -5,10 +5,15 @@
     The copy of each reader must equal the store as of the reader's last record.
 
 Readers begin under load. Small streams, flushes, and writers that damage the stream give them gaps.
+
+Many ordinary seeds have one rule and two random writers beside their other clients. A *feed history*
+(`tools/sim --feeds`) has no other clients. It has several rules, and sends every writing command of the table
+(`tests.change_feeds.trials`).
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from ironkv.admin.client.change_feeds import FeedRecord
@@ -16,17 +21,17 @@ from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.state_machine import StateMachine
 from tests.change_feeds.copies import CopyingReader, EntryByEntry, differences, matching_keys
+from tests.change_feeds.trials import DATABASE, TRIALS, TrialWriter
 from tests.serial.grammar import GROUPS, Grammar, Scale, templates
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Request
-from tests.sim.whole.clients import CACHE
+from tests.sim.whole.clients import CACHE, CACHED_KEYS, NOT_DONE
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
 
-DATABASE: Final = 12
-"""The writers' database, which no other client uses."""
 STREAM: Final = b"feed"
+SMALL_STREAM: Final = b"small"
 WRITERS: Final = 2
 READERS: Final = 2
 TEMPLATES: Final = [
@@ -45,32 +50,62 @@ EXTRAS: Final = (
 )  # fmt: skip
 
 
+def _rule(stream: bytes, prefix: bytes, maxlen: int, value_bytes: int) -> Args:
+    sizes = b"MAXLEN %d VALUES %d" % (maxlen, value_bytes)
+    return [b"CHANGEFEED", b"CREATE", stream, b"PREFIX", prefix, *sizes.split()]
+
+
 class FeedClients:
     """The clients of change feeds in one run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         chance = cluster.knobs.chance("sizes of feeds")
-        sizes = chance.choice((1, 3, 20, 200, 100_000)), chance.choice((0, 3, 40, 65_536))
-        self.create = [
-            b"CHANGEFEED",
-            b"CREATE",
-            STREAM,
-            b"PREFIX",
-            b"",
-            *(b"MAXLEN %d VALUES %d" % sizes).split(),
-        ]
+        # A gap makes a copy begin anew. So the main stream of a feed history has room for any one entry.
+        maxlens = (60, 200) if cluster.is_feed_history else (1, 3, 20, 200, 100_000)
+        self.create = _rule(STREAM, b"", chance.choice(maxlens), chance.choice((0, 3, 40, 65_536)))
         self.databases = [DATABASE, CACHE] if cluster.evicting else [DATABASE]
+        self._chance = chance
         self._readers: list[FeedFollower] = []
+        self._trial_writers: list[TrialWriter] = []
         self.records = 0
 
+    @property
+    def trials(self) -> Counter[str]:
+        """Number of successful trials, by command."""
+        return sum((writer.succeeded for writer in self._trial_writers), Counter())
+
     def start(self) -> None:
-        for number in range(WRITERS):
-            FeedWriter(self, number).go_on()
-        for number in range(READERS):
-            reader = FeedFollower(self.cluster, number, self.databases[number % len(self.databases)])
+        followed = [(self.databases[number % len(self.databases)], STREAM) for number in range(READERS)]
+        if self.cluster.is_feed_history:
+            self._start_trials()
+            FeedWriter(self, 0).go_on()
+            followed = [(DATABASE, SMALL_STREAM), *((index, STREAM) for index in self.databases)]
+        else:
+            for number in range(WRITERS):
+                FeedWriter(self, number).go_on()
+        for number, (index, stream) in enumerate(followed):
+            reader = FeedFollower(self.cluster, number, index, stream)
             self._readers.append(reader)
             self.cluster.world.after(reader.chance.uniform(0, 3000), reader.go_on)
+
+    def _start_trials(self) -> None:
+        """Start the writers that share all trials among them. Each begins by creating the rules."""
+        chance = self._chance
+        rules = [
+            [b"SELECT", b"0"],
+            _rule(STREAM, b"w", 20, 40),
+            *(args for index in self.databases for args in ([b"SELECT", b"%d" % index], self.create)),
+            [b"SELECT", b"%d" % DATABASE],
+            _rule(SMALL_STREAM, b"w0:", chance.choice((1, 3, 8)), 40),
+            [*_rule(b"timers", b"w", 20, 40), b"EVENTS", b"expired"],
+        ]
+        trials = chance.sample(TRIALS, len(TRIALS))
+        for number in range(WRITERS):
+            own = self.cluster.knobs.chance(f"trials {number}")
+            writer = TrialWriter(own, b"w%d" % number, trials[number::WRITERS], rules)
+            self._trial_writers.append(writer)
+            TrialCaller(self.cluster, number, writer).go_on()
 
     def check(self) -> None:
         machine = StateMachine()
@@ -84,15 +119,16 @@ class FeedClients:
             for reader in unchecked:
                 # A fetched value may be newer than its record. So only a reader that has caught up is exact.
                 copying = reader.copying
-                feed = keyspace.tables.change_feeds.by_stream.get((copying.db, STREAM))
+                feed = keyspace.tables.change_feeds.by_stream.get((copying.db, copying.stream))
                 is_level = feed is not None and id_text(feed.last_id) == copying.last_id
                 if is_level and reader.has_caught_up and wrong.get(reader.name) != []:
                     database = keyspace.database(copying.db)
-                    wrong[reader.name] = differences(copying.copies, database, matching_keys(database, [b""]))
+                    keys = matching_keys(database, feed.rule.prefixes)
+                    wrong[reader.name] = differences(copying.copies, database, keys)
         must(not any(wrong.values()), f"the copy of a reader differs from the store: {wrong}")
         for reader in self._readers:
             for record in reader.received:
-                made = exact.records.get((reader.copying.db, STREAM, record.id))
+                made = exact.records.get((reader.copying.db, reader.copying.stream, record.id))
                 must(record == made, f"{reader.name} has read {record}, and the replay makes {made}")
         self.records = len(exact.records)
 
@@ -115,13 +151,23 @@ class FeedCaller(Caller):
                 self.connect(self.chance.choice([*cluster.computers.values(), *cluster.leaders() * 3]))
             if self.computer is not None:
                 self.send([Request(self.commands(), None)])
-        cluster.world.after(self.chance.expovariate(1 / 20), self.go_on)
+        cluster.world.after(self.chance.expovariate(1 / self.pause_ms()), self.go_on)
+
+    def pause_ms(self) -> float:
+        """Return the mean time between two requests."""
+        return 60 if self.cluster.is_feed_history else 20
 
     def is_done(self) -> bool:
         raise NotImplementedError
 
     def commands(self) -> list[Args]:
         raise NotImplementedError
+
+    def take(self, request: Request) -> None:
+        errors = [str(reply) for reply in request.replies if isinstance(reply, Exception)]
+        must(not any("internal error" in error for error in errors), f"{self.name}: {errors}")
+        if self.cluster.is_feed_history and any(error.startswith(NOT_DONE) for error in errors):
+            self.hang_up()
 
 
 class FeedWriter(FeedCaller):
@@ -140,6 +186,10 @@ class FeedWriter(FeedCaller):
         if chance.random() < 0.15:
             drop = [[b"CHANGEFEED", b"DROP", STREAM]] if chance.random() < 0.1 else []
             return [[b"SELECT", b"%d" % chance.choice(self._feeds.databases)], *drop, self._feeds.create]
+        if self.cluster.is_feed_history and self.cluster.evicting and chance.random() < 0.3:
+            keys = [b"cached%d" % chance.randrange(CACHED_KEYS - 1) for _ in range(3)]
+            writes = [chance.choice(([b"SET", key, b"v"], [b"HSET", key, b"f", b"v"])) for key in keys]
+            return [[b"SELECT", b"%d" % CACHE], *writes]
         commands = [self._command() for _ in range(chance.choice((1, 2, 8)))]
         if chance.random() < 0.3:
             commands = [[b"MULTI"], *commands, [b"EXEC"]]
@@ -153,20 +203,36 @@ class FeedWriter(FeedCaller):
         args = chance.choice(EXTRAS).split() if kind < 0.25 else self._grammar.sound(chance.choice(TEMPLATES))
         return [b"EVAL", SCRIPT, b"0", *args] if chance.random() < 0.15 else args
 
+
+class TrialCaller(FeedCaller):
+    """Client that sends trials throughout the storm. If some are left then, it hurries through these."""
+
+    def __init__(self, cluster: Cluster, number: int, writer: TrialWriter) -> None:
+        super().__init__(cluster, f"trial writer {number}")
+        self._writer = writer
+
+    def pause_ms(self) -> float:
+        return 70 if self.cluster.stormy else 10
+
+    def is_done(self) -> bool:
+        cluster = self.cluster
+        return cluster.world.now > cluster.calm_from + (0 if self._writer.rounds else 2000)
+
+    def commands(self) -> list[Args]:
+        return self._writer.request()
+
     def take(self, request: Request) -> None:
-        for reply in request.replies:
-            must(
-                not (isinstance(reply, Exception) and "internal error" in str(reply)), f"{self.name}: {reply}"
-            )
+        super().take(request)
+        self._writer.take(request.replies)
 
 
 class FeedFollower(FeedCaller):
-    """Client that keeps a copy of one database."""
+    """Client that keeps a copy of the keys of one rule."""
 
-    def __init__(self, cluster: Cluster, number: int, db: int) -> None:
+    def __init__(self, cluster: Cluster, number: int, db: int, stream: bytes) -> None:
         super().__init__(cluster, f"feed reader {number}")
         self.received: list[FeedRecord] = []
-        self.copying = CopyingReader(db, STREAM, self.received.append)
+        self.copying = CopyingReader(db, stream, self.received.append)
         self._dialogue = self.copying.run(block_ms=100, count=self.chance.choice((3, 1000)))
         self._reads = next(self._dialogue)
         self.has_caught_up = False

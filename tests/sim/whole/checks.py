@@ -17,6 +17,7 @@ from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, TimeoutNow, Vote, VoteReply
 from ironkv.raft.voters import majority
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.observers import EVERY_KEY, Observer
 from ironkv.state.keyspace.slot_codec import encode_globals, encode_slot
 from ironkv.state.tables import sessions
 from ironkv.state.tables.sessions import KEPT_MS
@@ -88,7 +89,13 @@ class Checks:
         run = process.state_machine.run
         apply = process.proposals.in_flight.apply
         finish = process.persistence.snapshots.finish
-        mirror = Mirror(process.group.keyspace, self.cluster.knobs.chance("mirror").choice(SCOPES))
+        scope = self.cluster.knobs.chance("mirror").choice(SCOPES)
+        if self.cluster.is_feed_history:
+            # The copies from the feeds check all keys. Records must not depend on a node's observers.
+            scope = ()
+            if computer.life % 2:
+                process.group.keyspace.observers.add(Observer(), keys=EVERY_KEY)
+        mirror = Mirror(process.group.keyspace, scope)
 
         def watched_run(index: int, stamp_ms: int, items: Iterable[Any], receipts: Any = ()) -> list[Any]:
             program = list(items)

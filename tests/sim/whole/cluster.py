@@ -92,22 +92,29 @@ class Cluster:
         self.knobs = Knobs(seed, drawn=seed not in seeds.PLAIN, sized=seed not in seeds.UNSIZED)
         self.script_time = ScriptTime(self.knobs.chance("scripts"))
         self.weather = self.storm = troubles.draw(chance)
-        self.is_serial = seed not in seeds.PLAIN and self.knobs.chance("workload").random() < 0.5
+        self.is_feed_history = seed >= seeds.FEED_HISTORIES
+        """Whether the only clients are those of change feeds. They may then flush all databases."""
+        is_mixed = not (seed in seeds.PLAIN or self.is_feed_history)
+        self.is_serial = is_mixed and self.knobs.chance("workload").random() < 0.5
         """Whether the clients are those of the serial oracle."""
         if self.is_serial:
             self.weather = self.storm = serial_clients.fitting(self.weather)
         staging = self.knobs.chance("scenes")
-        self.has_scenes = seed not in seeds.PLAIN and not self.is_serial and staging.random() < 0.6
+        self.has_scenes = is_mixed and not self.is_serial and staging.random() < 0.6
         self.is_tight = self.has_scenes and staging.random() < 0.5
         """Whether the limits of work and memory are so low that small requests reach them."""
         if self.has_scenes and staging.random() < 0.7:  # few scenes get far without a leader
             self.weather = self.storm = replace(
                 self.weather, trouble_every=1500, delay=min(self.weather.delay, 5)
             )
+        if self.is_feed_history and staging.random() < 0.8:  # most writes should fall into the storm
+            self.weather = self.storm = replace(
+                self.weather, trouble_every=500, delay=min(self.weather.delay, 5)
+            )
         if self.is_tight:
             self.knobs.settings |= scenes.TIGHT_SETTINGS
             self.knobs.constants |= scenes.TIGHT_CONSTANTS
-        self.is_attended = seed not in seeds.UNATTENDED
+        self.is_attended = seed not in seeds.UNATTENDED and not self.is_feed_history
         attending = self.knobs.chance("attendance")
         self.has_administrator = self.is_attended and attending.random() < 0.6
         if self.has_administrator:
@@ -138,10 +145,12 @@ class Cluster:
         """Whether clients send many commands in scripts."""
         self.watching = seed % 11 in (3, 8, 10)
         """Whether clients send WATCH and blocking commands. No seed that ever failed is one of these."""
-        self.upgrading = seed % 9 == 4 and not self.is_serial
+        self.upgrading = seed % 9 == 4 and not (self.is_serial or self.is_feed_history)
         """Whether the nodes are upgraded one by one. No seed that ever failed is one of these."""
         self.changing = not seed >> 4 & 1
         """Whether members change in this run. A random number for this would change the runs of old seeds."""
+        if self.is_feed_history:  # further nodes make a run much slower
+            self.changing = staging.random() < 0.1
         self.using_fields = seed % 17 in (0, 1, 3, 12)
         """Whether the clients' locks are fields of hashes. No seed that ever failed is one of these."""
         self.comparing_values = seed % 19 in (1, 4, 8, 15)
@@ -151,7 +160,7 @@ class Cluster:
         self.cache_hits = self.evicted = self.moved = 0
         self.comparing = seed % 13 in (1, 3, 4, 7)
         """Whether replicas compare digests every second. No seed that ever failed is one of these."""
-        self.planting = seed % 13 in (1, 3) and not (self.changing or self.is_serial)
+        self.planting = seed % 13 in (1, 3) and not (self.changing or self.is_serial or self.is_feed_history)
         """Whether this run changes a key on one node without a log entry."""
         if self.is_attended and not (self.changing or self.is_serial) and attending.random() < 0.5:
             self.planting = self.comparing = True
@@ -172,13 +181,13 @@ class Cluster:
         bits = seed >> 5 & 15
         """Bits that select the mode. Seeds that failed before there were other modes keep theirs."""
         self.mode = "forward" if bits in (3, 5, 11) else "redirect" if bits in (4, 14) else "reject"
-        if self.is_serial:
+        if self.is_serial or self.is_feed_history:
             self.mode = self.knobs.chance("mode").choice(("forward", "reject"))
         if self.has_scenes:
             self.mode = staging.choice(("forward", "forward", self.mode))
         if self.is_attended and self.mode == "reject" and not self.is_serial:
             self.mode = attending.choice(("reject", "readonly", "redirect", "forward"))
-        is_proxied = not (self.is_serial or self.has_scenes or seed in seeds.EARLY)
+        is_proxied = not (self.is_serial or self.has_scenes or self.is_feed_history or seed in seeds.EARLY)
         marking = self.knobs.chance("marks")
         has_marks = is_proxied and seed not in seeds.UNMARKED and marking.random() < 0.5
         if has_marks:
@@ -188,6 +197,7 @@ class Cluster:
                 self.storm = replace(self.weather, trouble_every=1500, delay=min(self.weather.delay, 5))
                 self.weather = self.storm
         evicts = seed % 17 in (0, 2, 6, 12) or (self.is_tight and staging.random() < 0.5)
+        evicts |= self.is_feed_history and staging.random() < 0.5
         self.evicting = evicts and self.mode != "redirect" and not self.is_serial
         """Whether clients use a second database, from which keys are evicted. Redis Cluster has only one.
 
@@ -199,19 +209,22 @@ class Cluster:
         """`raft.priority` during the storm. The checks after it need a leader that stays."""
         if has_priorities:
             self.knobs.constants.setdefault("replication.priority.STABLE_MS", 1.0)
-        may_index = not (self.is_serial or self.is_tight) and seed not in seeds.UNINDEXED
+        may_index = (
+            not (self.is_serial or self.is_tight or self.is_feed_history) and seed not in seeds.UNINDEXED
+        )
         self.searches = Searches(self) if may_index and self.knobs.chance("indexes").random() < 0.5 else None
         """Indexes and their clients. The serial oracle has none, and tight limits refuse FT.CREATE."""
         may_record = not (self.is_serial or self.planting or self.upgrading or self.mode == "redirect")
         has_feeds = may_record and seed not in seeds.UNRECORDED and self.knobs.chance("feeds").random() < 0.6
-        self.feeds = FeedClients(self) if has_feeds else None
+        self.feeds = FeedClients(self) if has_feeds or self.is_feed_history else None
         """Change feeds and their clients. They need a second database, and a state that the log explains."""
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
         self.computers = {name: Computer(self, name) for name in self.names}
-        self.clients = [Client(self, number) for number in range(0 if self.is_serial else CLIENTS)]
-        self.document_clients = documents.clients_of(self, seed)
+        has_clients = not (self.is_serial or self.is_feed_history)
+        self.clients = [Client(self, number) for number in range(CLIENTS * has_clients)]
+        self.document_clients = [] if self.is_feed_history else documents.clients_of(self, seed)
         self.serial = serial_clients.SerialClients(self) if self.is_serial else None
         self.proxies = Proxies(self) if is_proxied else None
         """A proxy with its clients. The serial oracle and the scenes would delete their keys."""
