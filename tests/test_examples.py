@@ -1,8 +1,11 @@
 """The shell examples of the README and of docs/get-started/, run in an empty folder as a reader runs them.
 
 Each command must succeed, unless the page shows a line of its output that begins with `!` or `✗`. Replies of
-redis-cli must be those on the page. A comment `<!-- not run here: … -->` before a block names what
-covers it instead. A block of Python that begins with a file name in a comment is saved under that name.
+redis-cli and of Python programs must be those on the page, except for times.
+
+A comment `<!-- not run here: … -->` before a block names what covers it instead. A block of Python that
+begins with a file name in a comment is saved under that name. A page that installs packages runs only at
+night, in a new virtual environment, with the newest releases of these packages.
 """
 
 from __future__ import annotations
@@ -48,6 +51,14 @@ PAGES = [
 ]
 
 
+def installs_packages(page: str) -> bool:
+    return any(command.startswith("pip install") for command, _ in examples((ROOT / page).read_text()))
+
+
+def without_times(text: str) -> str:
+    return re.sub(r"\d+\.\d+ s\b", "… s", text)
+
+
 class Terminal:
     """Shell of a reader, with IronKV and redis-cli installed. Variables last from one command to the next."""
 
@@ -68,6 +79,15 @@ class Terminal:
         self._redis_cli = shlex.quote(str(ANY_REDIS.require().program("cli")))
         self._servers: list[subprocess.Popen[bytes]] = []
 
+    def enter_new_environment(self) -> None:
+        """Install IronKV from this checkout into a new virtual environment, and use that from now on."""
+        environment = self.folder.parent / "venv"
+        subprocess.run([sys.executable, "-m", "venv", environment], check=True)
+        subprocess.run([environment / "bin" / "pip", "install", "--quiet", ROOT], check=True)
+        self._environment["PATH"] = f"{environment / 'bin'}:{os.environ['PATH']}"
+        # Nothing runs beside a nightly test, and a client's own timeout could end before a slow election.
+        del self._environment["IRONKV_RAFT_ELECTION_TIMEOUT_MS"]
+
     def run(self, command: str) -> subprocess.CompletedProcess[str]:
         variables = shlex.quote(str(self._variables))
         script = f"""
@@ -77,7 +97,7 @@ class Terminal:
         """
         return subprocess.run(
             ["bash", "-o", "pipefail", "-c", script], cwd=self.folder, env=self._environment,
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False,
+            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=300, check=False,
         )  # fmt: skip
 
     def serve(self, command: str, port: int) -> None:
@@ -98,21 +118,26 @@ class Terminal:
             self.run(f"ironkv cluster stop --dir {pid_file.parent.name}")
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize(
+    "page",
+    [pytest.param(page, marks=pytest.mark.nightly) if installs_packages(page) else page for page in PAGES],
+)
 def test_examples_work_as_shown(page: str, tmp_path: Path) -> None:
     port = port_for_a_cluster()
     text = re.sub(
         r"\b700\d\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), (ROOT / page).read_text()
     )
     with contextlib.closing(Terminal(tmp_path)) as terminal:
+        if installs_packages(page):
+            terminal.enter_new_environment()
         for name, code in PYTHON_FILE.findall(text):
             (terminal.folder / name).write_text(code)
         for command, shown in examples(text):
-            if command.startswith("ironkv serve"):
-                terminal.serve(command, port)
+            if command.startswith(("ironkv serve", "ironkv proxy")):
+                terminal.serve(command, int(command.partition("--port ")[2].split()[0]))
                 continue
             done = terminal.run(command)
             fails = re.search("^[!✗] ", shown, re.MULTILINE) is not None
             assert done.returncode == int(fails), f"$ {command}\n{done.stdout}{done.stderr}"
-            if command.startswith("redis-cli"):
-                assert done.stdout == shown, command
+            if command.startswith(("redis-cli", "python ")):
+                assert without_times(done.stdout) == without_times(shown), command

@@ -66,7 +66,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
-        "admin.client",  # only as a client of other servers: the Sentinels of a migration's source
+        "admin.client",  # only as a client of other servers: a migration's source and its Sentinels
         "config", "errors", "histogram", "interruption", "message_pack", "raft", "repetition", "replication",
         "resp", "server", "state", "storage", "system", "version",
     },
@@ -76,6 +76,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "admin.client": {"message_pack", "repetition", "state.tables", "system.tls"},
+    "admin.client.source_indexes": {"admin.client", "errors", "resp", "state.commands", "state.tables"},
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
     "admin.archive": {

@@ -142,6 +142,13 @@ PLANTS: Final = (
         SOURCE_FAILOVERS,
     ),
     Plant(
+        "a transfer takes indexes that the source has changed after its snapshot",
+        "features/migration/source.py",
+        "if read_indexes(client.call) != indexes:",
+        "if False:",
+        ("tests/features/migration/test_search_indexes.py",),
+    ),
+    Plant(
         "the switch compares the offsets of two streams after a failover",
         "cli/online/migration_steps.py",
         'and replid == replication.get("master_replid"):',

@@ -18,11 +18,12 @@ from ironkv.errors import CommandError
 from ironkv.state.commands.admin import source_commands
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.scripting.redis_call import Context
-from ironkv.state.commands.table import Args, find
+from ironkv.state.commands.table import Args, Command
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Truncated
 from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.saved_indexes import SavedIndexes
 from ironkv.state.tables import feature_level
 
 _HEAD_BYTES: Final = 4096
@@ -54,6 +55,8 @@ class AppendOnlyReading:
         """Number of bytes read."""
         self.aux: dict[bytes, bytes] = {}
         self.modules: list[str] = []
+        self.indexes = SavedIndexes()
+        """The search indexes of the RDB file at the beginning, whose definitions were skipped."""
         self.dropped: set[str] = set()
         self.empty_keys = 0
         self.incomplete_bytes = 0
@@ -77,6 +80,8 @@ class AppendOnlyReading:
                 raise type(error)(f"{each.name} {error}") from None
         keyspace = self._machine.keyspace
         self.libraries = [library.text for library in keyspace.tables.libraries]
+        self.catalog = keyspace.tables.indexes
+        """The search indexes that the commands have created."""
         self.keys = sum(map(len, keyspace.used()))
 
     def __iter__(self) -> Iterator[file.RdbKey]:
@@ -117,9 +122,20 @@ class AppendOnlyReading:
         load_libraries(self._machine, reading.libraries)
         self.aux = reading.aux
         self.modules = reading.modules
+        self.indexes = reading.indexes
         self.empty_keys = reading.empty_keys
         self.dropped |= reading.dropped
         return reading.source
+
+    def _changes_saved_index(self, row: Command, command: Args) -> bool:
+        """Return whether a command changes an index of the RDB file at the beginning.
+
+        The import leaves such an index out, and says so. The command would fail without the index.
+        """
+        if not self.indexes.number or row.name == "FT.CREATE":
+            return False
+        name = command[-1] if row.name.startswith("FT.ALIAS") else command[1]
+        return self._machine.keyspace.tables.indexes.get(name) is None
 
     def _apply(self, command: Args) -> None:
         """Apply a command. Raises CommandError: a command that failed would not be in the file."""
@@ -127,7 +143,9 @@ class AppendOnlyReading:
         if command[0].upper() == b"SELECT" and len(command) == 2:
             self._database = keyspace.database(database_index(command[1]))
             return
-        row = find(command)
+        row = source_commands.find_command(command)
+        if row.uses_index and self._changes_saved_index(row, command):
+            return
         if row.runs_lua:
             raise CommandError(
                 f"{row.name}: scripts in append-only files are not supported. Send BGREWRITEAOF to the old "

@@ -8,6 +8,7 @@ outcome.
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 import time
 from collections.abc import Iterator
@@ -18,10 +19,16 @@ from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
+from ironkv.resp.quoting import quoted
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.rdb.file import RdbKey
 from ironkv.state.rdb.formats.numbers import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
+from ironkv.state.tables.indexes import IndexCatalog
+from ironkv.state.tables.registry import Tables
+
+_is_plain = re.compile(rb"[\w.:$*,-]+").fullmatch
+"""Matches an argument that redis-cli reads without quotes."""
 
 
 def items(keyspace: Keyspace) -> Iterator[RdbKey]:
@@ -95,6 +102,16 @@ def _version(keyspace: Keyspace, options: argparse.Namespace) -> int:
     return VERSION_FIELDS
 
 
+def _warn_of_indexes(catalog: IndexCatalog) -> None:
+    """Print the commands that create the search indexes. The layout of Redis for them changes too often."""
+    if not catalog.definitions:
+        return
+    print("warning: the file has no search indexes. Create them with redis-cli:", file=sys.stderr)
+    for command in Tables.indexes.as_commands(catalog):
+        words = [word.decode() if _is_plain(word) else quoted(word) for word in command]
+        print(f"  {' '.join(words)}", file=sys.stderr)
+
+
 def run(options: argparse.Namespace) -> int:
     """Export the state, and return the exit status. Raises Fault, Refused, OSError."""
     began = time.monotonic()
@@ -109,6 +126,8 @@ def run(options: argparse.Namespace) -> int:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
         if machine.keyspace.tables.change_feeds.by_stream:
             print("warning: the file has the streams of change feeds, but not their rules", file=sys.stderr)
+        catalog = machine.keyspace.tables.indexes
+        _warn_of_indexes(catalog)
         with destination.open() as stream:
             keys = _reported(machine.keyspace, report)
             count = file.write(stream, keys, aux=aux, libraries=libraries, version=version)
@@ -118,7 +137,7 @@ def run(options: argparse.Namespace) -> int:
             options,
             f"{count:,} keys at entry {machine.applied:,} written to {destination.name} in {seconds:.1f} s",
             keys=count, index=machine.applied, bytes=destination.written, rdb_version=version,
-            seconds=round(seconds, 3),
+            indexes_left_out=[quoted(name)[1:-1] for name in catalog.definitions], seconds=round(seconds, 3),
         )  # fmt: skip
     return 0
 

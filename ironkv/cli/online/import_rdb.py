@@ -4,6 +4,9 @@ The file may also be an append-only file or directory. The import sends one REST
 splits large values into parts. It holds one batch in memory at a time, but append-only files completely. It
 understands the replies of all modes of `server.on_follower_write`, and continues after a change of leader
 (`import_target`). After an interruption, the same command continues.
+
+The import cannot read the definitions of search indexes from an RDB file. It names these indexes, or takes
+them from the running server that `--indexes-from` names.
 """
 
 from __future__ import annotations
@@ -22,13 +25,17 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
 from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
 from ironkv.cli.offline.create import build, founders, load_libraries
+from ironkv.cli.online import connection_options, index_copy
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.import_target import BATCH_KEYS, Import, client_for_import
+from ironkv.cli.online.migrate import PASSWORD, source_login
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
+from ironkv.resp.quoting import quoted
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
+from ironkv.state.tables.indexes import IndexCatalog
 
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""
@@ -64,11 +71,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="with --into: name of the new cluster (default: %(default)s)",
     )
-    parser.add_argument("--replace", action="store_true", help="overwrite existing keys")
+    parser.add_argument("--replace", action="store_true", help="overwrite existing keys and search indexes")
     parser.add_argument(
         "--skip-unknown",
         action="store_true",
         help="skip keys of types that IronKV does not have (arrays, modules), and list them",
+    )
+    parser.add_argument(
+        "--indexes-from",
+        type=connection_options.url,
+        metavar="URL",
+        help="also create the search indexes of this running Redis server, which an RDB file cannot provide. "
+        f"{PASSWORD} may hold its password",
     )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -122,6 +136,28 @@ def _items(
             report(f"importing: {keys():,} keys", share)
 
 
+def _catalog(options: argparse.Namespace, contents: Contents) -> IndexCatalog:
+    """Return the search indexes to create. Raises Refused, OSError, ErrorReply."""
+    url: connection_options.Url | None = options.indexes_from
+    if url is not None:
+        login = source_login(options, url.user, url.password, tls=url.tls)
+        with login.connect(url.host, url.port) as source:
+            return index_copy.catalog_at(source)
+    return contents.catalog if isinstance(contents, AppendOnlyReading) else IndexCatalog()
+
+
+def _with_saved_aliases(catalog: IndexCatalog, contents: Contents) -> IndexCatalog:
+    """Add the aliases of the file to the indexes of `--indexes-from`, because FT.INFO does not show any.
+
+    Commands behind the RDB file of an append-only file may have changed them, so those are not taken.
+    """
+    if isinstance(contents, AppendOnlyReading):
+        return catalog
+    saved = contents.indexes.aliases_by_name
+    aliases = {alias: name for name in catalog.definitions for alias in saved.get(name, ())}
+    return IndexCatalog(catalog.definitions, aliases)
+
+
 def _into_cluster(options: argparse.Namespace) -> int:
     began = time.monotonic()
     cluster = client_for_import(access_from(options))
@@ -132,18 +168,25 @@ def _into_cluster(options: argparse.Namespace) -> int:
             output.progress(options.quiet) as report,
             _opened(options, skipped, report) as contents,
         ):
+            catalog = _catalog(options, contents)
+            index_copy.check_target(cluster, catalog)
             for item in _items(options, contents, report, lambda: todo.keys):
                 todo.add(item)
             todo.flush()
             todo.load(contents.libraries)
+            catalog = _with_saved_aliases(catalog, contents)
+            different = index_copy.create(cluster, catalog, replace=options.replace)
     except (KeyboardInterrupt, Refused):
         if todo.keys:
             print(f"{todo.keys:,} keys are in the cluster. The same command continues", file=sys.stderr)
         raise
     finally:
         cluster.close()
-    _report(todo, contents, skipped, time.monotonic() - began, as_json=options.json)
-    return 1 if todo.different else 0
+    _report(options, todo, contents, catalog, skipped, time.monotonic() - began)
+    if different:
+        names = index_copy.listed(different)
+        print(f"search indexes exist with other definitions: {names} (see --replace)", file=sys.stderr)
+    return 1 if todo.different or different else 0
 
 
 def _into_directories(options: argparse.Namespace) -> int:
@@ -155,6 +198,7 @@ def _into_directories(options: argparse.Namespace) -> int:
     skipped = Skipped()
     machine.keyspace.advance(time.time_ns() // 1_000_000)
     with output.progress(options.quiet) as report, _opened(options, skipped, report) as contents:
+        catalog = _catalog(options, contents)
         for item in _items(options, contents, report, lambda: sum(map(len, machine.keyspace.used()))):
             if item.deadline_ms is not None and item.deadline_ms <= machine.keyspace.stamp_ms:
                 expired += 1
@@ -164,34 +208,68 @@ def _into_directories(options: argparse.Namespace) -> int:
         load_libraries(machine, contents.libraries)
     except CommandError as error:
         raise Refused(f"a function library cannot be loaded: {error}") from None
+    catalog = _with_saved_aliases(catalog, contents)
+    machine.keyspace.tables.indexes = catalog
     machine.skip(1)
     with output.progress(options.quiet) as report:
         manifest = build(machine, 1, nodes, options.cluster, report, founders(nodes), options.file)
     seconds = round(time.monotonic() - began, 3)
+    passed_over = _passed_over(contents, catalog)
     if options.json:
         counts = {"written": manifest.keys, "expired": expired, "skipped": skipped.count}
-        print(json.dumps(counts | {"passed_over": _passed_over(contents), "seconds": seconds}))
+        counts["indexes"] = len(catalog.definitions)
+        print(json.dumps(counts | {"passed_over": passed_over, "seconds": seconds}))
     else:
         print(f"{manifest.keys:,} keys in {', '.join(map(str, nodes.values()))}, in {seconds:.1f} s")
-        for each in _passed_over(contents):
+        _report_indexes(catalog, is_from_server=options.indexes_from is not None)
+        for each in passed_over:
             print(f"skipped: {each}")
     return 0
 
 
-def _passed_over(contents: Contents) -> list[str]:
+def _passed_over(contents: Contents, catalog: IndexCatalog) -> list[str]:
     """Describe what the file has and the cluster lacks, other than whole keys."""
     found = [*(f"data of the module {name}" for name in contents.modules), *sorted(contents.dropped)]
     if isinstance(contents, AppendOnlyReading) and contents.incomplete_bytes:
         found.append(f"an incomplete command of {contents.incomplete_bytes} bytes at the end")
-    return found
+    return [*found, *_indexes_left_out(contents, catalog)]
 
 
-def _report(done: Import, contents: Contents, skipped: Skipped, seconds: float, *, as_json: bool) -> None:
-    passed_over = _passed_over(contents)
-    if as_json:
+def _indexes_left_out(contents: Contents, catalog: IndexCatalog) -> Iterator[str]:
+    """Describe the search indexes and aliases of the file that `catalog` lacks."""
+    saved = contents.indexes
+    if not saved.aliases_by_name and saved.number > len(catalog.definitions):
+        count = index_copy.counted(saved.number - len(catalog.definitions))
+        yield f"{count} of unknown name (see --indexes-from)"
+    for name, aliases in saved.aliases_by_name.items():
+        if name not in catalog.definitions:
+            yield f"the search index {quoted(name)} (see --indexes-from)"
+        for alias in aliases:
+            if alias not in catalog.aliases:
+                yield f"the alias {quoted(alias)} of {quoted(name)}"
+
+
+def _report_indexes(catalog: IndexCatalog, *, is_from_server: bool) -> None:
+    if catalog.definitions:
+        print(index_copy.summary(catalog.definitions, catalog.aliases))
+        if is_from_server:
+            print(index_copy.NOT_COPIED)
+
+
+def _report(
+    options: argparse.Namespace,
+    done: Import,
+    contents: Contents,
+    catalog: IndexCatalog,
+    skipped: Skipped,
+    seconds: float,
+) -> None:
+    passed_over = _passed_over(contents, catalog)
+    if options.json:
         document = {
             "written": done.written,
             "libraries": done.libraries,
+            "indexes": len(catalog.definitions),
             "there_already": done.there_already,
             "different": done.different,
             "expired": done.expired,
@@ -206,6 +284,7 @@ def _report(done: Import, contents: Contents, skipped: Skipped, seconds: float, 
         return
     libraries = f" and {done.libraries} function libraries" if done.libraries else ""
     print(f"{done.written:,} keys{libraries} written in {seconds:.1f} s")
+    _report_indexes(catalog, is_from_server=options.indexes_from is not None)
     what = "keys or libraries" if contents.libraries else "keys"
     if done.there_already:
         print(f"{done.there_already:,} {what} were there already, as in the file")

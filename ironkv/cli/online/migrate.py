@@ -123,7 +123,7 @@ def _url(options: argparse.Namespace) -> connection_options.Url | SentinelUrl:
 def _named_source(options: argparse.Namespace) -> MigrationSource:
     """Return the source on the command line. Sentinels are asked for its primary. Raises Refused, OSError."""
     url = _url(options)
-    login = _login(options, url.user, url.password, tls=url.tls)
+    login = source_login(options, url.user, url.password, tls=url.tls)
     if not isinstance(url, SentinelUrl):
         return MigrationSource(login.for_node(url.host, url.port))
     sentinels = _sentinels(login, url.addresses, url.master_name, options.sentinel_user or "").with_others()
@@ -135,11 +135,11 @@ def _followed_source(options: argparse.Namespace, status: Fields) -> MigrationSo
     """Return the source that a shard follows. What the command line says goes before what the shard knows."""
     url: connection_options.Url | SentinelUrl | None = options.source
     if url is None:
-        login = _login(
+        login = source_login(
             options, status.get("migration_user", ""), None, tls=status.get("migration_tls") == "1"
         )
     else:
-        login = _login(options, url.user, url.password, tls=url.tls)
+        login = source_login(options, url.user, url.password, tls=url.tls)
     address = parse_address(status["migration_source"])
     if isinstance(url, connection_options.Url):
         address = url.host, url.port
@@ -153,7 +153,7 @@ def _followed_source(options: argparse.Namespace, status: Fields) -> MigrationSo
     return MigrationSource(login.for_node(*address), sentinels)
 
 
-def _login(options: argparse.Namespace, user: str, password: str | None, *, tls: bool) -> Access:
+def source_login(options: argparse.Namespace, user: str, password: str | None, *, tls: bool) -> Access:
     """Return the login for the servers of the source, without an address. Raises Refused, OSError."""
     context: ssl.SSLContext | None = None
     if tls:  # the source gets the same authorities and the same client certificate as the nodes

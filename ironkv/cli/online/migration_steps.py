@@ -28,9 +28,10 @@ from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, info, maps
+from ironkv.admin.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
-from ironkv.cli.online import redis_cluster, scan_source, source_replicas
+from ironkv.cli.online import index_copy, redis_cluster, scan_source, source_replicas
 from ironkv.cli.online.redis_cluster import SlotMoves, SourceNode
 from ironkv.cli.online.sentinel_source import MigrationSource, SentinelSet
 from ironkv.cli.online.source_fence import (
@@ -127,6 +128,7 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     """Start the migration, and show it until all shards follow. Raises Refused, OSError, ErrorReply."""
     source = named.server
     product = _check_source(cluster, named)
+    _check_indexes(cluster, source)
     if has_several_shards(cluster):
         primaries = redis_cluster.primaries([source])
         with _targets(cluster) as found:
@@ -145,6 +147,7 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
         keys = _show_progress(pairs)
     following = f"all {len(pairs)} shards follow" if len(pairs) > 1 else "the cluster follows"
     output.line(f"{keys:,} keys are here, and {following} the source.")
+    index_copy.explain_followed(cluster)
 
 
 def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
@@ -166,6 +169,24 @@ def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
     if "valkey_version" in fields:
         return f"Valkey {fields['valkey_version']}"
     return f"Redis {fields.get('redis_version', '')}"
+
+
+def _check_indexes(cluster: ClusterClient, source: Access) -> None:
+    """Raise Refused if the source has a search index that the cluster cannot have.
+
+    The leader would find that out, too, but only after the source has begun a transfer.
+    """
+    with source.connect() as client:
+        indexes = read_indexes(client.call)
+        is_cluster = info(client.call("INFO")).get("cluster_enabled") == "1"
+        if indexes.names and is_cluster and info(client.call("CLUSTER", "INFO"))["cluster_size"] != "1":
+            raise index_copy.no_indexes_on_shards(indexes.names)  # several primaries would need shards
+    if indexes.names and index_copy.is_sharded(cluster):
+        raise index_copy.no_indexes_on_shards(indexes.names)
+    try:
+        indexes.check()
+    except IndexesRefused as error:
+        raise Refused(str(error)) from None
 
 
 def _assign(found: list[TargetShard], primaries: list[SourceNode]) -> None:
@@ -386,6 +407,7 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
         output.line(f"         the master's name is still {name}: see docs/guides/sentinel.md")
     else:
         explain_addresses(weakest.source_address, members)
+    index_copy.explain_followed(cluster)
     weakest.fence.explain(weakest.source_address)
     source_replicas.explain(replicas, warnings)
 

@@ -7,7 +7,8 @@ interruption costs only time. After each scan, it deletes the keys that the sour
 This is weaker than replication: until the switch, the keys in the cluster come from different moments, and
 nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
 from INFO how often the source has run them, and begins again after each. Reading and acknowledging in a
-consumer group cause none either, so the switch copies all streams with groups once more.
+consumer group cause none either, so the switch copies all streams with groups once more. For the same reason
+it compares the search indexes once more.
 """
 
 from __future__ import annotations
@@ -23,13 +24,14 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.cli import output
-from ironkv.cli.online import source_replicas
+from ironkv.cli.online import index_copy, source_replicas
 from ironkv.cli.online.import_target import run_batch
 from ironkv.cli.online.sentinel_source import MigrationSource
 from ironkv.cli.online.source_fence import SourceFence, raised
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.tables.indexes import INDEXED_DATABASE
 from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.streams import Stream
 
@@ -159,6 +161,11 @@ class ScanCopy:
             libraries = self._source.call("FUNCTION", "DUMP")
             _write(self._cluster, 0, [[b"FUNCTION", b"RESTORE", libraries, b"FLUSH"]])
 
+    def copy_indexes(self) -> list[bytes]:
+        """Give the cluster the search indexes that the source has now, and return their names."""
+        self._source.call("SELECT", INDEXED_DATABASE)
+        return index_copy.mirror(self._source, self._cluster)
+
     def _copy(self, database: int, keys: list[bytes]) -> None:
         """Copy keys as they are now, or delete them. The source must have selected `database`."""
         at = 0
@@ -220,6 +227,7 @@ def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: b
 def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bool) -> SourceFence:
     with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
         _check_dump(source)
+        index_copy.check_target(cluster, index_copy.catalog_at(source))
         _claim(cluster, f"{access.host}:{access.port}".encode())
         fence = SourceFence(source)
         fence.check(force=force)
@@ -231,6 +239,9 @@ def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bo
             copy = ScanCopy(source, changes, cluster)
             copy.copy_all()
             copy.catch_up()
+            if indexes := copy.copy_indexes():
+                output.line(index_copy.summary(indexes))
+                output.line(index_copy.NOT_COPIED)
             output.line("all keys are here, and the cluster follows the source")
             if not at_once:
                 output.line("Reads work here. To move the writes, press Enter")
@@ -243,6 +254,7 @@ def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bo
                 began = time.monotonic()
                 with raised([fence]):
                     copy.catch_up(to_the_end=True)
+                    copy.copy_indexes()
                     if _unseen(source) != unseen:
                         raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
             _write(cluster, 0, [[b"DEL", MARK]])
@@ -268,8 +280,9 @@ def _check_dump(source: Client) -> None:
 
 def _claim(cluster: ClusterClient, address: bytes) -> None:
     """Mark an empty cluster as the target, or continue. Raises OSError if it is in use."""
-    keyspace, mark = run_batch(cluster, 0, [[b"INFO", b"keyspace"], [b"GET", MARK]])
-    if mark != address and _databases(keyspace):
+    keyspace, mark, indexes = run_batch(cluster, 0, [[b"INFO", b"keyspace"], [b"GET", MARK], [b"FT._LIST"]])
+    has_indexes = isinstance(indexes, list) and bool(indexes)
+    if mark != address and (_databases(keyspace) or has_indexes):
         raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
     _write(cluster, 0, [[b"SET", MARK, address]])
 
@@ -312,6 +325,9 @@ def _probe(source: Client, changes: Changes) -> None:
     writes: list[list[Any]] = [
         ["SET", 1], ["RPUSH", 1], ["SADD", 1], ["HSET", 1, 1], ["ZADD", 1, 1], ["XADD", "*", 1, 1],
     ]  # fmt: skip
+    # The events of JSON have a class of their own. Without arguments, the command only shows that it exists.
+    if "unknown command" not in str(source.pipeline([["JSON.SET"]])[0]).lower():
+        writes.append(["JSON.SET", "$", 1])
     keys = [MARK + b":" + each[0].encode() for each in writes]
     filled = [[each[0], key, *each[1:]] for each, key in zip(writes, keys, strict=True)]
     for commands in (filled, [["DEL", *keys]]):

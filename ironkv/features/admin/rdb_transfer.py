@@ -21,6 +21,7 @@ from itertools import compress
 from typing import ClassVar, Final, TypeAlias
 
 from ironkv.errors import CommandError, IronKVError
+from ironkv.resp.quoting import quoted
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.server import Server
@@ -176,6 +177,9 @@ class RdbTransfer:
         created = str(int(self._scheduler.wall_ms() / 1000))
         self._aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": created, "ironkv-index": str(index)}
         self._rdb_version = self._version()
+        if self._options.has_keys and (indexes := self._group.keyspace.tables.indexes.definitions):
+            names = ", ".join(map(quoted, indexes))
+            log.warning("the file for %s lacks the search indexes %s", self._client.address, names)
         self._begin_pass()
 
     def _begin_pass(self) -> None:

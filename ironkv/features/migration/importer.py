@@ -445,7 +445,8 @@ class RedisImporter(Feature, ReplyReceiver):
         if received.memory:  # a part of the transfer
             cost = Cost(0, received.memory, 3 * received.size)
         writes = None
-        if received.kind is EffectKind.COMMANDS and state is not None:
+        # The end of a transfer creates the search indexes, which may need as much memory as the keys.
+        if received.kind in (EffectKind.FOLLOW, EffectKind.COMMANDS) and state is not None:
             # The database is out of date while earlier parts are in flight. That does no harm: only
             # estimates that depend on the state use it, and these wait until those parts are applied.
             writes = PartWrites(received.values[3], state.database)

@@ -4,6 +4,11 @@ After the handshake, the link sends PSYNC. The source either continues its strea
 first transfers all keys as an RDB file. The transfer has one of two forms: `$length` announces the size of
 the file, and `$EOF:mark` announces 40 random bytes that will follow the file.
 
+The link cannot read the definitions of search indexes from the file, so it asks the source for them
+(`admin.client.source_indexes`). They must be those at the offset of the transfer, which the source chooses
+some time after PSYNC. So the link asks before PSYNC, and again on a second connection after the reply. If the
+answers differ, it begins again.
+
 The thread decodes what it receives, and passes it to the event loop in parts. At most `PARTS_MAX` parts are
 uncommitted at a time. If the cluster is slower than the source, the thread stops reading from the socket, so
 the backlog grows at the source and not in this node's memory.
@@ -19,9 +24,13 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.client.source_indexes import IndexesRefused, SourceIndexes, read_indexes
 from ironkv.features.migration import stream as replication_stream
 from ironkv.features.migration.stream import ReplicationStream, Unusable
 from ironkv.state.commands.admin.follow import EffectKind
@@ -32,6 +41,8 @@ from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.numbers import VERSION_MAX
 from ironkv.state.rdb.formats.reader import CHUNK
+from ironkv.state.rdb.saved_indexes import SavedIndexes
+from ironkv.state.tables.indexes import create_command
 from ironkv.state.tables.migration import Migration, Phase
 
 log = logging.getLogger(__name__)
@@ -82,6 +93,13 @@ class Received(NamedTuple):
 
 class SourceRefused(OSError):
     """The source refused a request. It may accept it later."""
+
+
+class IndexesChanged(OSError):
+    """The source's search indexes have changed around the beginning of a transfer. The next one may work."""
+
+    def __init__(self) -> None:
+        super().__init__("its search indexes changed while the transfer began")
 
 
 class Closed(Exception):
@@ -272,12 +290,12 @@ class SourceLink:
                 with self._socket:
                     self._socket.settimeout(SILENCE_S)
                     self._receive(Wire(self._socket, self._expect_transfer))
-        except Unusable as error:
+        except (Unusable, IndexesRefused) as error:
             why = str(error)
             is_final = True
         except Closed:
             pass
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, ErrorReply, ProtocolFault) as error:
             why = str(getattr(error, "strerror", None) or error)
         except Exception as error:
             log.exception("internal error in the migration")
@@ -297,6 +315,8 @@ class SourceLink:
         """Ask the source to continue its stream or to transfer all keys, and then follow the stream."""
         self._handshake(wire)
         state = self.state
+        # The wire has read all replies so far, and the source sends nothing by itself before PSYNC.
+        indexes = read_indexes(Client(state.host, state.port, SILENCE_S, connected=self._socket).call)
         resumes = state.phase is Phase.FOLLOWING
         if resumes:
             wire.send(b"PSYNC", state.replid.encode(), b"%d" % (state.offset + 1))
@@ -311,9 +331,10 @@ class SourceLink:
         elif words[:1] == [b"FULLRESYNC"] and len(words) == 3:
             offset = _number(words[2])
             self._expect_transfer()
+            self._confirm(indexes)
             self._acked = 0
             self.settled = 0
-            database = self._transfer(wire, _replid(words[1]), offset)
+            database = self._transfer(wire, _replid(words[1]), offset, indexes)
             self._follow(wire, ReplicationStream(offset, database))
         else:
             raise Unusable(f"the source replied {b' '.join(words)[:80]!r} to PSYNC")
@@ -367,7 +388,21 @@ class SourceLink:
 
     # -- transfer
 
-    def _transfer(self, wire: Wire, replid: bytes, offset: int) -> int:
+    def _confirm(self, indexes: SourceIndexes) -> None:
+        """Check that the source still has these indexes, and that the cluster can have them.
+
+        Raises IndexesChanged or IndexesRefused. The cluster has not deleted its keys yet.
+        """
+        if not indexes.has_module or indexes.denial:
+            return
+        state = self.state
+        access = Access(state.host, state.port, state.user, state.password or None, self._context)
+        with access.connect(timeout=SILENCE_S) as client:
+            if read_indexes(client.call) != indexes:
+                raise IndexesChanged
+        indexes.check()
+
+    def _transfer(self, wire: Wire, replid: bytes, offset: int, indexes: SourceIndexes) -> int:
         """Receive all keys, and return the database in which the stream begins."""
         head = wire.line()
         if not head.startswith(b"$"):
@@ -398,7 +433,10 @@ class SourceLink:
 
         reading = file.RdbReader(cast(BinaryIO, _TransferFile(more)))
         try:
-            count = self._give_keys(reading)
+            keys = iter(reading)
+            first = [*islice(keys, 1)]  # the indexes come before it, so a mismatch costs no whole transfer
+            creations = _index_commands(indexes, reading.indexes)
+            count = self._give_keys(chain(first, keys))
         except Corrupt as error:
             raise Unusable(f"the transfer cannot be read {error}") from None
         if reading.modules:
@@ -413,13 +451,13 @@ class SourceLink:
         # stream unchanged, and names the selected database in the file instead.
         database = _known_database(_number(reading.aux.get(b"repl-stream-db", b"0")))
         code = [[b"FUNCTION", b"LOAD", text] for text in reading.libraries]
-        values = [count, replid, offset, code, database]
+        values = [count, replid, offset, code + creations, database]
         self._give(Received(EffectKind.FOLLOW, values, end=offset, has_code=bool(code)))
         self._wait_until_applied()  # the first ACK tells the source that the cluster has all keys
         self.replaces_keys = False
         return database
 
-    def _give_keys(self, reading: file.RdbReader) -> int:
+    def _give_keys(self, keys: Iterable[file.RdbKey]) -> int:
         """Post all keys of the transfer in parts, and return their number. Raises Corrupt or Unusable."""
         total = 0  # keys in the parts that are posted; the next three describe the part that is being filled
         count = 0
@@ -428,7 +466,7 @@ class SourceLink:
         parts: list[Any] = []
         records: list[Any] = []
         database = -1
-        for index, key, value, deadline_ms in reading:
+        for index, key, value, deadline_ms in keys:
             self._key_begins = self.received
             if index != database:
                 database = _known_database(index)
@@ -493,6 +531,25 @@ class SourceLink:
                 self._give(
                     Received(EffectKind.COMMANDS, values, part.size, part.end, part.messages, part.has_code)
                 )
+
+
+def _index_commands(indexes: SourceIndexes, saved: SavedIndexes) -> list[Args]:
+    """Return the commands that create the indexes of a transfer. Raises IndexesChanged or IndexesRefused.
+
+    `saved` is what the file of the transfer has. It shows an index that existed only between the two
+    questions to the source, and it is the only place that has the aliases.
+    """
+    if saved.number and indexes.denial:
+        raise IndexesRefused(f"the source has search indexes, but does not list them: {indexes.denial}")
+    if saved.number != len(indexes.definitions):
+        raise IndexesChanged
+    commands = [create_command(definition) for definition in indexes.definitions.values()]
+    if saved.aliases_by_name.keys() != indexes.definitions.keys():
+        log.warning("the aliases of the source's search indexes are not copied, because they cannot be read")
+        return commands
+    for name, aliases in saved.aliases_by_name.items():
+        commands += ([b"FT.ALIASUPDATE", alias, name] for alias in aliases)
+    return commands
 
 
 class _TransferFile:

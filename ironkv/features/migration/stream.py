@@ -16,7 +16,7 @@ from ironkv.resp.parser import Parser, wire_size
 from ironkv.state.commands.admin import source_commands
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.scripting.effects import SCRIPT
-from ironkv.state.commands.table import TABLE, Args, find
+from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.keyspace.keyspace import DATABASES
 
 CHUNK: Final = 64 << 10
@@ -144,7 +144,7 @@ class ReplicationStream:
             return
         if name in _OF_SLOT_MOVES:
             raise CommandError("the source moves slots between its primaries")
-        command = find(args)
+        command = source_commands.find_command(args)
         if name == b"SELECT":
             self._database = integer(args[1])
             if not 0 <= self._database < DATABASES:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 PROBES: Final = frozenset({"/livez", "/readyz", "/leader"})
 """Probes, open to supervisors and load balancers. They reveal almost nothing."""
-TABS: Final = ("/", "/keys", "/commands", "/cluster", "/shell")
+TABS: Final = ("/", "/keys", "/indexes", "/commands", "/cluster", "/shell")
 """Addresses of the console's tabs. All of them serve the same static page."""
 PAGE: Final = ("/console/",)
 """Prefix of the console's static files, which hold no data. The page fetches the data with the token."""

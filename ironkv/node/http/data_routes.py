@@ -1,4 +1,4 @@
-"""Routes of the console that run commands: the shell, and reading and editing keys.
+"""Routes of the console that run commands: the shell, reading and editing keys, and queries.
 
 All of them take POST with JSON. So the names of keys stay out of URLs and logs, and no page of another site
 can make a browser send such a request.
@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.outcomes import Outcome, is_redirect, outcome_of
-from ironkv.node.http import command_line, command_runner, key_browser, key_editor
+from ironkv.node.http import command_line, command_runner, index_browser, key_browser, key_editor
 from ironkv.node.http.command_runner import Call, CommandRunner
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
 from ironkv.node.http.replies import Decoded
@@ -47,6 +47,8 @@ class DataRoutes:
             web.post("/api/types", self._types),
             web.post("/api/value", self._value),
             web.post("/api/edit", self._edit),
+            web.post("/api/index", self._index),
+            web.post("/api/query", self._query),
         ]
 
     async def _commands(self, request: web.Request) -> web.Response:
@@ -76,6 +78,12 @@ class DataRoutes:
         if not self._runner.may_write:
             raise web.HTTPForbidden(text="changes from the console need the setting http.token\n")
         return await self._answer(request, key_editor.EditRequest, key_editor.edit)
+
+    async def _index(self, request: web.Request) -> web.Response:
+        return await self._answer(request, index_browser.IndexRequest, index_browser.describe)
+
+    async def _query(self, request: web.Request) -> web.Response:
+        return await self._answer(request, index_browser.QueryRequest, index_browser.search)
 
     async def _answer(
         self,

@@ -25,11 +25,12 @@ from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt, Empty, Unsupported
-from ironkv.state.rdb.formats.modules import ModuleId, skip_module_data
+from ironkv.state.rdb.formats.modules import ModuleId, module_data, skip_module_data
 from ironkv.state.rdb.formats.numbers import VERSION, VERSION_VALKEY
 from ironkv.state.rdb.formats.reader import CHUNK, ByteSource
 from ironkv.state.rdb.formats.writer import INT64, length, string
 from ironkv.state.rdb.payload import KEY_METADATA, LIBRARY, LIBRARY_BEFORE_7
+from ironkv.state.rdb.saved_indexes import DICTIONARIES_MODULE, INDEXES_MODULE, SavedIndexes, saved_indexes
 from ironkv.state.rdb.values import encode
 from ironkv.state.rdb.versions import (
     READABLE,
@@ -98,7 +99,9 @@ class RdbReader:
         self.libraries: list[bytes] = []
         """Texts of function libraries. Redis writes them before all keys."""
         self.modules: list[str] = []
-        """Names of modules with data that belongs to no key. This data was skipped."""
+        """Names of unknown modules with data that belongs to no key. This data was skipped."""
+        self.indexes = SavedIndexes()
+        """The search indexes, whose definitions were skipped. Redis writes them before all keys."""
         self.empty_keys = 0
         """Number of keys without elements. They were skipped, as in Redis."""
         self._values = ValueReader(0)
@@ -112,7 +115,7 @@ class RdbReader:
 
     @property
     def dropped(self) -> set[str]:
-        """Descriptions of the details of keys that IronKV cannot hold, so far."""
+        """Descriptions of the details that IronKV cannot hold, so far."""
         return self._source.dropped
 
     def __iter__(self) -> Iterator[RdbKey]:
@@ -203,8 +206,15 @@ class RdbReader:
         raise Corrupt("functions in the format of Redis 7.0 release candidates are not supported")
 
     def _module(self) -> None:
-        self.modules.append(ModuleId.from_number(self._source.length()).name)
-        skip_module_data(self._source)
+        name = ModuleId.from_number(self._source.length()).name
+        if name == INDEXES_MODULE:
+            self.indexes = saved_indexes(module_data(self._source))
+        elif name == DICTIONARIES_MODULE:
+            if bytes in set(map(type, module_data(self._source))):
+                self._source.dropped.add("the dictionaries for spell checking")
+        else:
+            self.modules.append(name)
+            skip_module_data(self._source)
 
     def _slot(self) -> None:
         for _ in range(3):

@@ -59,6 +59,8 @@ class Play:
                     self.heard.append(words)
                     if words[0] == b"INFO":
                         peer.sendall(b"$19\r\ndb0:keys=3,expires=\r\n")
+                    elif words[0] == b"FT._LIST":
+                        peer.sendall(b"-ERR unknown command 'FT._LIST'\r\n")
                     elif words[0] == b"PSYNC":
                         peer.sendall(self._data)
                         if self._closes:
@@ -111,9 +113,9 @@ def test_both_forms_of_the_transfer(marked: bool) -> None:
     follow = next(received for received in play.received if received.kind is EffectKind.FOLLOW)
     assert follow.values == [5_000, REPLID.encode(), 500, [], 0]
     assert play.end == ("", False)
-    assert [words[:2] for words in play.heard[:7]] == [
+    assert [words[:2] for words in play.heard[:8]] == [
         [b"AUTH", b"me"], [b"PING"], [b"INFO", b"keyspace"], [b"REPLCONF", b"listening-port"],
-        [b"REPLCONF", b"capa"], [b"REPLCONF", b"version"], [b"PSYNC", b"?"],
+        [b"REPLCONF", b"capa"], [b"REPLCONF", b"version"], [b"FT._LIST"], [b"PSYNC", b"?"],
     ]  # fmt: skip
 
 

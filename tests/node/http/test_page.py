@@ -15,9 +15,16 @@ from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
 from tests.features.migration.source_server import PASSWORD, running_source
 from tests.node.http.chromium import Page
-from tests.node.http.conftest import TOKEN, get, settled
+from tests.node.http.conftest import TOKEN, get, post, settled
 
-TABS = {"/": "Overview", "/keys": "Keys", "/commands": "Commands", "/cluster": "Cluster", "/shell": "Shell"}
+TABS = {
+    "/": "Overview",
+    "/keys": "Keys",
+    "/indexes": "Indexes",
+    "/commands": "Commands",
+    "/cluster": "Cluster",
+    "/shell": "Shell",
+}
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -111,6 +118,44 @@ def test_phone_scrolls_only_within_tables(page: Page, watched: Cluster) -> None:
     assert page.look(f"{box}.scrollLeft = 200; {box}.scrollLeft") == 200
     left = "document.querySelector('#storage td').getBoundingClientRect().left"
     assert page.look(f"{left} >= {box}.getBoundingClientRect().left"), "the node's name stays in view"
+
+
+# -- indexes
+
+
+def test_indexes_are_listed_and_queried(page: Page, node: Node, client: Client) -> None:
+    page.log_in(url(node, "/indexes"), TOKEN)
+    page.find("#index-list", "There are no search indexes")
+    name = b"it's \"\xff" + MARKUP.encode()
+    client.pipeline([["HSET", f"book:{n:02}", "title", MARKUP, "year", 2000 + n] for n in range(12)])
+    client.call("HSET", "book:bad", "year", "soon")
+    client.call("FT.CREATE", name, "PREFIX", 1, "book:", "SCHEMA", "title", "TEXT", "year", "NUMERIC")
+    page.find("#index-list tr", f"{MARKUP}12Ready1")
+    page.find("#index-failure", "book:bad")
+    page.find("#index-fields", "yearNUMERIC")
+    page.click("#query-form button")
+    page.find("#result-pages", "1–10 of 12 documents")
+    page.click("#result-pages [title='Next page']")
+    page.find("#results", "book:11")
+    page.enter("#query", "@year:[2003")
+    page.click("#query-form button")
+    page.find("#query-error", "Syntax error")
+    page.enter("#query", "@year:[2003 2003]")
+    page.click("#query-form button")
+    page.find("#result-pages", "1 document")
+    page.open(page.look("location.href"))
+    page.find("#results", f"title{MARKUP}year2003")
+    page.click("#results a", "book:03")
+    page.find("#elements", "2003")
+
+
+def test_query_of_large_documents_shows_their_keys(node: Node, client: Client) -> None:
+    client.call("FT.CREATE", "large", "ON", "JSON", "SCHEMA", "$.n", "AS", "n", "NUMERIC")
+    client.call("JSON.SET", "a", "$", '{"n":1,"text":"%s"}' % ("x" * 1_100_000))
+    found = post(node, "/api/query", index=b"large").json
+    assert (found["total"], found["has_contents"], found["documents"][0]["key"]) == (1, False, "YQ==")
+    assert post(node, "/api/query", index=b"none").status == 409
+    assert post(node, "/api/query", None, index=b"large").status == 401
 
 
 # -- keys

@@ -1,8 +1,8 @@
-// Addresses of the console. A key and a filter are in the fragment, which the browser never sends to a server.
+// Addresses of the console. A key, a filter and a query are in the fragment, which the browser never sends to a server.
 
 import { decode, encode, hex } from "/console/bytes.js";
 
-export const TABS = { "/": "overview", "/keys": "keys", "/commands": "commands", "/cluster": "cluster", "/shell": "shell" };
+export const TABS = { "/": "overview", "/keys": "keys", "/indexes": "indexes", "/commands": "commands", "/cluster": "cluster", "/shell": "shell" };
 
 const quote = (bytes) => bytes.replace(/[^\w.:~*-]/g, (byte) => `%${hex(byte).toUpperCase()}`);
 const unquote = (text) => text.replace(/%([0-9a-f]{2})/gi, (_, code) => String.fromCharCode(parseInt(code, 16)));
@@ -13,8 +13,10 @@ export function keysAddress({ db = 0, filter = "", type = "", key = null }) {
   return `/keys#${parts.filter(Boolean).join("&")}`.replace(/#$/, "");
 }
 
+const fragment = () => new Map(location.hash.slice(1).split("&").map((part) => part.split(/=(.*)/, 2).map(unquote)));
+
 export function keysView() {
-  const given = new Map(location.hash.slice(1).split("&").map((part) => part.split(/=(.*)/, 2).map(unquote)));
+  const given = fragment();
   const db = Number(given.get("db"));
   return {
     db: Number.isInteger(db) && db >= 0 && db < 16 ? db : 0,
@@ -22,6 +24,18 @@ export function keysView() {
     type: given.get("type")?.match(/^[a-z]+$/)?.[0] ?? "",
     key: given.get("key") ?? null,
   };
+}
+
+// Return the address of a query. `index` is bytes; `query` is text.
+export function indexAddress({ index, query = "", offset = 0 }) {
+  const parts = [`index=${quote(index)}`, query && `query=${quote(encode(query))}`, offset && `offset=${offset}`];
+  return `/indexes#${parts.filter(Boolean).join("&")}`;
+}
+
+export function indexView() {
+  const given = fragment();
+  const offset = Number(given.get("offset"));
+  return { index: given.get("index") ?? null, query: decode(given.get("query") ?? ""), offset: Number.isInteger(offset) && offset > 0 ? offset : 0 };
 }
 
 export function go(address) {

@@ -9,6 +9,7 @@ import { sentence } from "/console/dialog.js";
 import { byId, make, update } from "/console/dom.js";
 import { level, watchFindings } from "/console/findings.js";
 import { clock } from "/console/format.js";
+import * as indexes from "/console/indexes.js";
 import * as keys from "/console/keys.js";
 import * as overview from "/console/overview.js";
 import { learnShards } from "/console/shards.js";
@@ -19,7 +20,7 @@ const COLOURS = 5;
 const DEFAULT_NAME = "ironkv";
 // A tab has `draw(state)`, which runs each second while it is open. It may have `enter(state, returned)`
 // for a new address; `returned` is true if another tab was open before.
-const tabs = { overview, keys, commands, cluster, shell };
+const tabs = { overview, keys, indexes, commands, cluster, shell };
 let state = null;
 let silentSince = null;
 

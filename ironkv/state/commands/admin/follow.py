@@ -63,7 +63,10 @@ class EffectKind(IntEnum):
     KEYS = 1
     """[token, keys so far, [database, [key, deadline or 0, string or [payload], …], …]]: keys."""
     FOLLOW = 2
-    """[token, keys so far, replid, offset, [library effect, …], database]: the transfer is complete."""
+    """[token, keys so far, replid, offset, [item, …], database]: the transfer is complete.
+
+    The items load the function libraries, and create the search indexes.
+    """
     COMMANDS = 3
     """[token, offset before, offset after, database after, [item, …]]: a part of the stream."""
     RENAME = 4
@@ -367,14 +370,20 @@ def _complete(
     count: int,
     replid: bytes,
     offset: int,
-    libraries: list[Any],
+    items: list[Any],
     database: int = 0,
 ) -> None:
     """End the transfer if all its keys have arrived, and expect the stream from `offset` on."""
     if current.phase is not Phase.TRANSFER or count != current.keys:
         return
-    for each in libraries:
-        effects.handler_of(each)(keyspace.database(0), each, now_ms)
+    for each in items:
+        try:
+            effects.handler_of(each)(keyspace.database(0), each, now_ms)
+        except CommandError as error:  # a shard refuses indexes, and their total size has a limit
+            why = str(error).removeprefix("ERR ")
+            text = f"the search indexes of the source cannot be created: {why}"
+            _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
+            return
     keyspace.migration = replace(
         current, phase=Phase.FOLLOWING, replid=replid.decode(), offset=offset, database=database
     )

@@ -7,6 +7,7 @@ logged, and `apply` runs the result on every replica.
 
 The source has already turned relative times into deadlines, random choices into their results, and scripts
 into their writes. It also sends a DEL or HDEL for whatever expires, so nothing may expire here meanwhile.
+JSON commands arrive as the client has sent them. Commands for search indexes arrive under internal names.
 """
 
 from __future__ import annotations
@@ -16,15 +17,20 @@ from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.resp.keyspace_events import UNANNOUNCED
+from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import EXPIRY_UNITS, integer
 from ironkv.state.commands.hashes import find_hash
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.search import definitions
+from ironkv.state.commands.search.schema import parse_alter, parse_create
+from ironkv.state.commands.search.views import catalog_of
 from ironkv.state.commands.streams.streams import parse_trimming
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, find
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
+from ironkv.state.tables.indexes import IndexDefinition
 from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.state.types import hyperloglog
 from ironkv.state.types.field_expiry import DEADLINE_MAX
@@ -41,6 +47,28 @@ class SourceForm(NamedTuple):
     """
     handler: Handler | None = None
     """A handler to use instead of the one in the command table."""
+
+
+_PUBLIC_NAMES: Final = {
+    b"FT._CREATEIFNX": b"FT.CREATE",
+    b"FT._ALTERIFNX": b"FT.ALTER",
+    b"FT._DROPINDEXIFX": b"FT.DROPINDEX",
+    b"FT._ALIASADDIFNX": b"FT.ALIASUPDATE",
+    b"FT._ALIASDELIFX": b"FT.ALIASDEL",
+}
+"""The commands that Redis's query engine sends in place of those of its clients."""
+
+
+def find_command(args: Args) -> Command:
+    """Return the row of a command of the source, and give `args` its public name. Raises CommandError.
+
+    Redis Open Source puts an underscore in front of each FT.* name, and Redis Enterprise does not.
+    """
+    name = args[0].upper()
+    if name.startswith((b"FT.", b"_FT.")):
+        name = name.removeprefix(b"_")
+        args[0] = _PUBLIC_NAMES.get(name, name)
+    return find(args)
 
 
 def is_write(command: Command) -> bool:
@@ -251,7 +279,65 @@ def _restore(db: Database, args: Args, now_ms: int) -> Reply:
     return TABLE[b"RESTORE"].handler(db, args, NO_EXPIRY_MS if is_absolute else now_ms)
 
 
+# -- search indexes
+#
+# The definitions of a transfer are read a moment after its keys (`admin.client.source_indexes`). In
+# rare cases they already have a change that the stream brings once more. So each of these handlers leads to
+# the source's result, whether or not the change is there.
+
+
+def _create_index(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply FT.CREATE. The source had no index of this name, so one that exists here is out of date."""
+    present = catalog_of(db).definitions.get(args[1])
+    if present == parse_create(args):
+        return OK
+    if present is not None:
+        definitions.ft_dropindex(db, [b"FT.DROPINDEX", args[1]], now_ms)
+    return definitions.ft_create(db, args, now_ms)
+
+
+def _alter_index(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply FT.ALTER, unless the index has all these fields."""
+    present = _known_index(db, args[1])
+    if set(parse_alter(args, present.on, ())) <= set(present.fields):
+        return OK
+    return definitions.ft_alter(db, args, now_ms)
+
+
+def _keep_documents(args: Args) -> Args:
+    """Remove the option _FORCEKEEPDOCS. After DD, the source has sent a DEL for each document."""
+    return _checked(args[:2] if args[2:] == [b"_FORCEKEEPDOCS"] else args)
+
+
+def _drop_index(db: Database, args: Args, now_ms: int) -> Reply:
+    _known_index(db, args[1])
+    return definitions.ft_dropindex(db, args, now_ms)
+
+
+def _known_index(db: Database, name: bytes) -> IndexDefinition:
+    """Return the index that the source has changed. Raises CommandError.
+
+    A replica of Redis ignores the drop of an unknown index. Here the name may be an alias that the transfer
+    has not brought, and its index would differ from the source's without a sign.
+    """
+    definition = catalog_of(db).get(name)
+    if definition is None:
+        raise CommandError(f"{c_text(name[:128])} is no index here. It may be an alias that was not copied")
+    return definition
+
+
+def _delete_alias(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply FT.ALIASDEL, unless the alias was never copied."""
+    if args[1] not in catalog_of(db).aliases:
+        return OK
+    return definitions.ft_aliasdel(db, args, now_ms)
+
+
 _FORMS: Final[dict[bytes, SourceForm]] = {
+    b"FT.ALIASDEL": SourceForm(handler=_delete_alias),
+    b"FT.ALTER": SourceForm(handler=_alter_index),
+    b"FT.CREATE": SourceForm(handler=_create_index),
+    b"FT.DROPINDEX": SourceForm(_keep_documents, _drop_index),
     b"GEORADIUSBYMEMBER": SourceForm(_georadiusbymember),
     b"HPEXPIREAT": SourceForm(_hpexpireat, _expire_fields),
     b"HSETEX": SourceForm(_hsetex),

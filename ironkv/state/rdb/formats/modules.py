@@ -7,6 +7,7 @@ The opcodes say how long each datum is. So a reader can skip the data of a modul
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -40,16 +41,24 @@ class ModuleId(NamedTuple):
         return sum(_LETTERS.index(letter) << shift for letter, shift in letters) + self.version
 
 
-def skip_module_data(source: ByteSource) -> None:
-    """Skip the data that follows a module id, including the opcode END. Raises Corrupt."""
+def module_data(source: ByteSource) -> Iterator[int | bytes | None]:
+    """Yield the data that follows a module id, up to the opcode END. Raises Corrupt.
+
+    Integers come as unsigned ones. A floating-point number is skipped, and yields None.
+    """
     while (opcode := source.length()) != END:
         if opcode in (SIGNED, UNSIGNED):
-            source.length()
-        elif opcode == FLOAT:
-            source.take(4)
-        elif opcode == DOUBLE:
-            source.take(8)
+            yield source.length()
+        elif opcode in (FLOAT, DOUBLE):
+            source.take(4 if opcode == FLOAT else 8)
+            yield None
         elif opcode == STRING:
-            source.string()
+            yield source.string()
         else:
             raise Corrupt(f"{opcode} is not an opcode of module data")
+
+
+def skip_module_data(source: ByteSource) -> None:
+    """Skip the data that follows a module id, including the opcode END. Raises Corrupt."""
+    for _ in module_data(source):
+        pass
