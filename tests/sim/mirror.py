@@ -6,6 +6,8 @@ the seed, whether it comes from a command, a flush, a snapshot, a refetch or a m
 
 from __future__ import annotations
 
+import re
+from collections import defaultdict
 from collections.abc import Container, Iterator
 from itertools import compress
 from typing import Any, NamedTuple
@@ -26,6 +28,8 @@ from tests.sim.checks import must
 
 Key = tuple[int, bytes]
 _SLOT_NUMBERS = list(range(SLOTS))  # a range would create its numbers again for each scan
+SCAN_EVERY = 50
+"""Number of checks after which all slots of a database are searched for keys again."""
 
 
 class _HalfOfTheKeys:
@@ -47,6 +51,34 @@ class _Copy(NamedTuple):
     deadline_ms: int | None
 
 
+class _UsedSlots:
+    """The slots of one database that may hold keys.
+
+    Visiting all 16,384 slots after each entry took a third of a run. But a write that fills a slot also marks
+    it for the next snapshot, whether or not it calls an observer. The complete scan from time to time finds
+    the key of a write that does neither.
+    """
+
+    def __init__(self) -> None:
+        self._slots: list[int] = []
+        self._values: object = None
+        self._marks = b""
+        """`Database.values` and `Database.changed` at the last call."""
+        self._calls = 0
+
+    def of(self, database: Database, *, is_replaced: bool) -> list[int]:
+        self._calls += 1
+        if is_replaced or database.values is not self._values or self._calls % SCAN_EVERY == 0:
+            self._values = database.values
+            self._slots = [*compress(_SLOT_NUMBERS, database.values)]
+            self._marks = b""
+        if database.changed != self._marks:
+            self._marks = bytes(database.changed)
+            marked = (mark.start() for mark in re.finditer(b"\x01", self._marks))
+            self._slots = sorted({*self._slots, *marked})
+        return self._slots
+
+
 class Mirror(Observer):
     """Copy of the tables, and of the keys in `scope` with their values and deadlines."""
 
@@ -55,9 +87,10 @@ class Mirror(Observer):
         self._scope = scope
         self._copies: dict[Key, _Copy] = {}
         self._tables: dict[Table[Any], bytes] = {}
-        self._dirty_keys = {key for key, _, _ in self._visible()}
+        self._used_slots: defaultdict[int, _UsedSlots] = defaultdict(_UsedSlots)
         self._dirty_slots: dict[int, int] = {}
         """Set of replaced slots, by the index of the database."""
+        self._dirty_keys = {key for key, _, _ in self._visible()}
         self._dirty_tables = set(TABLES)
         self.check("at first")
         keyspace.observers.add(self, keys=scope or None, tables=TABLES)
@@ -107,7 +140,8 @@ class Mirror(Observer):
             return
         for database in self._keyspace.used():
             owned = database.owned
-            for slot in compress(_SLOT_NUMBERS, database.values):
+            is_replaced = database.index in self._dirty_slots
+            for slot in self._used_slots[database.index].of(database, is_replaced=is_replaced):
                 deadlines = database.deadlines[slot] or {}
                 for name, value in database.values[slot].items():
                     if owned[slot] and (database.index, name) in self._scope:
