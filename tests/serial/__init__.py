@@ -15,6 +15,7 @@ The oracle needs only what the clients saw and the entries of the log. So it jud
     matching    the place of each write in the log
     replay      the run on Redis, and the verdict
     migration   the model of IRONKV FOLLOW, which Redis cannot replay
+    documents   JSON commands, and the model in Lua that runs them on a Redis without JSON
     replies     the comparison of two replies, apart from time and random choices
     real_nodes  the same clients against three processes, which are killed meanwhile
 """

@@ -35,6 +35,8 @@ TYPED_KEYS: Final = {
     "hash": _words("h1 h2"), "zset": _words("z1 z2"), "stream": _words("x1"),
 }  # fmt: skip
 KEYS: Final = sorted({key for keys in TYPED_KEYS.values() for key in keys})
+DOCUMENT_KEYS: Final = _words("j1 j2")
+"""Keys of JSON documents (`documents`)."""
 FIELDS: Final = _words("a b c 1")
 DATABASES: Final = (0, 1)
 FAR_MS: Final = 4_000_000_000_000
@@ -62,8 +64,10 @@ SLOTS: Final = {
     "lat": _words("38.1 38.2 37.5"),
     "bad": _words("x 0 1.5"),
     "pattern": _words("* s* [hl]1"),
+    "document": DOCUMENT_KEYS,
+    "elements": _words("$[0] $[2] $[1:] $[*] $..*"),
 }
-"""Slots with a fixed choice. `Grammar` fills the others: typed keys, `v`, `s`, `ms`, `soon`, `id`, `old`."""
+"""Slots with a fixed choice. `Grammar` fills the others, such as typed keys, `v`, `soon` and `id`."""
 ODD: Final = [b"", *_words("x 0 -1 1.5 9223372036854775807 GET EX COUNT")]
 """Wrong words. None is a short time, because only a `Soon` can be replayed."""
 
@@ -229,6 +233,8 @@ class Grammar:
         self._stream_id = 0
         self._made: dict[str, Callable[[], bytes]] = {
             "v": lambda: self._scale.padded(b"v%d" % next(self._numbers)),
+            "unique": lambda: b"%d" % next(self._numbers),
+            "array": self._array,
             "s": lambda: b"%d" % self._long_s(),
             "ms": lambda: b"%d" % (1000 * self._long_s()),
             "soon": lambda: Soon(b"%d" % chance.randrange(1, chance.choice((10, 100, 600)))),
@@ -238,6 +244,10 @@ class Grammar:
             "wait": lambda: chance.choice((b"0.002", b"0.02", b"0.2")),
             "waitms": lambda: chance.choice((b"2", b"20", b"200")),
         }
+
+    def _array(self) -> bytes:
+        length = self._chance.choice((0, 1, 3, 12))
+        return b"[%b]" % b",".join(self._word("unique") for _ in range(length))
 
     def _long_s(self) -> int:
         return LONG_S + STEP_S * next(self._numbers)

@@ -76,7 +76,7 @@ class Round:
     def __init__(self, seed: int, cluster: Cluster) -> None:
         self._seed = seed
         self._cluster = cluster
-        self._workload = Workload(Random(seed), ("127.0.0.1", free_ports(1)[0]))
+        self._workload = Workload(Random(seed), ("127.0.0.1", free_ports(1)[0]), json_share=0.15)
         self._lock = threading.Lock()
         """Lock of the workload, whose ticks then have the order of real time."""
         self._is_over = threading.Event()

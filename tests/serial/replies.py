@@ -5,6 +5,7 @@ The intended differences are those of `tests.state.commands.compare`.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
@@ -59,6 +60,8 @@ def _essence(args: Args, reply: Any, began_ms: int) -> Any:
         return len(reply) if isinstance(reply, list | set) else "one"
     if name == b"DBSIZE":
         return "a number"  # it counts expired keys until they are freed
+    if name == b"JSON.NUMINCRBY" and isinstance(reply, bytes):
+        return json.loads(reply)  # RESP3 has an array, and the model knows no protocol
     if name in UNORDERED:
         return sorted(reply)
     if name == b"HGETALL" and isinstance(reply, list):

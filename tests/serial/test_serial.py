@@ -50,6 +50,11 @@ def test_the_log_decides_about_an_unknown_write(redis: Path) -> None:
     judge(redis, [], ("SET s1 a", UNKNOWN), ("GET s1", None))
 
 
+def test_a_model_answers_for_json_documents(redis: Path) -> None:
+    sent = [("JSON.SET j1 $ [1,2]", b"OK"), ("RENAME j1 j2", b"OK"), ("JSON.NUMINCRBY j2 $[1:] 5", [7])]
+    judge(redis, [command for command, _ in sent], *sent, ("JSON.MGET j1 j2 .", [None, b"[1,7]"]))
+
+
 def test_a_write_without_an_entry_may_depend_on_a_key_that_an_odd_command_has_made(redis: Path) -> None:
     judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b NX", None))
     with pytest.raises(Violation, match="would not have answered"):
@@ -81,6 +86,11 @@ def test_a_stray_ex_makes_no_deadline_that_the_replay_cannot_compare(option: str
             [("SET s1 a", UNKNOWN), ("GET s1", b"a"), ("GET s1", None)],
         ),
         ("would not have answered", [], [("SET s1 a NX GET", None)]),
+        (
+            "would not have answered",
+            ["JSON.SET j1 $ [1]", "JSON.ARRAPPEND j1 $ 2"],
+            [("JSON.SET j1 $ [1]", b"OK"), ("JSON.ARRAPPEND j1 $ 2", [2]), ("JSON.GET j1", b"[1]")],
+        ),
         ("before what was seen", ["SET s1 b", "SET s1 a"], [("SET s1 a", b"OK"), ("SET s1 b", b"OK")]),
     ],
 )

@@ -14,8 +14,18 @@ from typing import Any, Final
 
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import TABLE, WRITE, Command
-from tests.serial import grammar
-from tests.serial.grammar import DATABASES, FIELDS, KEYS, Args, Grammar, Scale, Template, templates
+from tests.serial import documents, grammar
+from tests.serial.grammar import (
+    DATABASES,
+    DOCUMENT_KEYS,
+    FIELDS,
+    KEYS,
+    Args,
+    Grammar,
+    Scale,
+    Template,
+    templates,
+)
 from tests.serial.operations import (
     LIBRARY,
     MARK_KEY,
@@ -82,9 +92,16 @@ def may_be_noop(args: Args) -> bool:
 class Workload:
     """Operations of all clients of one run. Each run has its own mixture."""
 
-    def __init__(self, chance: Random, source: tuple[str, int], scale: Scale | None = None) -> None:
-        """`source` is the address for IRONKV FOLLOW. No server with keys may listen there."""
+    def __init__(
+        self, chance: Random, source: tuple[str, int], scale: Scale | None = None, json_share: float = 0.0
+    ) -> None:
+        """`source` is the address for IRONKV FOLLOW. No server with keys may listen there.
+
+        `json_share` is the share of the commands that concern JSON documents.
+        """
         self._chance = chance
+        self._json_share = json_share
+        self._watched_keys = [*KEYS, MARK_KEY, MARK_KEY, *(DOCUMENT_KEYS * 3 if json_share else ())]
         self._grammar = Grammar(chance, scale)
         self._source = source[0].encode(), b"%d" % source[1]
         self._ticks = count(1)
@@ -161,6 +178,8 @@ class Workload:
         ]
         reads += [[b"KEYS", b"*"], [b"GET", MARK_KEY], [b"SCARD", b"~set"], [b"XLEN", b"~stream"]]
         reads += [[b"PFCOUNT", b"~hll"], [b"ZRANGE", b"~geo", b"0", b"-1", b"WITHSCORES"]]
+        if self._json_share:
+            reads += [[read, key] for key in DOCUMENT_KEYS for read in (b"JSON.GET", b"PEXPIRETIME")]
         sessions = [Session(name, database, 2) for database in DATABASES]
         return [self._begun([Operation(each, Kind.READ, [args]) for args in reads]) for each in sessions]
 
@@ -173,9 +192,12 @@ class Workload:
     # -- commands
 
     def _command(self, *, may_be_odd: bool = True, reading: bool = False) -> Args:
+        """Return a command. Without `may_be_odd` it suits `redis.call`, and so is no JSON command."""
         chance = self._chance
         while True:
-            if chance.random() < self._exact_share:
+            if may_be_odd and self._json_share and chance.random() < self._json_share:
+                args = self._grammar.sound(chance.choice(documents.TEMPLATES))
+            elif chance.random() < self._exact_share:
                 args = self._grammar.sound(chance.choice(EXACT))
             elif may_be_odd and chance.random() < self._odd_share / 10:
                 args = self._grammar.sound(chance.choice(OVERRIDDEN))
@@ -286,7 +308,7 @@ class Workload:
         """Return WATCH, or the transaction for the last one, which an earlier pipeline may have sent."""
         if session.watch is not None:
             return self._transaction(session)
-        keys = self._chance.sample([*KEYS, MARK_KEY, MARK_KEY], self._chance.choice((1, 2, 4)))
+        keys = self._chance.sample(self._watched_keys, self._chance.choice((1, 2, 4)))
         session.watch = Operation(session, Kind.WATCH, [[b"WATCH", *keys]])
         return [session.watch, *(self._transaction(session) if self._chance.random() < 0.5 else ())]
 

@@ -1,8 +1,9 @@
 """Clients of JSON documents, whose replies a plain model judges (`tests.state.commands.json.model`).
 
-The Redis of the serial oracle has no JSON. So each client here is the only one to use its key. The order of
-its commands is then known without the log, and each reply must be the one that the model gives: on any node,
-behind the client's own writes, in a transaction, in a script, and after any fault.
+The serial oracle has concurrent writers, but only flat documents. Here the documents are nested, and each
+client is the only one to use its key. The order of its commands is then known without the log, and each reply
+must be the one that the model gives: on any node, behind the client's own writes, in a transaction, in a
+script, and after any fault.
 
 If a write gets no certain reply, it may take effect at any later time. The client then goes on with a new
 key. At the end, the old key must hold the result of some of the uncertain requests, in their order.
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 from itertools import chain, combinations
+from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -31,6 +33,8 @@ OF_THE_COMMAND: Final = (
     "out of bounds", "out of range", "static path", "at the root", "doesn't exist", "not an object",
 )  # fmt: skip
 """Parts of the errors that the model predicts."""
+TOO_COSTLY: Final = ("limits.max_write_work_ms allows", "limits.max_read_work_ms allows")
+"""Parts of the errors for an estimate beyond a tight limit. Later replies show that nothing was done."""
 
 
 class DocumentRequest(Request):
@@ -108,7 +112,7 @@ class DocumentClient(Caller):
                 self.compared += 1
 
     def _is_refusal(self, reply: Any) -> bool:
-        parts = NOT_YET + scenes.REFUSALS * self.cluster.has_scenes
+        parts = NOT_YET + scenes.REFUSALS * self.cluster.has_scenes + TOO_COSTLY * self.cluster.is_tight
         return isinstance(reply, Error) and (
             str(reply).startswith(NOT_DONE) or any(part in str(reply) for part in parts)
         )
@@ -146,7 +150,12 @@ def clients_of(cluster: Cluster, seed: int) -> list[DocumentClient]:
     chance = cluster.knobs.chance("documents")
     if cluster.is_serial or seed in seeds.WITHOUT_JSON or chance.random() < 0.5:
         return []
-    if chance.random() < 0.7:  # the real threshold is far above the size of these documents
-        name = "state.types.json.nodes.SPLIT_BYTES"
-        cluster.knobs.constants.setdefault(name, chance.choice(knobs.CONSTANTS[name]))
+    draw_split_bytes(cluster.knobs, chance)
     return [DocumentClient(cluster, number) for number in range(CLIENTS)]
+
+
+def draw_split_bytes(drawn: knobs.Knobs, chance: Random) -> None:
+    """Let most runs with documents split them. The real threshold is far above their size."""
+    if chance.random() < 0.7:
+        name = "state.types.json.nodes.SPLIT_BYTES"
+        drawn.constants.setdefault(name, chance.choice(knobs.CONSTANTS[name]))

@@ -165,6 +165,7 @@ CONSTANTS: Final[Table] = {
     "state.search.aggregation.pages.PAGE_BYTES_MAX": (1,),
     "state.search.indexer.SCANNED_SLOTS": (512, 16_384),
     "state.search.indexer.SKIPPED_MAX": (5,),
+    "state.search.loading.DECODED_BYTES_MAX": (0, 40),
     "state.commands.search.views.APART_MAX": (0, 4),
     # snapshots
     "storage.snapshots.chunks.CHUNK_BYTES": (1, 200),

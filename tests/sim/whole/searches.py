@@ -1,4 +1,4 @@
-"""Search indexes, their clients, and four checks.
+"""Search indexes on hashes and on JSON, their clients, and four checks.
 
     After each slice and each query, an index without work must equal a new one that is built from the keys.
     Each query must give the result of a scan of the state on which it runs, which may be a draft.
@@ -13,11 +13,12 @@ The scan here shares no code with the engine. It knows only the few queries that
 from __future__ import annotations
 
 import contextlib
+import json
 import struct
 import sys
 from collections.abc import Callable, Iterator
-from itertools import chain, count
-from typing import TYPE_CHECKING, Any, Final
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from unittest import mock
 
 import hiredis
@@ -34,8 +35,10 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.items import Effects
 from ironkv.state.search.indexer import LocalIndex, document_at, import_engine, indexer_of, new_contents
 from ironkv.state.slots import slot_of
+from ironkv.state.tables.indexes import DocumentType, IndexDefinition
 from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 from ironkv.state.types.hashes import Hash
+from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.packing import readable
 from tests.server.long_reads import signal
 from tests.sim.checks import must
@@ -47,11 +50,34 @@ if TYPE_CHECKING:
 
 import_engine()  # otherwise the first run of a process would import it in a thread, unlike all later runs
 
+
+class SimulatedIndex(NamedTuple):
+    on: bytes
+    prefix: bytes
+
+
 SEARCHERS: Final = 3
-SCHEMA: Final = b"SCHEMA tag TAG n NUMERIC text TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
-PREFIXES: Final = {b"all": b"doc:", b"few": b"doc:b"}
-"""The indexes. Only `few` is dropped with its documents, so the counters of the clients stay."""
-KEYS: Final = [b"doc:a1", b"doc:a2", b"doc:a3", b"doc:b1", b"doc:b2", b"doc:b3", b"not-indexed"]
+_VECTOR: Final = b"VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
+SCHEMAS: Final = {
+    b"HASH": b"tag TAG n NUMERIC text TEXT v " + _VECTOR,
+    b"JSON": b"$.tag AS tag TAG $..n AS n NUMERIC $.text[*] AS text TEXT $.v AS v " + _VECTOR,
+}
+INDEXES: Final = {
+    b"hashes": SimulatedIndex(b"HASH", b"doc:"),
+    b"some-hashes": SimulatedIndex(b"HASH", b"doc:b"),
+    b"json": SimulatedIndex(b"JSON", b"doc:"),
+    b"some-json": SimulatedIndex(b"JSON", b"doc:b"),
+}
+WHOLE_INDEXES: Final = (b"hashes", b"json")
+"""The indexes that have the counters of the clients. They are never dropped with their documents."""
+PARTIAL_INDEXES: Final = (b"some-hashes", b"some-json")
+KEYS: Final = [b"doc:a1", b"doc:a2", b"doc:a3", b"doc:a4", b"doc:b1", b"doc:b2", b"doc:b3", b"not-indexed"]
+"""Each of these keys is sometimes a hash and sometimes a JSON document, so it moves between the indexes."""
+COUNTERS: Final = {
+    index: [b"doc:%b-counter%d" % (index, number) for number in range(SEARCHERS)] for index in WHOLE_INDEXES
+}
+"""For each of these indexes, the counter of each client."""
+ALL_KEYS: Final = [*KEYS, *COUNTERS[b"hashes"], *COUNTERS[b"json"]]
 OTHER_DATABASE: Final = b"11"
 NEAREST: Final = 2
 Fields = dict[bytes, bytes]
@@ -93,12 +119,12 @@ def documents_of(reply: list[Any]) -> dict[bytes, Fields]:
     }
 
 
-def scan(db: Database, prefix: bytes, text: bytes, now_ms: int) -> dict[bytes, Fields]:
+def scan(db: Database, definition: IndexDefinition, text: bytes, now_ms: int) -> dict[bytes, Fields]:
     """Return what a query must find at a time."""
     documents = {}
-    for key in (*KEYS, *map(counter_of, range(SEARCHERS))):
-        fields = _live_fields(db, key, now_ms) if key.startswith(prefix) else {}
-        if fields and fields.get(b"n", b"0").isdigit():  # one bad value leaves the whole key out
+    for key in ALL_KEYS:
+        fields = _live_fields(db, definition, key, now_ms)
+        if fields is not None and fields.get(b"n", b"0").isdigit():  # one bad value leaves the whole key out
             documents[key] = fields
     if text == KNN:
         with_vector = [key for key in documents if b"v" in documents[key]]
@@ -113,17 +139,28 @@ def scan(db: Database, prefix: bytes, text: bytes, now_ms: int) -> dict[bytes, F
     }
 
 
-def _live_fields(db: Database, key: bytes, now_ms: int) -> Fields:
+def _live_fields(db: Database, definition: IndexDefinition, key: bytes, now_ms: int) -> Fields | None:
+    """Return the fields of a key as those of a hash, or None if the key is no document of this index."""
     slot = slot_of(key)
+    if not key.startswith(definition.prefixes) or (db.deadlines[slot] or {}).get(key, NEVER) <= now_ms:
+        return None
     value = readable(db.values[slot].get(key))
-    if not isinstance(value, Hash) or (db.deadlines[slot] or {}).get(key, NEVER) <= now_ms:
-        return {}
+    if definition.on is DocumentType.JSON:
+        return _fields_of_json(json.loads(value.text())) if isinstance(value, JsonDocument) else None
+    if not isinstance(value, Hash):
+        return None
     deadlines = value.deadlines.by_name if isinstance(value, ExpiringHash) else {}
-    return {name: text for name, text in value.pairs().items() if deadlines.get(name, NEVER) > now_ms}
+    live = {name: text for name, text in value.pairs().items() if deadlines.get(name, NEVER) > now_ms}
+    return live or None
 
 
-def counter_of(number: int) -> bytes:
-    return b"doc:counter%d" % number
+def _fields_of_json(document: dict[str, Any]) -> Fields:
+    fields = {name.encode(): str(document[name]).encode() for name in ("tag", "n") if name in document}
+    if "text" in document:
+        fields[b"text"] = " ".join(document["text"]).encode()
+    if "v" in document:
+        fields[b"v"] = struct.pack("<f", *document["v"])
+    return fields
 
 
 class _Evictor(ReplyReceiver):
@@ -137,7 +174,7 @@ class Searches:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.chance = cluster.knobs.chance("searches")
-        self.acknowledged = dict.fromkeys(map(counter_of, range(SEARCHERS)), 0)
+        self.acknowledged = {counter: 0 for counters in COUNTERS.values() for counter in counters}
         """Highest value of each counter that a client has been told of."""
         self.results: dict[bytes, list[list[Fields]]] = {}
         """Rows of a scan for each time that an aggregation has run, by its name."""
@@ -204,7 +241,7 @@ class Searches:
         db = keyspace.database(0)
         # The result must hold at the time of the read, and must not rely on an expiry that is not logged.
         for now_ms in (keyspace.now_ms, keyspace.stamp_ms):
-            expected = scan(db, definition.prefixes[0], args[2], now_ms)
+            expected = scan(db, definition, args[2], now_ms)
             if documents_of(plain) != expected or plain[0] != len(expected):
                 raise Broken(f"the query {args[1:3]} gives {plain}, and a scan {expected}")
         self.queries += 1
@@ -214,10 +251,12 @@ class Searches:
         definition = keyspace.tables.indexes.get(args[1])
         assert definition is not None
         db = keyspace.database(0)
-        documents = scan(db, definition.prefixes[0], args[2], keyspace.now_ms)
+        documents = scan(db, definition, args[2], keyspace.now_ms)
         if args[2] == KNN:
             for key, fields in documents.items():
-                (position,) = struct.unpack("<f", _live_fields(db, key, keyspace.now_ms)[b"v"])
+                stored = _live_fields(db, definition, key, keyspace.now_ms)
+                assert stored is not None
+                (position,) = struct.unpack("<f", stored[b"v"])
                 fields[b"__v_score"] = b"%d" % position**2
         self.results.setdefault(args[-1], []).append(rows_of(args, documents))
 
@@ -230,7 +269,7 @@ class Searches:
             if not index.is_built or index.dirty or contents.due(keyspace.stamp_ms):
                 continue
             new = new_contents(index.definition)
-            for key in filter(index.definition.covers, chain.from_iterable(db.values)):
+            for key in filter(index.definition.covers, ALL_KEYS):
                 if (value := document_at(db, index.definition.on, key, as_logged=True)) is not None:
                     new.put(key, value, db.next_deadline(key))
             if contents.described() != new.described():
@@ -245,6 +284,7 @@ class Searches:
                 is_built = all(each.built_share == 1 for each in status.indexes)
                 must(is_built, f"{computer.name} has not built its indexes after the storm")
                 must(not status.waiting_queries, f"a query still waits on {computer.name}")
+                self._check_indexes(computer.process.keyspace)
 
 
 class Searcher(Caller):
@@ -254,7 +294,7 @@ class Searcher(Caller):
         super().__init__(searches.cluster, f"searcher {number}")
         self._searches = searches
         self._chance = searches.cluster.knobs.chance(self.name)
-        self._counter = counter_of(number)
+        self._counters = {index: counters[number] for index, counters in COUNTERS.items()}
         self._known: dict[bytes, int] = {}
         """Values of the counters that the current request must see at least."""
         self._numbers = count()
@@ -286,13 +326,14 @@ class Searcher(Caller):
                     self._cursor = 0
             elif args[0] in (b"FT.AGGREGATE", b"FT.CURSOR"):
                 self._take_page(args, reply)
-            elif args[0] == b"HINCRBY":
+            elif args[0] in (b"HINCRBY", b"JSON.NUMINCRBY") and args[1] in self._counters.values():
                 acknowledged = self._searches.acknowledged
-                acknowledged[self._counter] = max(acknowledged[self._counter], reply)
-                self._known[self._counter] = reply
-            elif args[:3] == [b"FT.SEARCH", b"all", b"*"]:
+                acknowledged[args[1]] = max(acknowledged[args[1]], int(reply))
+                self._known[args[1]] = int(reply)
+            elif args[0] == b"FT.SEARCH" and args[1] in COUNTERS and args[2] == b"*":
                 found = documents_of(reply)
-                for key, least in self._known.items():
+                for key in COUNTERS[args[1]]:
+                    least = self._known[key]
                     seen = int(found.get(key, {}).get(b"n", 0))
                     must(seen >= least, f"a query of {self.name} shows {key!r} at {seen}, after {least}")
 
@@ -314,8 +355,9 @@ class Searcher(Caller):
         if self._cursor:
             request = [b"FT.CURSOR", b"READ", self._aggregation[1], b"%d" % self._cursor]
         else:
-            name = b"%b %d" % (self._counter, next(self._numbers))
-            request = aggregation(b"all", chance.choice((b"*", b"*", b"-@tag:{red}", KNN)), name)
+            name = b"%b %d" % (self.name.encode(), next(self._numbers))
+            text = chance.choice((b"*", b"*", b"-@tag:{red}", KNN))
+            request = aggregation(chance.choice(WHOLE_INDEXES), text, name)
         commands = [request, *(self._write() for _ in range(chance.choice((0, 0, 1, 2))))]
         chance.shuffle(commands)
         return [[b"MULTI"], *commands, [b"EXEC"]] if chance.random() < 0.3 else commands
@@ -326,7 +368,14 @@ class Searcher(Caller):
             return self._paging()
         if chance.random() < 0.03:  # no other client may see the swap, so it is undone at once
             swap = [b"SWAPDB", b"0", OTHER_DATABASE]
-            return [[b"MULTI"], swap, query(b"few", b"*"), swap, self._query(), [b"EXEC"]]
+            return [
+                [b"MULTI"],
+                swap,
+                query(chance.choice(PARTIAL_INDEXES), b"*"),
+                swap,
+                self._query(),
+                [b"EXEC"],
+            ]
         commands = [args for _ in range(chance.choice((1, 1, 2, 5))) for args in self._step()]
         if chance.random() < 0.3:
             return [[b"MULTI"], *commands, self._query(), [b"EXEC"]]
@@ -337,35 +386,74 @@ class Searcher(Caller):
         if kind < 0.4:
             return [self._query()]
         if kind < 0.5:
-            return [[b"HINCRBY", self._counter, b"n", b"1"], query(b"all", b"*")]
+            return self._counting()
         if kind < 0.6:
             return self._change_of_indexes()
         return [self._write()]
 
+    def _counting(self) -> list[Args]:
+        """Return an increment of one of the client's counters, and a query that must show it."""
+        index = self._chance.choice(WHOLE_INDEXES)
+        counter = self._counters[index]
+        if INDEXES[index].on == b"HASH":
+            return [[b"HINCRBY", counter, b"n", b"1"], query(index, b"*")]
+        create = [b"JSON.SET", counter, b"$", b'{"n":0}', b"NX"]
+        return [create, [b"JSON.NUMINCRBY", counter, b".n", b"1"], query(index, b"*")]
+
     def _query(self) -> Args:
-        index = self._chance.choice((b"all", b"all", b"few", b"alias"))
+        index = self._chance.choice((*WHOLE_INDEXES, *INDEXES, b"alias"))
         return query(index, self._chance.choice((*FILTERS, KNN)))
 
     def _change_of_indexes(self) -> list[Args]:
         chance = self._chance
-        name = chance.choice(list(PREFIXES))
-        create = b"FT.CREATE %b PREFIX 1 %b %b" % (name, PREFIXES[name], SCHEMA)
+        name = chance.choice(list(INDEXES))
+        field = b"more%d" % chance.randrange(9)
+        if INDEXES[name].on == b"JSON":
+            field = b"$.%b AS %b" % (field, field)
         ways = (
-            *[[create]] * 5,
-            [b"FT.DROPINDEX " + name, create],
-            [b"FT.DROPINDEX few DD"],
-            [b"FT.ALTER %b SCHEMA ADD more%d TAG" % (name, chance.randrange(9))],
+            *[[_creation(name)]] * 3,
+            *[[*map(_creation, INDEXES)]] * 2,
+            [b"FT.DROPINDEX " + name, _creation(name)],
+            [b"FT.DROPINDEX %b DD" % chance.choice(PARTIAL_INDEXES)],
+            [b"FT.ALTER %b SCHEMA ADD %b TAG" % (name, field)],
             [b"FT.ALIASUPDATE alias " + name],
             [b"FT.INFO " + name],
         )
         return [line.split() for line in chance.choice(ways)]
 
     def _write(self) -> Args:
+        """Return a write. Most keys mostly have one type, because a write for the other type fails."""
         chance = self._chance
         key = chance.choice(KEYS)
+        if chance.random() < 0.35:
+            return self._write_of_any_type(key)
+        is_json = KEYS.index(key) % 2 == 1
+        if chance.random() < 0.25:
+            is_json = not is_json
+        return self._json_write(key) if is_json else self._hash_write(key)
+
+    def _soon_ms(self) -> bytes:
+        return b"%d" % self._chance.choice((1, 10, 60, 400))
+
+    def _write_of_any_type(self, key: bytes) -> Args:
+        chance = self._chance
         other = chance.choice(KEYS)
+        return chance.choice(
+            (
+                [b"DEL", key],
+                [b"SET", key, b"a string", b"PX", self._soon_ms()],
+                *[[b"PEXPIRE", key, self._soon_ms()]] * 2,
+                [b"PERSIST", key],
+                *[[b"RENAME", key, other]] * 2,
+                [b"COPY", key, other, b"REPLACE"],
+                [b"MOVE", key, OTHER_DATABASE],
+                [b"SUNIONSTORE", key, b"no-set"],
+            )
+        )
+
+    def _hash_write(self, key: bytes) -> Args:
+        chance = self._chance
         field = chance.choice((b"tag", b"n", b"text", b"v"))
-        soon_ms = b"%d" % chance.choice((1, 10, 60, 400))
         whole = [
             *(b"HSET", key, b"tag", chance.choice((b"red", b"blue"))),
             *(b"n", b"%d" % chance.randrange(10), b"text", chance.choice((b"cat", b"dog", b"cat dog"))),
@@ -376,21 +464,42 @@ class Searcher(Caller):
                 *[whole] * 8,
                 [b"HSET", key, b"n", b"no-number"],
                 [b"HDEL", key, field],
-                [b"DEL", key],
-                [b"SET", key, b"a string", b"PX", soon_ms],
-                [b"PEXPIRE", key, soon_ms],
-                [b"PEXPIRE", key, soon_ms],
-                [b"PERSIST", key],
-                [b"HPEXPIRE", key, soon_ms, b"FIELDS", b"1", field],
-                [b"HPEXPIRE", key, soon_ms, b"FIELDS", b"1", field],
+                *[[b"HPEXPIRE", key, self._soon_ms(), b"FIELDS", b"1", field]] * 2,
                 [b"HPERSIST", key, b"FIELDS", b"1", field],
-                [b"RENAME", key, other],
-                [b"COPY", key, other, b"REPLACE"],
-                [b"MOVE", key, OTHER_DATABASE],
-                [b"SUNIONSTORE", key, b"no-set"],
                 [b"EVAL", b"redis.call('HSET', KEYS[1], 'tag', 'red')", b"1", key],
             )
         )
+
+    def _json_write(self, key: bytes) -> Args:
+        chance = self._chance
+        document = {
+            "tag": chance.choice(("red", "blue")),
+            "n": chance.randrange(10),
+            "text": chance.choice((["cat"], ["dog"], ["cat dog"], ["dog", "cat"])),
+            "v": [chance.randrange(1000)],
+        }
+        text = json.dumps(document).encode()
+        path = chance.choice((b"$.tag", b"$.n", b"$.text", b"$.v"))
+        return chance.choice(
+            (
+                *[[b"JSON.SET", key, b"$", text]] * 9,
+                [b"JSON.MSET", key, b"$", text, chance.choice(KEYS), b"$", b"{}"],
+                [b"JSON.MERGE", key, b"$", b'{"tag":"red","n":4}'],
+                [b"JSON.SET", key, b"$.n", b'"no-number"'],
+                [b"JSON.NUMINCRBY", key, b"$..n", b"1"],
+                [b"JSON.ARRAPPEND", key, b"$.text", b'"cat"'],
+                [b"JSON.ARRPOP", key, b"$.text"],
+                [b"JSON.STRAPPEND", key, b"$.tag", b'"dish"'],
+                [b"JSON.DEL", key, chance.choice((path, path, b"$.*"))],
+                [b"JSON.CLEAR", key, chance.choice((b"$", b"$.n"))],
+                [b"EVAL", b"""redis.call('JSON.SET', KEYS[1], '$.tag', '"red"')""", b"1", key],
+            )
+        )
+
+
+def _creation(name: bytes) -> bytes:
+    on, prefix = INDEXES[name]
+    return b"FT.CREATE %b ON %b PREFIX 1 %b SCHEMA %b" % (name, on, prefix, SCHEMAS[on])
 
 
 def _with_replies(request: Request) -> list[tuple[Args, Any]]:

@@ -1,0 +1,119 @@
+"""JSON documents for the serial oracle, whose Redis has no JSON.
+
+The documents here are arrays of integers. Redis holds the text of each as a string, and a model in Lua stands
+in for the JSON commands. So Redis itself still decides about all that surrounds a document: its deadline,
+RENAME, COPY, MOVE, flushes, WATCH, and the order within transactions and scripts.
+
+No other type is ever stored at these keys, because the model could not tell a string from a document.
+`tests.state.commands.json` judges nested documents and the details of each command.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.serial.grammar import Args, templates
+from tests.serial.operations import SCRIPT
+
+TEMPLATES: Final = templates("""
+    JSON.SET document $ array; JSON.SET document $ array [NX | XX]; JSON.SET document elements unique XX;
+    JSON.MSET {document $ array}; JSON.MERGE document $ array; JSON.ARRAPPEND document $ {unique};
+    JSON.ARRAPPEND document $ unique; JSON.ARRPOP document $; JSON.NUMINCRBY document elements unique;
+    JSON.NUMINCRBY document elements unique; JSON.DEL document (elements | elements | $); JSON.GET document;
+    JSON.GET document; JSON.GET document elements; JSON.GET document elements; JSON.MGET {document} .;
+    RENAME document document; COPY document document [DB db] [REPLACE]; MOVE document db;
+    PEXPIRE document soon; EXPIRE document s; PERSIST document; PEXPIRETIME document""")
+
+_MODEL: Final = b"""
+local real = redis
+local OK = real.status_reply('OK')
+local NO_KEY = real.error_reply("ERR could not perform this operation on a key that doesn't exist")
+local RANGES = {['$[0]'] = {1, 1}, ['$[2]'] = {3, 3}, ['$[1:]'] = {2}, ['$[*]'] = {1}, ['$..*'] = {1}}
+
+local function read(key)
+  local text = real.call('GET', key)
+  return text and cjson.decode(text)
+end
+local function text_of(array, first, last) return '[' .. table.concat(array, ',', first, last) .. ']' end
+local function write(key, array) real.call('SET', key, text_of(array), 'KEEPTTL') end
+local function matches(array, path) return RANGES[path][1], math.min(RANGES[path][2] or #array, #array) end
+
+local commands = {}
+commands['JSON.SET'] = function(key, path, value, ...)
+  if path == '$' then return real.call('SET', key, value, 'KEEPTTL', ...) end
+  local array = read(key) or {}
+  local first, last = matches(array, path)
+  if first > last then return false end
+  for at = first, last do array[at] = value end
+  write(key, array)
+  return OK
+end
+commands['JSON.MERGE'] = commands['JSON.SET']
+commands['JSON.MSET'] = function(...)
+  local args = {...}
+  for at = 1, #args, 3 do real.call('SET', args[at], args[at + 2], 'KEEPTTL') end
+  return OK
+end
+commands['JSON.ARRAPPEND'] = function(key, path, ...)
+  local array = read(key)
+  if not array then return NO_KEY end
+  for _, value in ipairs({...}) do table.insert(array, value) end
+  write(key, array)
+  return {#array}
+end
+commands['JSON.ARRPOP'] = function(key)
+  local array = read(key)
+  if not array then return NO_KEY end
+  if #array == 0 then return {false} end
+  local last = table.remove(array)
+  write(key, array)
+  return {tostring(last)}
+end
+commands['JSON.NUMINCRBY'] = function(key, path, added)
+  local array = read(key)
+  if not array then return NO_KEY end
+  local first, last = matches(array, path)
+  for at = first, last do array[at] = array[at] + added end
+  if first <= last then write(key, array) end
+  return text_of(array, first, last)
+end
+commands['JSON.DEL'] = function(key, path)
+  if path == '$' then return real.call('DEL', key) end
+  local array = read(key) or {}
+  local first, last = matches(array, path)
+  if first > last then return 0 end
+  for at = last, first, -1 do table.remove(array, at) end
+  if #array == 0 then real.call('DEL', key) else write(key, array) end
+  return last - first + 1
+end
+commands['JSON.GET'] = function(key, path)
+  local array = read(key)
+  return array and text_of(array, matches(array, path or '$[*]'))
+end
+commands['JSON.MGET'] = function(...)
+  local keys = {...}
+  table.remove(keys)
+  return real.call('MGET', unpack(keys))
+end
+
+local redis = {}
+function redis.pcall(name, ...)
+  if commands[name] then return commands[name](...) end
+  return real.pcall(name, ...)
+end
+"""
+"""Lua code after which `redis.pcall` knows the JSON commands of `TEMPLATES`.
+
+There is no `redis.call`. Its errors name the digest of the script, which would differ from the client's.
+"""
+_COMMAND: Final = _MODEL + b"return redis.pcall(unpack(ARGV))"
+_SCRIPT: Final = _MODEL + SCRIPT
+
+
+def for_redis(request: Args) -> Args:
+    """Return a request that gives the same reply and has the same effect on a Redis without JSON."""
+    if request[0].startswith(b"JSON."):
+        return [b"EVAL", _COMMAND, b"0", *request]
+    if request[0].startswith((b"EVAL", b"FCALL")) and any(word.startswith(b"JSON.") for word in request):
+        return [b"EVAL", _SCRIPT, *request[2:]]
+    return request
