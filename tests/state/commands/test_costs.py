@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import json
 import tracemalloc
 from time import thread_time_ns
 
@@ -26,8 +27,13 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.extent import extent
 from ironkv.state.rdb.formats.checksum import crc64
+from ironkv.state.search.indexer import indexer_of
+from ironkv.state.tables.feature_level import LEVEL
+from ironkv.state.types.json.document import JsonDocument
 
 COUNT = 5_000
+DOCUMENTS = 200
+"""Records in the JSON document, and hashes in the index."""
 SLOWER = 4
 """Factor by which a run may exceed its estimate on a slow or busy machine."""
 NOISE_NS = 1_000_000
@@ -80,8 +86,25 @@ XREADGROUP GROUP h c STREAMS stream >; XREADGROUP GROUP g c STREAMS stream strea
 XINFO CONSUMERS stream g; XINFO GROUPS stream; XINFO STREAM stream FULL COUNT 0; XPENDING stream g - + 9999
 XRANGE stream - +; XREAD STREAMS stream stream 0 0; XREVRANGE stream + -; XSETID stream 99999999999999
 XTRIM stream MAXLEN 0 ACKED
+CHANGEFEED CREATE feed PREFIX none: MAXLEN 9; CHANGEFEED LIST; CHANGEFEED DROP feed
+JSON.GET json $..n; JSON.GET json INDENT x; JSON.MGET json*20 $.a[*].s; JSON.TYPE json $..*; JSON.RESP json
+JSON.OBJKEYS json $..*; JSON.OBJLEN json $..*; JSON.ARRLEN json $..*; JSON.STRLEN json $..s
+JSON.ARRINDEX json $.a 0; JSON.DEBUG MEMORY json $..*; JSON.SET new $ <json>; JSON.SET json $..n 2
+JSON.MSET new $ <json> json $..n 3; JSON.MERGE json $.a[*] {"m":1}; JSON.TOGGLE json $..b
+JSON.STRAPPEND json $..s "x"
+JSON.NUMINCRBY json $..n 1; JSON.NUMMULTBY json $..n 1; JSON.NUMPOWBY json $..n 1
+JSON.ARRAPPEND json $..list 1*9; JSON.ARRINSERT json $..list 0 1*9; JSON.ARRPOP json $..list
+JSON.ARRTRIM json $..list 1 5; JSON.CLEAR json $..list; JSON.DEL json $..m; JSON.FORGET json $.a[?(@.n>0)].b
+FT.SEARCH index word19|@n:[1,3] SORTBY n; FT.TAGVALS index tag; FT.INFO index
+FT.AGGREGATE index * LOAD 1 @n APPLY @n+1 AS m GROUPBY 1 @m REDUCE COUNT 0; FT._LIST; FT.ALIASLIST index
+FT.CREATE other PREFIX 1 doc: SCHEMA text TEXT; FT.ALTER other SCHEMA ADD tag TAG; FT.ALIASADD alias other
+FT.ALIASUPDATE alias index; FT.ALIASDEL alias; FT.DROPINDEX other DD
 """
-"""Requests that cost much for their size. `word*n` repeats a word, and `<key>` is the key's DUMP."""
+"""Requests that cost much for their size.
+
+`word*n` repeats a word. `<key>` is the key's DUMP, or the text of its JSON document. The estimate of
+FT.SEARCH cannot know its matches, so its sample has few. A query with many is ended like any long read.
+"""
 REMOVING = {"DEL", "UNLINK", "GETDEL", "FLUSHALL", "FLUSHDB", "XGROUP|DESTROY"}
 """Commands that only free what they are given. Adding it has cost more."""
 WITHOUT_KEYS = {"ACL", "EXEC", "FUNCTION", "IRONKV", "SCRIPT", "SHARDS"}
@@ -99,6 +122,8 @@ def db() -> Database:
     db.keyspace.swap(1, 2)  # a database is created once
     numbers = [b"%d" % number for number in range(1, COUNT)]
     pairs = [word for number in numbers for word in (number, number)]
+    records = [{"n": number, "s": "text" * 15, "b": True, "list": [1]} for number in range(DOCUMENTS)]
+    db.keyspace.feature_level = LEVEL
     db.set(b"str", b"0" * (10 << 20))
     for args in (
         [b"SET", b"small", b"0" * 500],
@@ -112,8 +137,16 @@ def db() -> Database:
         *([b"XADD", b"stream", number, b"field", number] for number in numbers),
         b"XGROUP CREATE stream g 0".split(),
         b"XREADGROUP GROUP g c STREAMS stream >".split(),
+        [b"JSON.SET", b"json", b"$", json.dumps({"a": records}).encode()],
+        *([b"HSET", b"doc:" + n, b"tag", n, b"n", n, b"text", b"word" + n] for n in numbers[:DOCUMENTS]),
+        b"FT.CREATE index PREFIX 1 doc: SCHEMA tag TAG n NUMERIC text TEXT".split(),
     ):
         run(db, args)
+    while db.keyspace.unpacked:
+        db.keyspace.pack_oldest()
+    indexer = indexer_of(db.keyspace)
+    while indexer.unfinished:
+        indexer.step()
     return db
 
 
@@ -121,7 +154,8 @@ def samples(db: Database) -> list[Args]:
     def words(text: str) -> list[bytes]:
         word, _, times = text.rpartition("*")
         if text[0] == "<":
-            return [payload.dump(db.find(text[1:-1].encode()))]
+            value = db.find(text[1:-1].encode())
+            return [value.text() if type(value) is JsonDocument else payload.dump(value)]
         return [word.encode()] * int(times) if word and times.isdigit() else [text.encode()]
 
     lines = SAMPLES.strip().replace("\n", ";").split(";")
@@ -143,7 +177,6 @@ def test_every_command_has_a_sample(db: Database) -> None:
         if row.route is not LOCAL
         and not (row.subcommands or row.runs_lua or row.name.endswith("|HELP"))
         and row.name.partition("|")[0] not in WITHOUT_KEYS
-        and not row.name.startswith(("JSON.", "FT.", "CHANGEFEED"))  # `tests.rows` checks their estimates
     }
     assert needed - REMOVING == {find(args).name for args in samples(db)}
 
