@@ -71,10 +71,12 @@ _DIGITS: Final = {number: b"%d" % number for number in range(-1, 10)}
 _LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 _blanks_and_strings = re.compile(
     rb"""\s+|--\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\r\n]*|\[(=*)\[.*?(?:\]\2\]|\Z)"""
-    rb"""|"(?:\\.|[^"\\])*+(?:"|\\?\Z)|'(?:\\.|[^'\\])*+(?:'|\\?\Z)""",
+    rb"""|"[^"]*+"?|'[^']*+'?""",
     re.DOTALL,
 )
-_long_parameters = re.compile(rb"\bfunction\b(?:(?!function\b)\w+|[ .:])*+\((?:[^(),]*,){4,} ?\.\.\.").search
+"""Matches white space, comments and strings in a text without escaped quotes."""
+_function_heads = re.compile(rb"\bfunction\b[\w .:]*+(\((?:[^(),]*+,){3}[^()]*?, ?\.\.\.)?").finditer
+"""Finds `function` and its name. Group 1 is set if more than 3 parameters and `...` follow."""
 _returned_call = re.compile(rb"\breturn\s+[\w.:]+\s*\(.{0,100}")
 
 
@@ -436,7 +438,9 @@ def _has_long_parameters(text: bytes) -> bool:
     Lua 5.1 reserves no stack for them. A call that omits them writes beyond the stack (CVE-2014-5461). Three
     fit. The patterns take linear time for any text.
     """
-    return _long_parameters(_blanks_and_strings.sub(b" ", text)) is not None
+    for escape in (b"\\\\", b'\\"', b"\\'"):
+        text = text.replace(escape, b"__")
+    return any(head[1] for head in _function_heads(_blanks_and_strings.sub(b" ", text)))
 
 
 def _no_attribute(obj: object, name: object, is_setting: bool) -> object:

@@ -6,6 +6,7 @@ Punctuation without a meaning separates tokens as a blank does. So `a.b` is two 
 from __future__ import annotations
 
 import re
+import string
 from enum import StrEnum
 from typing import Final
 
@@ -24,29 +25,42 @@ class TokenKind(StrEnum):
     END = "end"
 
 
-_TERM: Final = rb"(?:[0-9A-Za-z_\x80-\xff]++|\\[\s!-/:-@\[-`{-~])++"
+_ESCAPES: Final = [b"\\%c" % byte for byte in ("\\" + string.punctuation + string.whitespace).encode()]
+"""An escaped backslash comes first, because its second byte escapes nothing."""
+_TERM: Final = rb"[0-9A-Za-z_\x80-\xff]++"
 _EXPONENT: Final = rb"(?:[eE][+-]?\d++)?"
 # A number without a sign or a point is a term, too, and a longer term must win against it: `12abc`.
 _NUMBER: Final = (
     rb"[+-]?(?:\d++\.\d*+|\.\d++)%b|[+-]\d++%b|\d++[eE][+-]\d++|[+-](?i:inf)(?![\w\x80-\xff])"
     % (_EXPONENT, _EXPONENT)
 )
-_QUOTED: Final = rb""""(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'"""
+_QUOTED: Final = rb""""[^"]*+"|'[^']*+'"""
 _BODY: Final = rb"%b|\$?%b|%b" % (_NUMBER, _TERM, _QUOTED)
 _find_token: Final = re.compile(
     rb"(?P<wildcard>w(?:%b))|(?P<word>\*?(?:%b)\*?)|(?P<field>@%b)"
-    rb"|(?P<symbol>=>|[-|(){}\[\]:;~*%%\"])|(?P<end>\Z)" % (_QUOTED, _BODY, _TERM),
-    re.DOTALL,
+    rb"|(?P<symbol>=>|[-|(){}\[\]:;~*%%\"])|(?P<end>\Z)" % (_QUOTED, _BODY, _TERM)
 ).search
 _match_comparison: Final = re.compile(rb"\s*+([<>]=?|[=!]=)").match
 _KINDS: Final[dict[str | None, TokenKind]] = {kind.value: kind for kind in TokenKind}
 
 
+def _mask_escapes(query: bytes) -> bytes:
+    """Return a query with two underscores in place of each escape, so that escapes count as part of a term.
+
+    A pattern that skips escapes itself must repeat a group, which takes 300 bytes for each repetition.
+    """
+    if b"\\" in query:
+        for escape in _ESCAPES:
+            query = query.replace(escape, b"__")
+    return query
+
+
 class QueryScanner:
-    """Reads one token ahead. Tokens are not collected, so a long query takes no memory here."""
+    """Reads one token ahead. Tokens are not collected, so a long query takes little memory here."""
 
     def __init__(self, query: bytes) -> None:
         self._query = query
+        self._masked = _mask_escapes(query)
         self.kind = TokenKind.END
         self.text = b""
         """The current token as it is written. No other kind of token can have the text of a symbol."""
@@ -62,8 +76,8 @@ class QueryScanner:
         self._previous_offset = self.offset
         token = self._next_token()
         self.kind = _KINDS[token.lastgroup]
-        self.text = token[0]
         self.offset, self._end = token.span()
+        self.text = self._query[self.offset : self._end]
         return taken
 
     def take_if(self, symbol: bytes) -> bool:
@@ -91,10 +105,10 @@ class QueryScanner:
     def peek(self) -> tuple[TokenKind, bytes]:
         """Return the kind and the text of the token behind the current one."""
         token = self._next_token()
-        return _KINDS[token.lastgroup], token[0]
+        return _KINDS[token.lastgroup], self._query[token.start() : token.end()]
 
     def _next_token(self) -> re.Match[bytes]:
-        token = _find_token(self._query, self._end)
+        token = _find_token(self._masked, self._end)
         assert token is not None  # the end is a token, too
         return token
 

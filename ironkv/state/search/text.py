@@ -6,6 +6,7 @@ Words are UTF-8 bytes in lower case. Bytes that are not valid UTF-8 are kept as 
 from __future__ import annotations
 
 import re
+import string
 from collections.abc import Callable
 from functools import cache
 from typing import Final
@@ -27,9 +28,11 @@ STEMMED_BYTES_MAX: Final = 128
 
 # Redis deletes line breaks and other control characters, and so joins the last word of a line to the first
 # word of the next line. Here they separate words.
-_SEPARATORS: Final = bytes(range(0x21)) + b"\x7f" + rb"""!"#$%&'()*+,-./:;<=>?@[]^`{|}~"""
+_SEPARATORS: Final = bytes(range(0x21)) + b"\x7f" + string.punctuation.encode().translate(None, b"_\\")
 _SEPARATORS_TO_BLANKS: Final = bytes.maketrans(_SEPARATORS, b" " * len(_SEPARATORS))
-_find_escaped_words: Final = re.compile(rb"(?:[^\\%b]++|\\.)++" % re.escape(_SEPARATORS), re.DOTALL).findall
+_WORD_END: Final = b"A"
+"""Stands for the separators in a text in which a blank may be part of a word. A folded text has no `A`."""
+_SEPARATORS_TO_WORD_ENDS: Final = bytes.maketrans(_SEPARATORS + b"\\", _WORD_END * (len(_SEPARATORS) + 1))
 _ESCAPE_IN_TEXT: Final = re.compile(rb"\\(.)", re.DOTALL)
 _ESCAPE_IN_QUERY: Final = re.compile(rb"\\([\s!-/:-@\[-`{-~])")
 _CAPITAL_SIGMA: Final = "\N{GREEK CAPITAL LETTER SIGMA}"
@@ -65,10 +68,22 @@ def split_words(text: bytes, stop_words: frozenset[bytes]) -> list[bytes]:
     """
     text = fold(text)
     if b"\\" in text:
-        words = [b"".join(_ESCAPE_IN_TEXT.split(word)) for word in _find_escaped_words(text)]
+        words = _split_with_escapes(text)
     else:
         words = text.translate(_SEPARATORS_TO_BLANKS).split()
     return [word for word in words if word not in stop_words]
+
+
+def _split_with_escapes(folded: bytes) -> list[bytes]:
+    """Return the words of a folded text that has backslashes. A backslash at the very end is dropped."""
+    marked = bytearray()
+    start = 0
+    for escape in _ESCAPE_IN_TEXT.finditer(folded):
+        marked += folded[start : escape.start()].translate(_SEPARATORS_TO_WORD_ENDS)
+        marked += escape[1]
+        start = escape.end()
+    marked += folded[start:].translate(_SEPARATORS_TO_WORD_ENDS)
+    return [word for word in bytes(marked).split(_WORD_END) if word]
 
 
 def stop_words_of(definition: IndexDefinition) -> frozenset[bytes]:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import os
+import tracemalloc
 from random import Random
 
 import pytest
 
 from ironkv.errors import CommandError
 from ironkv.state.search.query_parser import NESTING_MAX, QUERY_BYTES_MAX
+from ironkv.state.search.query_scanner import QueryScanner
 from tests.state.search.small_index import SmallIndex, floats
 
 SCHEMA = (
@@ -212,6 +214,17 @@ def test_a_pattern_finds_all_its_words() -> None:
     index = SmallIndex("SCHEMA t TEXT", **{f"key{number}": {"t": f"word{number}"} for number in range(500)})
     for query in ("wo*", "*or*", "w'w*'", "%%%word%%%"):
         assert index.search(query, "LIMIT 0 1")[0] == 500
+
+
+def test_escapes_take_little_memory_in_the_scanner() -> None:
+    query = b"'" + rb"a\." * 30_000 + b"'"
+    tracemalloc.start()
+    try:
+        assert QueryScanner(query).text == query
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 5 * len(query)
 
 
 def test_many_stars_do_not_backtrack() -> None:

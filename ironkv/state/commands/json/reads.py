@@ -54,8 +54,8 @@ _TYPE_NAMES: Final = {
 }
 _LAYOUT_OPTIONS: Final = {b"INDENT": "indent", b"NEWLINE": "newline", b"SPACE": "space"}
 _OPTION_BYTES_MAX: Final = len(b"NOESCAPE")
-_tokens: Final = re.compile(rb'(?:"(?:[^"\\]++|\\.)*+"|\[\]|\{\}|[^][{}:,"]++)|([][{}:,])').finditer
-"""Finds the tokens of canonical text. Group 1 is set for those at which a layout inserts something."""
+_tokens: Final = re.compile(rb'(?:"[^"]*+"|\[\]|\{\}|[^][{}:,"]++)|([][{}:,])').finditer
+"""Finds the tokens of text without escaped quotes. Group 1 is set where a layout inserts something."""
 _BEGIN_ARRAY: Final = Status(b"[")
 _BEGIN_OBJECT: Final = Status(b"{")
 _TRUE: Final = Status(b"true")
@@ -102,9 +102,12 @@ def json_get(db: Database, args: Args, now_ms: int) -> Reply:
 
     The reply is JSON text. With several paths, it is an object that has a member for each path.
     """
-    if len(args) == 2:
+    # Most requests ask for the whole document, which redis-py names as `.`.
+    if len(args) == 2 or (len(args) == 3 and args[2] in (b".", b"$")):
         document = find_document(db, args[1])
-        return None if document is None else document.text()
+        if document is None:
+            return None
+        return b"[%b]" % document.text() if args[2:] == [b"$"] else document.text()
     texts, layout = parse_get(args)
     paths = {text: compile_path(text) for text in texts}
     document = find_document(db, args[1])
@@ -137,10 +140,11 @@ def _laid_out(text: bytes, layout: TextLayout, effort: Effort) -> bytes:
     """Return canonical text with line breaks, indentation and spaces. Raises TooMuchEffort."""
     result = bytearray()
     depth = 0
-    for token in _tokens(text):
+    # A pattern that skips escapes itself would need memory for each escape of a string.
+    for token in _tokens(text.replace(b"\\\\", b"__").replace(b'\\"', b"__")):
         mark = token[1]
         if mark is None:
-            result += token[0]
+            result += text[token.start() : token.end()]
         elif mark == b":":
             effort.hold(len(layout.space))
             result += mark + layout.space

@@ -49,7 +49,7 @@ _NAME: Final = re.compile(r"[-a-zA-Z0-9_`~+#%$^/:]+")
 _INTEGER: Final = re.compile(r"-?(?:[1-9][0-9]{0,18}|0)")
 _POSITIVE: Final = re.compile(r"[1-9][0-9]{0,18}")
 _NUMBER: Final = re.compile(r"-?(?:[1-9][0-9]*|0)(?:\.[0-9]+)?")
-_STRING: Final = re.compile(r""""(?:[^"\\]++|\\["\\])*+"|'(?:[^'\\]++|\\['\\])*+'""")
+_STRING: Final = re.compile(r""""(?:[^"\\]++|\\["\\])*"|'(?:[^'\\]++|\\['\\])*'""")
 _RELATION: Final = re.compile(r"[<>=!]=|=~|[<>]")
 _SPACES: Final = re.compile(r" *")
 _unescape: Final = re.compile(r"\\(.)").sub

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 import struct
 import subprocess
 import sys
@@ -35,6 +36,12 @@ def nested(depth: int) -> str:
 
 
 # -- text
+
+
+def test_a_layout_leaves_strings_with_escapes_as_they_are() -> None:
+    value = {'"a\\': ["\\", '\\",[', '":{'], "b": []}
+    request = [b"JSON.GET", b"k", b"INDENT", b" ", b"NEWLINE", b"\n", b"SPACE", b" "]
+    assert holding(json.dumps(value)).reply(request) == json.dumps(value, indent=1).encode()
 
 
 @pytest.mark.parametrize(
