@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Final
 
@@ -37,7 +36,6 @@ def main() -> None:
     }
     lowest = dict.fromkeys(cases, float("inf"))
     with Cluster(1) as cluster, cluster.connect_to_leader() as client:
-        time.sleep(1)  # the cluster raises its feature level
         pid = int(str(client.call("INFO", "server")).split("process_id:")[1].split("\\r")[0])
         for _ in range(ROUNDS):
             for name, (has_rule, requests) in cases.items():
