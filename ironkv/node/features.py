@@ -189,7 +189,7 @@ class Features:
         self.shard_status = ShardStatus(server, self.shards)
         self.recent = RecentPast(server, self.comparison)
         self.facts = FactsExchange(server, self.info, self.config, self.shards, self.shard_status)
-        self.cluster = ClusterCommands(server, Topology(server, self.shard_status.views))
+        self.cluster = ClusterCommands(server, Topology(server, authorizer.accounts, self.shard_status.views))
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)

@@ -22,7 +22,10 @@ from ironkv.replication.presence import BEAT_S, Health
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.acl.permissions import permissions_of
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.tables.users import DEFAULT_NAME
 
 WAIT_S: Final = 1.0
 """Time for which a node that has just started holds requests for the map, until it has heard a member.
@@ -30,14 +33,16 @@ WAIT_S: Final = 1.0
 The members need up to `links.RETRY_MAX_S` to notice that the node has started.
 """
 
+_CLUSTER_SLOTS: Final = [b"CLUSTER", b"SLOTS"]
 _decode_views: Final = unpacker_of(list[ShardView])
 
 
 class Topology(Feature):
     """Source of the views of all shards. `own_views` returns those that this node has by itself."""
 
-    def __init__(self, server: Server, own_views: Callable[[], list[ShardView]]) -> None:
+    def __init__(self, server: Server, accounts: Accounts, own_views: Callable[[], list[ShardView]]) -> None:
         super().__init__(server)
+        self._accounts = accounts
         self._own_views = own_views
         self._id = node_id(self.settings.cluster.name, self.settings.node.id)
         self._received: list[ShardView] | None = None
@@ -112,8 +117,23 @@ class Topology(Feature):
     def _send(self, peer: str) -> None:
         if self._knows_by_itself and self.server.presence.health(peer) is Health.LOADING:
             views = self._own_views()
-            if any(view.slots for view in views):
+            if any(view.slots for view in views) and self._may_be_shown():
                 self.group.channel.send(peer, [messages.TOPOLOGY, pack_fast(views)])
+
+    def _may_be_shown(self) -> bool:
+        """Return whether a loading node would show the map only to clients that may see it.
+
+        Such a node does not know its users. If only they protect the map, and not the settings, it would
+        show the addresses of all shards to anybody. The rightful clients lose nothing without the map,
+        because their AUTH gets LOADING there.
+        """
+        accounts = self._accounts
+        if not accounts.is_open_with(accounts.of_file.values()):
+            return True
+        default = accounts.user(DEFAULT_NAME)
+        if default is None or not accounts.open:
+            return False
+        return permissions_of(default).refusal(find(_CLUSTER_SLOTS), _CLUSTER_SLOTS) is None
 
 
 def _with_any_master(view: ShardView) -> ShardView:

@@ -88,6 +88,17 @@ def test_a_loading_node_shows_the_map_of_its_peers(shards: Shards, first: Shard,
     assert client.ask("CLUSTER NODES")[0].count(b"myself,slave") == 1
 
 
+@pytest.mark.parametrize("rule", [">secret", "-cluster"])
+def test_a_loading_node_gets_no_map_that_only_its_users_protect(
+    shards: Shards, first: Shard, second: Shard, rule: str
+) -> None:
+    node = second.followers()[0]
+    assert first.ask(f"ACL SETUSER default {rule}") == [b"OK"]
+    node.load_again()
+    shards.advance(2_200)
+    assert node.features.cluster._topology._received is None
+
+
 def test_the_epoch_has_risen_once_another_node_shows_the_new_owner(
     shards: Shards, first: Shard, second: Shard
 ) -> None:
