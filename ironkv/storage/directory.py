@@ -112,6 +112,19 @@ class DataDirectory:
     def _identity(self, node_id: str, cluster: str) -> None:
         write_identity(self.path, node_id, cluster, self.first, self.incarnation)
 
+    def is_in_place(self) -> bool:
+        """Return whether the next start would find this directory, with its identity and its databases.
+
+        A process keeps working on files that were deleted while it had them open. So nothing else notices
+        the loss, and the node goes on acknowledging writes that end with the process.
+        """
+        files = "identity", "journal/data.mdb", "snapshots/data.mdb"
+        try:
+            is_same = os.path.samestat(os.fstat(self._locks[0]), self.path.stat())
+            return is_same and all((self.path / file).exists() for file in files)
+        except OSError:
+            return False
+
     def close(self) -> None:
         """Unlock the directory for other processes."""
         release(self._locks)

@@ -59,6 +59,7 @@ def healthy(directory: Path, size: int = 3, **settings: dict[str, str | int | bo
     """Start a cluster, and wait until no observer reports an error."""
     with Cluster(size, parent=directory, settings={**SETTINGS, **settings}) as cluster:
         wait_until_healthy(cluster.nodes[0])
+        assert not texts_of(Problem("warning", "settings"), console(cluster.nodes[0])["findings"])
         yield cluster
 
 
@@ -81,6 +82,24 @@ def damaged_journal(directory: Path) -> Iterator[Node]:
         assert victim.exit_status(30) == 70
         yield other
         victim.data_dir.rename(directory / "damaged")
+        victim.start()
+        wait_until_healthy(other)
+        assert call(victim, "GET", "a") == b"1"
+
+
+@sick("error", "data directory", "were deleted or moved")
+def emptied_data_directory(directory: Path) -> Iterator[Node]:
+    """A node stops if the directory itself is gone. A mount point stays, and only loses its files."""
+    with healthy(directory) as cluster:
+        cluster.write("SET", "a", "1")
+        victim, other = cluster.followers()
+        for part in ("journal", "snapshots"):
+            shutil.rmtree(victim.data_dir / part)
+        for file in victim.data_dir.iterdir():
+            file.unlink()
+        yield other
+        assert main(["backup", str(directory / "backup"), victim.address]) == 0
+        victim.stop()
         victim.start()
         wait_until_healthy(other)
         assert call(victim, "GET", "a") == b"1"

@@ -12,6 +12,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 SECRETS: Final = (
     ("cluster.secret", "cluster_secret", trouble, "Nodes with different secrets do not connect"),
     ("http.token", "http_token", warning, "The console cannot ask nodes with another token"),
+    ("server.requirepass", "password", trouble, "Clients cannot log in at all nodes, or need not at some"),
 )
 """Secrets that all nodes must share: setting, name in INFO, severity, and what follows from a difference."""
 DAY_S: Final = 86_400
@@ -29,7 +30,10 @@ def judge(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Compare secrets by their fingerprints. During a rotation, two nodes need one in common."""
+    has_one_cluster_secret = len({node.info.get("host_cluster_secret") for node in there}) == 1
     for name, field, report, result in SECRETS:
+        if field == "password" and not has_one_cluster_secret:
+            continue  # the fingerprints of passwords depend on that secret
         marks = {node.id: mark for node in there if (mark := node.info.get(f"host_{field}"))}
         accepted = [
             {marks[node.id]} | {node.info.get(f"host_previous_{field}", "none")} - {"none"}

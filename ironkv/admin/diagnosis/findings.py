@@ -83,6 +83,15 @@ def trouble(subject: str, text: str, since: int | None = None) -> Finding:
     return Finding(Level.TROUBLE, subject, text, since)
 
 
+def texts_at(level: Level, findings: Iterable[Finding]) -> list[str]:
+    """Return the texts of the findings of one level, each behind the name of its shard."""
+    return [
+        f"{each.shard}: {each.shown()}" if each.shard else each.shown()
+        for each in findings
+        if each.level is level
+    ]
+
+
 def worst(findings: Iterable[Finding]) -> Level:
     """Return the highest level of the findings."""
     return max((each.level for each in findings), default=Level.FINE)

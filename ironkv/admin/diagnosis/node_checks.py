@@ -131,6 +131,13 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _storage(node: NodeStatus) -> Iterator[Finding]:
+    if node.info.get("host_data_in_place") == "0":
+        yield trouble(
+            "data directory",
+            f"the files of {node.id} were deleted or moved while it runs, so it loses its data when it "
+            "stops. If they were moved, move them back. Otherwise run `ironkv backup` now, and then restart "
+            "only this node: it copies the data from the other nodes. A single server needs `ironkv restore`",
+        )
     if node.info.get("rdb_last_bgsave_status") == "err":
         yield trouble(
             "snapshots",

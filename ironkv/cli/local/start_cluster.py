@@ -87,7 +87,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "--timeout", type=arguments.seconds, default=GRACE_S, metavar="SECONDS",
             help="time from SIGTERM to SIGKILL (default: %(default)g)",
         )  # fmt: skip
-    showing.epilog = "The exit status is 0 if all nodes are up and follow one leader, and 1 otherwise."
+    showing.epilog = (
+        "If all nodes are up and follow one leader, this also shows the errors and warnings of "
+        "`ironkv doctor`. The exit status is 0 if they are up and there is no error, and 1 otherwise."
+    )
     testing.epilog = "The exit status is 0 if all checks pass, and 1 otherwise."
     tailing.add_argument("-f", "--follow", action="store_true", help="print new lines as they appear")
     for each in (starting, stopping, restarting, showing, testing):
@@ -143,7 +146,7 @@ def _start(options: argparse.Namespace) -> int:
         cluster = directory.open()
         lifecycle.start(directory, cluster, _chosen(cluster, names))
         _form_shards(directory, cluster)
-    return _show(directory, cluster, options)
+    return _show(directory, cluster, options, after_start=True)
 
 
 def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
@@ -155,11 +158,15 @@ def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
         sharding.form(directory, cluster)
 
 
-def _show(directory: ClusterDirectory, cluster: NodeSet, options: argparse.Namespace) -> int:
+def _show(
+    directory: ClusterDirectory, cluster: NodeSet, options: argparse.Namespace, *, after_start: bool = False
+) -> int:
     if directory.sharded_mark.exists():
         is_formed = directory.formed_mark.exists()
-        return status.show_shards(directory.shards(cluster), is_formed=is_formed, as_json=options.json)
-    return status.show(cluster, as_json=options.json)
+        return status.show_shards(
+            directory.shards(cluster), is_formed=is_formed, as_json=options.json, after_start=after_start
+        )
+    return status.show(cluster, as_json=options.json, after_start=after_start)
 
 
 def _stop(options: argparse.Namespace) -> int:
@@ -180,7 +187,7 @@ def _restart(options: argparse.Namespace) -> int:
         lifecycle.stop(chosen, options.timeout)
         lifecycle.start(directory, cluster, chosen)
         _form_shards(directory, cluster)
-    return _show(directory, cluster, options)
+    return _show(directory, cluster, options, after_start=True)
 
 
 def _status(options: argparse.Namespace) -> int:

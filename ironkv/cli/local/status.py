@@ -1,4 +1,8 @@
-"""Status of a local cluster: one row for each node, and a verdict."""
+"""Status of a local cluster: one row for each node, and a verdict.
+
+The table is about the processes of one directory. That all of them run says little about the cluster's
+health, so the verdict then comes from the checks that the doctor runs (`admin.diagnosis.judgment`).
+"""
 
 from __future__ import annotations
 
@@ -10,13 +14,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from ironkv import exit_status
+from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, trouble, warning, worst, worst_first
 from ironkv.admin.local.cluster import NodeSet
 from ironkv.admin.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
 from ironkv.system.process_info import port_holder
 
 ELECTION_TIMEOUT = 2.0
 """Seconds for which `status` waits until an election is over and all nodes follow the leader."""
+SETTLING_TIMEOUT = 2.0
+"""Seconds for which it then waits while the checks find an error. Nodes that have just started cause some."""
 ROLES = {
     LEADER: "👑 LEADER",
     FOLLOWER: "📋 FOLLOWER",
@@ -39,39 +47,97 @@ class Row:
         return self.facts is not None and self.facts.role in (LEADER, FOLLOWER)
 
 
-def show(cluster: NodeSet, *, as_json: bool = False) -> int:
-    """Print the state of all nodes, and return the exit status for it."""
+def show(cluster: NodeSet, *, as_json: bool = False, after_start: bool = False) -> int:
+    """Print the state of all nodes, and return the exit status for it.
+
+    `after_start` says that the exit status only tells whether the nodes are up. A developer who restarts the
+    cluster often causes an error of the checks, but each of these starts has succeeded.
+    """
     rows = _read_settled(cluster)
+    status = _exit_status(rows)
+    problems = [] if status else _settled_problems(rows)
+    has_error = worst(problems) is Level.TROUBLE
     if as_json:
-        print(json.dumps(_document(rows), indent=1))
+        document = {**_document(rows), "ok": not (status or has_error), **_texts(problems)}
+        print(json.dumps(document, indent=1))
     else:
         print_table(rows)
-    return _exit_status(rows)
+        _print_problems(problems)
+        if not (status or has_error):
+            leader = next(row.node for row in rows if _role(row) == LEADER)
+            print(f"✓ the cluster is up, and {leader.id} leads: redis-cli{_how(leader)}")
+    return exit_status.FAILED if has_error and not after_start else status
 
 
-def show_shards(shards: Mapping[str, NodeSet], *, is_formed: bool, as_json: bool = False) -> int:
-    """Print the state of the nodes of all shards, and return the exit status for it."""
+def show_shards(
+    shards: Mapping[str, NodeSet], *, is_formed: bool, as_json: bool = False, after_start: bool = False
+) -> int:
+    """Print the state of the nodes of all shards, and return the exit status for it, as `show` does."""
     tables = {name: _read_settled(shard) for name, shard in shards.items()}
     fields = {name: _cluster_fields(rows) for name, rows in tables.items()}
     slots = {name: int(each.get("shard_slots", 0)) if each else None for name, each in fields.items()}
     unjoined = [name for name, each in fields.items() if "shard_unjoined" in each]
     is_whole = is_formed and not unjoined
     status = max([*map(_exit_status, tables.values()), 0 if is_whole else exit_status.FAILED])
+    first = next(iter(tables.values()))
+    problems = [] if status else _settled_problems(first)
+    has_error = worst(problems) is Level.TROUBLE
     if as_json:
         listed = [{"name": name, "slots": slots[name], **_document(rows)} for name, rows in tables.items()]
-        print(json.dumps({"ok": not status, "shards": listed}, indent=1))
-        return status
-    for name, rows in tables.items():
-        print(name if slots[name] is None else f"{name}, {slots[name]:,} slots")
-        print_table(rows, is_shard=True)
-    if not is_formed:
-        print("✗ the shards are not joined yet: `start` does that once all nodes run")
-    elif unjoined:
-        for name in unjoined:
-            print(f"✗ {name} is not a shard: add it if it is new, restore it if it has lost its disks")
-    elif not status:
-        print(f"✓ the cluster is up: redis-cli -c{_how(next(iter(shards.values())).nodes[0])}")
-    return status
+        print(json.dumps({"ok": not (status or has_error), "shards": listed, **_texts(problems)}, indent=1))
+    else:
+        for name, rows in tables.items():
+            print(name if slots[name] is None else f"{name}, {slots[name]:,} slots")
+            print_table(rows)
+        _print_problems(problems)
+        if not is_formed:
+            print("✗ the shards are not joined yet: `start` does that once all nodes run")
+        elif unjoined:
+            for name in unjoined:
+                print(f"✗ {name} is not a shard: add it if it is new, restore it if it has lost its disks")
+        elif not (status or has_error):
+            print(f"✓ the cluster is up: redis-cli -c{_how(first[0].node)}")
+    return exit_status.FAILED if has_error and not after_start else status
+
+
+def _settled_problems(rows: Sequence[Row]) -> list[Finding]:
+    """Return the errors and warnings of the cluster to which these running nodes belong, the worst first."""
+    leader = next(row.node for row in rows if _role(row) == LEADER)
+    deadline = time.monotonic() + SETTLING_TIMEOUT
+    found = _findings(leader)
+    while worst(found) is Level.TROUBLE and time.monotonic() < deadline:
+        time.sleep(0.2)
+        found = _findings(leader)
+    return [each for each in worst_first(found) if each.is_problem]
+
+
+def _findings(node: Node) -> list[Finding]:
+    try:
+        # Late, because these need more than the standard library.
+        from ironkv.admin.diagnosis.judgment import judge
+        from ironkv.cli.online.shard_queries import read_cluster
+    except ModuleNotFoundError as error:
+        return [
+            warning("checks", f"the cluster's health was not checked, because {error.name} is not installed")
+        ]
+    try:
+        return judge(read_cluster(node.access))
+    except Unreachable as error:
+        return [trouble("nodes", f"{node.id} does not answer: {error}")]
+
+
+def _texts(problems: Sequence[Finding]) -> dict[str, list[str]]:
+    """Return the findings for --json, with the names that `ironkv status` uses."""
+    return {
+        "problems": texts_at(Level.TROUBLE, problems),
+        "warnings": texts_at(Level.WARNING, problems),
+    }
+
+
+def _print_problems(problems: Sequence[Finding]) -> None:
+    for mark, level in (("✗", Level.TROUBLE), ("!", Level.WARNING)):
+        for text in texts_at(level, problems):
+            print(mark, text)
 
 
 def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
@@ -91,7 +157,7 @@ def _how(node: Node) -> str:
 
 
 def _exit_status(rows: Sequence[Row]) -> int:
-    if _is_healthy(rows):
+    if _are_up(rows):
         return 0
     locked = wrong_password([row.node for row in rows], {row.node.id: row.facts for row in rows})
     return exit_status.NO_PERMISSION if locked else exit_status.FAILED
@@ -99,7 +165,7 @@ def _exit_status(rows: Sequence[Row]) -> int:
 
 def _document(rows: Sequence[Row]) -> dict[str, object]:
     return {
-        "ok": _is_healthy(rows),
+        "ok": _are_up(rows),
         "leader": next((row.node.id for row in rows if _role(row) == LEADER), None),
         "nodes": [
             {
@@ -132,7 +198,8 @@ def _read_settled(cluster: NodeSet) -> list[Row]:
     return rows
 
 
-def _is_healthy(rows: Sequence[Row]) -> bool:
+def _are_up(rows: Sequence[Row]) -> bool:
+    """Return whether all nodes run, and follow one leader among them."""
     leads = sum(_role(row) == LEADER for row in rows) == 1
     return leads and all(row.is_up for row in rows) and not _not_following(rows)
 
@@ -159,7 +226,8 @@ def _role(row: Row) -> str:
     return row.facts.role if row.facts else ""
 
 
-def print_table(rows: Sequence[Row], *, is_shard: bool = False) -> None:
+def print_table(rows: Sequence[Row]) -> None:
+    """Print one row for each node, and a line that says what is missing, if anything."""
     for row in rows:
         facts = row.facts
         up = row.pid is not None or (facts is not None and facts.role in ROLES)
@@ -178,17 +246,16 @@ def print_table(rows: Sequence[Row], *, is_shard: bool = False) -> None:
         if row.pid is None and row.facts is not None:
             port = row.node.port
             print(f"· {row.node.id} was not started from here: port {port} is served by {port_holder(port)}")
+    if _are_up(rows):
+        return
     leaders = [row.node for row in rows if _role(row) == LEADER]
     loading = loading_nodes({row.node.id: row.facts for row in rows})
-    if _is_healthy(rows):
-        if not is_shard:
-            print(f"✓ the cluster is up, and {leaders[0].id} leads: redis-cli{_how(leaders[0])}")
-    elif all(row.is_up for row in rows) and (astray := _not_following(rows)):
-        print(f"! {leaders[0].id} leads, and {', '.join(astray)} does not follow: its log says why")
+    if all(row.is_up for row in rows) and (astray := _not_following(rows)):
+        print(f"✗ {leaders[0].id} leads, and {', '.join(astray)} does not follow: its log says why")
     elif leaders and loading:
-        print(f"! {leaders[0].id} leads; {loading}")
+        print(f"✗ {leaders[0].id} leads; {loading}")
     elif leaders:
-        print(f"! {leaders[0].id} leads, and not all nodes are up")
+        print(f"✗ {leaders[0].id} leads, and not all nodes are up")
     elif locked := wrong_password([row.node for row in rows], {row.node.id: row.facts for row in rows}):
         print(f"✗ {locked}")
     elif loading:

@@ -16,7 +16,7 @@ from rich.text import Text
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.shards import ONLY_SHARD, ShardInfo, count
-from ironkv.admin.diagnosis.findings import Finding, Level, worst, worst_first
+from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, worst, worst_first
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
 from ironkv.admin.diagnosis.node_checks import refused_scripts
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
@@ -60,8 +60,8 @@ class ClusterView:
         own = "" if self._shards is None else self._shards.status.shard
         result = {
             **self._shard_document(own),
-            "problems": _texts(self._problems, Level.TROUBLE),
-            "warnings": _texts(self._problems, Level.WARNING),
+            "problems": texts_at(Level.TROUBLE, self._problems),
+            "warnings": texts_at(Level.WARNING, self._problems),
             "proxies": [{**each._asdict(), "state": each.state} for each in self._proxies],
         }
         if self._shards is not None:
@@ -99,8 +99,8 @@ class ClusterView:
     def _verdict(self) -> list[Text]:
         """Return one line for each problem, or else one that says that there is none."""
         if self._problems:
-            errors = [Text(f"✗ {each}", "bold red") for each in _texts(self._problems, Level.TROUBLE)]
-            return errors + [Text(f"! {each}", "yellow") for each in _texts(self._problems, Level.WARNING)]
+            errors = [Text(f"✗ {each}", "bold red") for each in texts_at(Level.TROUBLE, self._problems)]
+            return errors + [Text(f"! {each}", "yellow") for each in texts_at(Level.WARNING, self._problems)]
         nodes = sum(len(self._facts.by_shard[each.name]) for each in self._in_map)
         if self._shards is not None:
             return [Text(f"✓ every shard has a leader, and all {nodes} nodes are healthy", "green")]
@@ -108,10 +108,6 @@ class ClusterView:
         assert leader is not None  # a cluster without one has a problem
         healthy = f", and all {nodes} nodes are healthy" if nodes > 1 else " and is healthy"
         return [Text(f"✓ {leader.id} leads in term {leader.number('raft_term')}{healthy}", "green")]
-
-
-def _texts(findings: Sequence[Finding], level: Level) -> list[str]:
-    return [_of_shard(each.shard, each.shown()) for each in findings if each.level is level]
 
 
 def _of_shard(name: str, text: str) -> str:
@@ -204,7 +200,7 @@ def _document(nodes: Sequence[NodeStatus], problems: Sequence[Finding]) -> dict[
     return {
         "leader": leader.id if leader else None,
         "term": leader.number("raft_term") if leader else None,
-        "problems": _texts(problems, Level.TROUBLE),
+        "problems": texts_at(Level.TROUBLE, problems),
         "refused_scripts": refused_scripts(nodes),
         "migration": leader.info.get("migration_state") if leader else None,
         "nodes": [

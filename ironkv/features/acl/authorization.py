@@ -7,6 +7,7 @@ commands when it calls them (`rights_of`). The keys of a search index are checke
 
 from __future__ import annotations
 
+import hmac
 import logging
 import time
 from functools import partial
@@ -15,6 +16,7 @@ from typing import Any, Final
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.acl_file import read_users
 from ironkv.features.acl.stale_logins import StaleLogins
+from ironkv.features.admin.host_info import fingerprint
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
 from ironkv.replication.events import Event
 from ironkv.resp.quoting import decode_text
@@ -33,7 +35,7 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
-from ironkv.state.tables.users import DEFAULT_NAME, User
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
 log = logging.getLogger(__name__)
 
@@ -139,6 +141,28 @@ class Authorizer(Feature, Observer):
         yield "acl_access_denied_cmd", denied[Reason.COMMAND]
         yield "acl_access_denied_key", denied[Reason.KEY]
         yield "acl_access_denied_channel", denied[Reason.CHANNEL]
+
+    @reports("host")
+    def _password_marks(self) -> Fields:
+        """Yield marks of the passwords in the settings while these apply, so that nodes can be compared.
+
+        People choose passwords, and a plain fingerprint would let any user with INFO test guesses offline. So
+        the cluster secret, which no client knows, goes into it. Without one, the mark only says that there is
+        a password.
+        """
+        default = self.accounts.defined.get(DEFAULT_NAME, DEFAULT_USER)
+        if self.group.loading or not (default.enabled and default.nopass):
+            return
+        secret = self.group.links.secret
+        section = self.settings.server
+        for name, text in (
+            ("password", section.requirepass),
+            ("previous_password", section.previous_requirepass),
+        ):
+            mark = "set" if text else "none"
+            if text and secret:
+                mark = fingerprint(hmac.digest(secret, text.encode("utf-8", "surrogateescape"), "sha256"))
+            yield f"host_{name}", mark
 
     # -- users
 

@@ -202,6 +202,7 @@ class Info(Feature):
         settings = self.settings
         facts = {
             **host_info(Path(settings.node.data_dir)),
+            "data_in_place": int(group.persistence.directory.is_in_place()),
             "disk_reserve": group.persistence.disk.space.reserve,
             "cluster_secret": fingerprint(group.links.secret),
             "http_token": fingerprint(settings.http.token.encode("utf-8", "surrogateescape")),
