@@ -89,7 +89,7 @@ def damaged_journal(directory: Path) -> Iterator[Node]:
 
 @sick("error", "data directory", "were deleted or moved")
 def emptied_data_directory(directory: Path) -> Iterator[Node]:
-    """A node stops if the directory itself is gone. A mount point stays, and only loses its files."""
+    # A node stops if the directory itself is gone. A mount point stays, and only loses its files.
     with healthy(directory) as cluster:
         cluster.write("SET", "a", "1")
         victim, other = cluster.followers()

@@ -963,6 +963,13 @@ PLANTS: Final = (
         ("tests/proxy/test_failover.py", WHOLE),
     ),
     Plant(
+        "a change of one user gets into the log before the users of the ACL file",
+        "features/acl/first_users.py",
+        "            self.server.clients.close_gate(self._gate)\n",
+        "            pass\n",
+        ("tests/features/acl/test_first_users.py", WHOLE),
+    ),
+    Plant(
         "the proxy takes the error of a script for a refusal",
         "proxy/backend.py",
         "wire[0] == ERROR and not is_final and",

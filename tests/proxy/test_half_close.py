@@ -58,3 +58,44 @@ def test_an_element_reaches_a_half_closed_client_through_a_failover(
 def test_the_error_of_a_script_is_passed_on(app: Application, command: str, text: str) -> None:
     request = encode([command, "return redis.error_reply(ARGV[1])", "0", text])
     assert app.raw(request + encode(["INCR", "n"])).take() == [f"-{text}", 1]
+
+
+TEXTS = [
+    "CLUSTERDOWN mine", "LOADING Redis is loading the dataset in memory", "NOAUTH Authentication required.",
+    "NOSESSION mine", "NOTLEADER mine", "OK", "QUEUED", "REDIRECT a:1", "TRYAGAIN leadership",
+    "READONLY You can't write against a read only replica.", "UNBLOCKED force unblock", UNKNOWN,
+    "EXECABORT Transaction discarded because of: CLUSTERDOWN mine", "blocked", "final",
+]  # fmt: skip
+
+
+def _counting(text: str) -> bytes:
+    """Return writes that count their runs, and reply with a text as an error, a status and a string."""
+    results = "{err=ARGV[1]}", "{ok=ARGV[1]}", "'\\r\\n-' .. ARGV[1]"
+    return b"".join(encode(["EVAL", f"redis.call('INCR', 'n') return {each}", "0", text]) for each in results)
+
+
+@pytest.mark.parametrize("with_failover", [False, True])
+def test_no_text_makes_the_proxy_repeat_a_write(
+    proxy: VirtualProxy, app: Application, with_failover: bool
+) -> None:
+    app.ask("SET n 0")
+    if with_failover:
+        proxy.mute(proxy.cluster.leader().id)
+    app.raw(b"".join(map(_counting, TEXTS)))
+    if with_failover:
+        proxy.fail_over()
+    proxy.cluster.advance(500)
+    replies = app.take()
+    assert replies[::3] == [f"-{text}" for text in TEXTS]
+    assert replies[2::3] == [f"\r\n-{text}".encode() for text in TEXTS]
+    assert app.ask("GET n") == [b"%d" % (3 * len(TEXTS))]
+
+
+def test_no_text_makes_a_follower_repeat_a_write(make_cluster: Maker) -> None:
+    cluster = make_cluster(3, on_follower_write="forward").boot()
+    cluster.elect("node1")
+    client = cluster.nodes["node2"].client()
+    for text in TEXTS:
+        reply = client.call(b"EVAL", b"redis.call('INCR', 'n') return {err=ARGV[1]}", b"0", text.encode())
+        assert text in str(reply)
+    assert client.ask("GET n") == [b"%d" % len(TEXTS)]

@@ -13,11 +13,13 @@ import pyrage
 import pytest
 
 from ironkv.admin.client.connection import info
+from ironkv.admin.local.nodes import NodeFileSettings
 from ironkv.testing import Cluster, Node, Server, ShardedCluster, wait_for
 from tests.admin.archive.helpers import at_owner, ironkv, mark_of, restore, state_of
 from tests.admin.archive.test_absent_nodes import wait_until_uploaded
 from tests.admin.archive.test_shards import restore as restore_shards
 from tests.cli.test_shard_directories import state_of as state_in
+from tests.server.test_tls import Authority
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it looks at /proc")
 
@@ -103,6 +105,25 @@ def test_child_is_started_again_and_continues_a_restored_node_but_no_empty_one(
         at_owner(node.access, "INCR", "a")
         wait_until_uploaded(node)
         assert restore(url, tmp_path / "new").json["digest"] == state_of(node).digest.hex()
+
+
+@pytest.mark.nightly
+def test_child_needs_no_certificate_where_all_ports_ask_for_one(url: str, tmp_path: Path) -> None:
+    files = Authority(tmp_path / "authority").files("node1")
+    cluster = Cluster(1, parent=tmp_path, settings={**archiving(url), "server": {"requirepass": "sesame"}})
+    try:
+        node = cluster.nodes[0]
+        with node.settings.config.open("a") as file:
+            file.write(f'\n[tls]\nport = {node.port}\ncluster = true\ncert_file = "{files.certificate}"\n')
+            file.write(f'key_file = "{files.key}"\nca_cert_file = "{files.authority}"\n')
+        node.settings = NodeFileSettings.read(node.settings.config)
+        cluster.start()
+        cluster.write("SET", "a", "x")
+        wait_until_uploaded(node)
+    finally:
+        cluster.close()
+    assert restore(url, tmp_path / "new").json
+    assert state_in(tmp_path / "new").database(0).find(b"a") == b"x"
 
 
 @pytest.mark.nightly

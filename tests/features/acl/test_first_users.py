@@ -52,6 +52,20 @@ def test_no_client_is_served_without_the_users(make_cluster: Maker, aclfile: Pat
     assert early.ask("ACL WHOAMI") == [b"app"]
 
 
+def test_a_change_of_one_user_waits_for_those_of_the_file(make_cluster: Maker, aclfile: Path) -> None:
+    cluster = make_cluster(1)
+    cluster.automatic_disk = False
+    node = cluster.boot().nodes["node1"]
+    client = node.client().send("AUTH app secret")
+    while not node.leading:
+        node.finish()
+        cluster.advance(10)
+    client.send("ACL SETUSER bob on", "ACL USERS")
+    cluster.automatic_disk = True
+    cluster.advance(500)
+    assert client.take() == [b"OK", b"OK", [b"app", b"bob", b"default"]]
+
+
 def test_then_the_log_decides(make_cluster: Maker, aclfile: Path, caplog: pytest.LogCaptureFixture) -> None:
     cluster = make_cluster(1).boot()
     assert b"users_" not in as_app(cluster.elect(), "INFO health")[0]

@@ -251,3 +251,11 @@ def test_what_sentinel_sends_changes_nothing(cluster: Cluster) -> None:
     for line in ("SCRIPT KILL", "CLIENT PAUSE 1000 WRITE", *kills):
         assert "takes no commands from Sentinel" in sentinel.ask(line)[0]
     assert bystander.ask("PING") == [[b"pong", b""]]
+
+
+def test_an_application_may_turn_notifications_on_during_a_migration(cluster: Cluster) -> None:
+    client = cluster.leader().client()
+    assert client.ask(FOLLOW) == [b"OK"]
+    assert client.ask("CONFIG SET notify-keyspace-events Egx") == [b"OK"]
+    assert cluster.nodes["node2"].client().ask("CONFIG SET notify-keyspace-events KA") == [b"OK"]
+    assert {node.keyspace.tables.keyspace_events for node in cluster.nodes.values()} == {"AK"}

@@ -7,6 +7,7 @@ import urllib.error
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
@@ -94,6 +95,14 @@ def test_wrong_token_is_refused(page: Page, node: Node) -> None:
     page.enter("#token", TOKEN)
     page.click("#login button")
     page.find(".node")
+
+
+def test_link_with_the_token_logs_in(page: Page, node: Node) -> None:
+    page.log_in(url(node), TOKEN)
+    page.look("sessionStorage.clear()")
+    page.open(url(node, f"/#token={quote(TOKEN)}"))
+    page.find(".node")
+    assert page.look("[location.hash, sessionStorage.getItem('ironkv-token')]") == ["", TOKEN]
 
 
 def test_page_says_that_http_token_is_not_set(page: Page, guarded: Node) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable
@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 Fact = tuple[int, int, int]
 """Kind, term and checksum of an entry's data."""
+FIRST_USER: Final = b"founder"
+"""Name of the user in the settings of the nodes, which no client changes."""
 
 
 class Checks:
@@ -102,6 +104,10 @@ class Checks:
             replies = run(index, stamp_ms, program, receipts)
             mirror.check(f"{computer.name} at entry {index}")
             self._keeps_bounds(process, receipts)
+            if self.cluster.has_first_users and (users := process.group.keyspace.tables.users):
+                must(
+                    FIRST_USER in users, f"entry {index} has changed a user before the first ones were logged"
+                )
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             self.has_withheld |= process.state_machine.suspect_index > 0

@@ -41,7 +41,7 @@ from tests.sim.whole import (
 from tests.sim.whole.archiver import Archiver
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.change_feeds import FeedClients
-from tests.sim.whole.checks import Checks, state_of_database
+from tests.sim.whole.checks import FIRST_USER, Checks, state_of_database
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
 from tests.sim.whole.exceptions import Exceptions
@@ -218,6 +218,11 @@ class Cluster:
         has_feeds = may_record and seed not in seeds.UNRECORDED and self.knobs.chance("feeds").random() < 0.6
         self.feeds = FeedClients(self) if has_feeds or self.is_feed_history else None
         """Change feeds and their clients. They need a second database, and a state that the log explains."""
+        may_have_users = not self.upgrading and seed not in seeds.WITHOUT_FIRST_USERS
+        self.has_first_users = may_have_users and self.knobs.chance("first users").random() < 0.3
+        """Whether the settings have a user. During an upgrade, no client could change users then."""
+        if self.has_first_users:
+            self.knobs.settings["server.users"] = f"{FIRST_USER.decode()} on >secret %R~k +get"
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)

@@ -27,3 +27,5 @@ UNRECORDED: Final = frozenset(FAILED[: FAILED.index(4700056) + 1])
 """Seeds that failed before runs had change feeds."""
 FEED_HISTORIES: Final = 2_000_000_000_000
 """First of the seeds whose only clients are those of change feeds. Drawn seeds are lower."""
+WITHOUT_FIRST_USERS: Final = frozenset(FAILED[: FAILED.index(1010) + 1])
+"""Seeds that failed before the settings of the nodes had users."""

@@ -155,12 +155,12 @@ document.addEventListener("click", (event) => {
 });
 // `ironkv cluster start` prints a link with the token. It must not stay in the address bar, or be bookmarked.
 function takeLinkedToken() {
-  const linked = location.hash.match(/^#token=(\w+)$/);
+  const linked = location.hash.startsWith("#token=");
   if (linked) {
-    setToken(linked[1]);
+    setToken(new URLSearchParams(location.hash.slice(1)).get("token"));
     history.replaceState(null, "", location.pathname);
   }
-  return Boolean(linked);
+  return linked;
 }
 
 // If the page is open already, such a link changes only the fragment.
