@@ -192,6 +192,16 @@ class Client(RequestSender):
         return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())
 
     @property
+    def has_one_database(self) -> bool:
+        """Whether SELECT accepts only database 0, as in Redis Cluster.
+
+        A proxy presents a standalone server even in `redirect` mode. So its clients have all databases until
+        the cluster is a shard, and again after SHARDS DISABLE.
+        """
+        group = self.clients.group
+        return group.settings.redirects and (group.keyspace.sharding is not None or not self.is_proxied)
+
+    @property
     def reads_at_follower(self) -> bool:
         """Whether a follower serves what usually needs the leader, as long as it only reads.
 

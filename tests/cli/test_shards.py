@@ -119,6 +119,19 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
         assert ctl("shards", "add", new, *at, "--yes")[0] == 0
         assert ctl("shards", "move", "0", "--to", "b", *at, "--yes")[0] == 0
 
+        assert "first remove b" in ctl("shards", "disable", *at, "--yes")[2]
+        assert ctl("shards", "remove", "b", *at, "--yes")[0] == 0
+        assert not document(ctl("shards", "disable", *at, "--dry-run", "--json"))["disabled"]
+        assert ctl("shards", "disable", *at)[0] == 64
+        assert [document(ctl("shards", "disable", *at, "-y", "--json"))["disabled"] for _ in "12"] == [
+            True,
+            False,
+        ]
+        assert a.write("MSET", "a", 1, "b", 2) == "OK"
+        assert ctl("shards", "add", new, *at, "--yes")[0] == 0  # it has run all the while
+        assert ctl("shards", "move", "15495", "--to", "b", *at, "--yes")[0] == 0
+        assert b.write("GET", "a") == b"1"
+
 
 @pytest.mark.nightly
 def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp_path: Path) -> None:
@@ -312,6 +325,24 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
         assert "shard1 has lost its state" in ctl("cluster", "start", *at)[2]
         third.kill()  # so nothing proves the loss
         assert "If it has lost its disks" in ctl("shards", "add", *at, "--dry-run")[1]
+    finally:
+        ClusterDirectory(tmp_path).open().kill_all()
+        gc.collect()
+
+
+@pytest.mark.nightly
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")
+def test_a_local_cluster_gives_up_its_shards(ctl: Ctl, tmp_path: Path) -> None:
+    at = ("--dir", tmp_path)
+    try:
+        assert ctl("cluster", "start", *at, "--shards", 2, "--nodes", 1, "-p", port_for_a_cluster())[0] == 0
+        assert ctl("shards", "remove", "shard2", *at, "--yes")[0] == 0
+        assert ctl("shards", "disable", *at, "--yes")[0] == 0
+        assert ctl("cluster", "restart", *at)[0] == 0
+        assert "node1 leads" in ctl("cluster", "status", *at)[1]
+        assert ctl("cluster", "test", *at)[0] == 0
+        assert document(ctl("shards", "add", *at, "--yes", "--json"))["shard"] == "shard2"
+        assert "shard1, 16,384 slots" in ctl("cluster", "status", *at)[1]
     finally:
         ClusterDirectory(tmp_path).open().kill_all()
         gc.collect()

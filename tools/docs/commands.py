@@ -76,7 +76,7 @@ DIFFERING: Final = {
     "ACL SETUSER": "without the permissions for databases of Valkey 9.1 (`db=`); a selector that begins within another one "
     "replaces it",
     "CLIENT KILL, CLIENT LIST": "without the additional filters of Valkey 9, such as NAME and IP",
-    "SELECT": 'only database 0 with `on_follower_write = "redirect"`, as in Redis Cluster',
+    "SELECT": 'only database 0 with shards, and with `on_follower_write = "redirect"` except through the proxy',
     "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot in the background; acknowledged writes are on disk anyway",
     "CLIENT CAPA": "`redirect`: a node that cannot forward a write replies `REDIRECT` with the leader's address",
     "CLIENT MAINT_NOTIFICATIONS": "a former leader sends its clients `MOVING` with the next leader's address; with `forward`, "

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -247,6 +247,8 @@ class Uploaders:
             while not self.stopping.is_set():
                 if self._may_have_shards:
                     threads += self._follow_map(interval_s)
+                else:  # the map may have gone before this thread has seen the removal of the last shards
+                    self._keep_workers(())
                 self.stopping.wait(min(interval_s, LOOK_EVERY_S))
         finally:
             for worker in self._workers.values():
@@ -262,15 +264,19 @@ class Uploaders:
             if is_rejected_login(error) and self._first.source.is_shard:
                 raise
             return  # the first shard's uploader reports it
-        for name in self._workers.keys() - shards.keys():
-            log.info("shard %s was removed: its archive ends here", name)
-            self._workers.pop(name).stop(is_removed=True)
+        self._keep_workers(shards)
         for name, nodes in shards.items():
             if nodes.seeds and name in self._workers:
                 self._workers[name].follow(nodes)
             elif nodes.seeds:
                 worker = self._workers[name] = _Worker(name, nodes, self._uploader, interval_s)
                 yield self._thread(f"shard {name}", worker.run)
+
+    def _keep_workers(self, names: Iterable[str]) -> None:
+        """Stop the uploaders of all further shards but these."""
+        for name in self._workers.keys() - names:
+            log.info("shard %s was removed: its archive ends here", name)
+            self._workers.pop(name).stop(is_removed=True)
 
 
 class _Worker:

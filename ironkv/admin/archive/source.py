@@ -162,7 +162,7 @@ class Source:
         self._tls = tls
         self._shard = shard
         self.is_shard = False
-        """Whether a node has reported that its cluster is a shard."""
+        """Whether a node has reported that its cluster is a shard, and no current one has since denied it."""
         self.nodes = deque(seeds)
         """Known nodes, the current one first."""
         self.cluster_id = ""
@@ -254,6 +254,8 @@ class Source:
                 if cluster_id.decode() != self.cluster_id:
                     text = f"{self.address} is now of cluster {cluster_id.decode()}, not of {self.cluster_id}"
                     raise OtherCluster(text, self.nodes[0])
+                if is_current and not shard:  # as after SHARDS DISABLE
+                    self.is_shard = False
                 with suppress(ValueError, Mismatch):
                     return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
         raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))

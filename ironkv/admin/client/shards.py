@@ -1,4 +1,4 @@
-"""Shards from outside: their status, their leaders, and the steps that make a cluster a shard.
+"""Shards from outside: their status, their leaders, and the steps that make a cluster a shard and back.
 
 Each step may be repeated, also after it was interrupted. A tool that works with and without shards takes a
 cluster without shards for `ONLY_SHARD`, so that it needs no second way.
@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import PATIENCE_S, PAUSE_S, ClusterClient, NoLeader
-from ironkv.admin.client.connection import Client, ErrorReply, Reply, mapped, maps
+from ironkv.admin.client.connection import Client, ErrorReply, Reply, info, mapped, maps
 from ironkv.message_pack import unpacker_of
 from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges, ShardMap, parse_ranges
@@ -216,6 +216,29 @@ def join(first: ClusterClient, new: ClusterClient) -> ShardingStatus:
             f"{own.shard} is in the map, but the shards must share the cluster secret and reach each other's "
             f"cluster ports: {first.name} has not heard from it"
         )
+
+
+def disable(first: ClusterClient) -> None:
+    """Make the only shard a cluster without shards, unless that has happened. Raises Unreachable, ErrorReply.
+
+    Then wait a few seconds at most until each node that answers has applied the change.
+    """
+    before = current_status(first)
+    first.call("SHARDS", "DISABLE", info(first.call("INFO", "raft"))["raft_cluster_id"])
+    deadline = time.monotonic() + SPREAD_S
+    online = [] if before is None else [each for each in before.shards[0].members if each.online]
+    for node in online:
+        with (
+            suppress(OSError, ErrorReply),
+            first.access.connect(node.host, node.port, node.id, SPREAD_S) as client,
+        ):
+            while status_of(client) is not None and time.monotonic() < deadline:
+                time.sleep(PAUSE_S)
+
+
+def last_map_version(leader: ClusterClient) -> int:
+    """Return the version of the map that a cluster has given up; 0 if it is a shard, or has never been."""
+    return int(info(leader.call("INFO", "cluster")).get("shard_last_map_version", 0))
 
 
 def belong_together(one: ClusterClient, other: ClusterClient) -> bool:

@@ -1,4 +1,4 @@
-"""Shards of a local cluster: forms them at the first start, starts a further one, and retires one.
+"""Shards of a local cluster: forms them at the first start, starts a further one, retires one, or all.
 
 The nodes of all shards have their files in one directory, and `cluster.name` says which belong together.
 Only a sharded cluster imports this module, which needs more than the standard library.
@@ -79,3 +79,11 @@ def retire(directory: ClusterDirectory, name: str) -> bool:
         for node in shard.nodes:
             node.settings.config.rename(directory.removed / node.settings.config.name)
     return True
+
+
+def dissolve(directory: ClusterDirectory) -> None:
+    """Make a directory that of a cluster without shards, unless it still has the nodes of other clusters."""
+    with directory.locked():
+        if len(directory.shards(directory.open())) == 1:
+            directory.sharded_mark.unlink(missing_ok=True)
+            directory.formed_mark.unlink(missing_ok=True)

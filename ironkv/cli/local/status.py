@@ -75,7 +75,7 @@ def show_shards(
     """Print the state of the nodes of all shards, and return the exit status for it, as `show` does."""
     tables = {name: _read_settled(shard) for name, shard in shards.items()}
     fields = {name: _cluster_fields(rows) for name, rows in tables.items()}
-    slots = {name: int(each.get("shard_slots", 0)) if each else None for name, each in fields.items()}
+    slots = {name: _slot_count(each) for name, each in fields.items()}
     unjoined = [name for name, each in fields.items() if "shard_unjoined" in each]
     is_whole = is_formed and not unjoined
     status = max([*map(_exit_status, tables.values()), 0 if is_whole else exit_status.FAILED])
@@ -138,6 +138,13 @@ def _print_problems(problems: Sequence[Finding]) -> None:
     for mark, level in (("✗", Level.TROUBLE), ("!", Level.WARNING)):
         for text in texts_at(level, problems):
             print(mark, text)
+
+
+def _slot_count(fields: Mapping[str, str]) -> int | None:
+    """Return the number of a shard's slots; None if it does not answer, or has given up its map."""
+    if not fields or "shard_last_map_version" in fields:
+        return None
+    return int(fields.get("shard_slots", 0))
 
 
 def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:

@@ -140,6 +140,20 @@ def check_newest(history: History, report: Report) -> dict[str, str]:
     return {name: each.log.where for name, each in found.items()}
 
 
+def has_given_up_shards(history: History, report: Report) -> bool:
+    """Return whether a history's newest point follows SHARDS DISABLE, and so needs no further shard.
+
+    That is not so if a further shard has a later map: the archive of the first one then lacks a SHARDS INIT.
+    Raises Refused or OutOfReach.
+    """
+    first, *others = _of_archives(history, UNLIMITED)
+    former = replay(first.sections[-1], report)[0].keyspace.tables.former_sharding
+    if former is None:
+        return False
+    maps = [each.excerpt.point.sharding.map for each in _first_pass(others, report).values()]
+    return all(each.version <= former.sharding.map.version for each in maps)
+
+
 def _by_shard(into: Mapping[str, Path]) -> dict[str, dict[str, Path]]:
     shards: dict[str, dict[str, Path]] = {}
     for name, path in into.items():
@@ -229,7 +243,8 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
     found: dict[str, SurveyedShard] = {}
     for log in logs:
         machine, excerpt = _survey(log.sections[-1], report)
-        if excerpt is None:
+        # After SHARDS DISABLE, the excerpt ends before the restore point, and would lose all later writes.
+        if excerpt is None or machine.keyspace.sharding is None:
             raise Refused(f"{log.where} is not a shard at this point: restore it with --into ID=DIR")
         sharding = excerpt.point.sharding
         for other in found.values():

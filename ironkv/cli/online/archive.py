@@ -271,25 +271,28 @@ def verify(options: argparse.Namespace) -> int:
 
 
 def _verify_history(options: argparse.Namespace, history: History) -> dict[str, Any]:
-    is_sharded = False
+    are_shards: list[bool] = []
 
     def work(archive: Archive, catalog: Catalog) -> dict[str, Any]:
-        nonlocal is_sharded
         facts, is_shard = _verify(options, archive, catalog)
-        is_sharded |= is_shard
+        are_shards.append(is_shard)
         return facts
 
     facts = _each_shard(history, work)
-    if is_sharded and not facts["problems"]:
-        _verify_together(options, history, facts)
+    if any(are_shards) and not facts["problems"]:
+        _verify_together(options, history, facts, first_is_shard=are_shards[0])
     return facts
 
 
-def _verify_together(options: argparse.Namespace, history: History, facts: dict[str, Any]) -> None:
+def _verify_together(
+    options: argparse.Namespace, history: History, facts: dict[str, Any], *, first_is_shard: bool
+) -> None:
     """Check that the newest points of all shards fit together, and add the result to `facts`."""
     try:
         with output.progress(options.quiet) as report:
-            facts["newest"] = restore_shards.check_newest(history, report)
+            is_needed = first_is_shard or not restore_shards.has_given_up_shards(history, report)
+            if is_needed:
+                facts["newest"] = restore_shards.check_newest(history, report)
     except (Refused, OutOfReach) as error:
         facts["problems"].append(str(error))
         if not options.json:
@@ -297,9 +300,9 @@ def _verify_together(options: argparse.Namespace, history: History, facts: dict[
         return
     if not options.json:
         for each in facts.get("shards", ()):
-            if each["ranges"] and each["url"] not in facts["newest"].values():
+            if each["ranges"] and each["url"] not in facts.get("newest", {}).values():
                 line(f"{each['url']}: an earlier history of {each['shard']}, which only --at restores")
-        line("all shards together: ok")
+        line("all shards together: ok" if is_needed else "the cluster no longer has shards: ok")
 
 
 def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> tuple[dict[str, Any], bool]:

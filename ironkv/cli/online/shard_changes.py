@@ -17,7 +17,7 @@ from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.change_feeds import FeedInfo, list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
-from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.connection import Client, ErrorReply, info, mapped
 from ironkv.admin.client.shards import ShardingStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
@@ -25,6 +25,7 @@ from ironkv.cli.online import shard_plan, shard_requirements
 from ironkv.cli.online.shard_plan import PlannedTransfer
 from ironkv.cli.online.shard_requirements import ShardContents
 from ironkv.state.slots import slot_of
+from ironkv.state.tables.feature_level import DISABLED_SHARDS
 from ironkv.state.tables.shard_map import bits_of, format_slots
 
 POLL_S: Final = 0.1
@@ -49,9 +50,14 @@ NO_SETTING: Final = (
     "cluster if all its disks were lost."
 )
 FOUNDING: Final = """\
-{name} becomes the first shard, and keeps all slots for now. This cannot be undone. From then on:
+{name} becomes the first shard, and keeps all slots for now. Until `ironkv shards disable`:
   - commands, transactions and scripts with keys of several slots get CROSSSLOT;
   - applications need a client of Redis Cluster, and `ironkv proxy` refuses the cluster."""
+DISABLING: Final = """\
+{name} becomes a cluster without shards, and keeps its keys and connections. From then on:
+  - commands, transactions and scripts may use keys of any slots, and search indexes work;
+  - clients of Redis Cluster go on working, because the nodes stay in redirect mode.
+Unless you plan to add shards again, remove cluster.sharded from the settings before the next start."""
 
 
 def current(first: ClusterClient) -> ShardingStatus:
@@ -74,9 +80,11 @@ def is_lost(leader: ClusterClient) -> bool:
 def check_not_lost(first: ClusterClient, nodes: Iterable[Access]) -> None:
     """Raise Refused if `first` is no shard, though one of these nodes is. It must not be founded again."""
     if is_lost(first):
+        last_version = shards.last_map_version(first)  # removed shards may outlive `ironkv shards disable`
         for node in nodes:
             with suppress(OSError, ErrorReply), node.connect() as client:
-                if shards.status_of(client) is not None:
+                status = shards.status_of(client)
+                if status is not None and status.version > last_version:
                     raise Refused(LOST.format(name=first.name))
 
 
@@ -114,8 +122,10 @@ def check_new(first: ClusterClient, new: ClusterClient) -> None:
     if own is None and status is not None and _is_at(status.named(new.name), new):
         raise Refused(LOST.format(name=new.name))
     if status is None and own is not None and _is_at(own.named(first.name), first):
-        raise Refused(LOST.format(name=first.name))
-    if own is not None and (status is None or not shards.belong_together(first, new)):
+        # Unless the first shard has removed this one and then given up its map, which it will continue.
+        if own.version > shards.last_map_version(first):
+            raise Refused(LOST.format(name=first.name))
+    elif own is not None and (status is None or not shards.belong_together(first, new)):
         raise Refused(f"{new.name} is a shard of another cluster")
     steps = [] if own is not None else [*shard_requirements.steps_to_shard(new, theirs)]
     if new.name == first.name or (status is not None and status.named(new.name)):
@@ -137,6 +147,19 @@ def _require(cluster: ClusterClient, steps: Sequence[str]) -> None:
         lines = [f"Before {where} can be a shard:", *(f"  {n}. {step}" for n, step in enumerate(steps, 1))]
         print("\n".join(lines), file=sys.stderr)
         raise Refused(f"{cluster.name} cannot be a shard yet, so nothing was changed")
+
+
+# -- the way back
+
+
+def check_alone(first: ClusterClient, status: ShardingStatus) -> None:
+    """Raise Refused unless the first shard can give up its map."""
+    if others := [shard.name for shard in status.shards[1:]]:
+        raise Refused(
+            f"only the last shard can be disabled: first remove {', '.join(others)} (`ironkv shards remove`)"
+        )
+    if mapped(first.call("RAFT", "STATUS"))["feature_level"] < DISABLED_SHARDS:
+        raise Refused(f"{first.name} cannot give up its map yet: upgrade all of its nodes to version 0.4")
 
 
 # -- slots

@@ -34,6 +34,7 @@ examples:
   ironkv shards add -h 10.0.0.1 10.0.0.4:6379    # an empty cluster becomes a shard without slots
   ironkv shards rebalance -h 10.0.0.1            # it gets its share of the slots
   ironkv shards remove -h 10.0.0.1 shard2
+  ironkv shards disable -h 10.0.0.1              # the last shard becomes a cluster without shards
 
 Each change shows its plan first. The cluster moves the slots by itself, so a command may be interrupted and \
 repeated. Without a change, the command shows the status."""
@@ -58,6 +59,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     moving = add_command(commands, "move", "Move these slots to one shard", move)
     removing = add_command(commands, "remove", "Move the slots of a shard away, then remove it", remove)
     cancelling = add_command(commands, "cancel", "Cancel moves that have not finished", cancel)
+    disabling = add_command(commands, "disable", "Make the only shard a cluster without shards", disable)
     showing.epilog = (
         "The exit status is 1 if a shard has no leader or has lost its state, if a move is held up, or if "
         "the cluster waits to be added as a shard."
@@ -79,7 +81,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "ids", nargs="*", type=arguments.index, default=[], metavar="ID", help="id of a move (default: all)"
     )
     cancelling.epilog = "The slots stay at their source. Nothing is lost, so this asks for no confirmation."
-    for each in (adding, balancing, moving, removing, cancelling):
+    disabling.epilog = (
+        "Remove all other shards first. The nodes keep running, and keep their keys and connections. If the "
+        "cluster has no shards, the command does nothing and succeeds."
+    )
+    for each in (adding, balancing, moving, removing, cancelling, disabling):
         each.add_argument("--dry-run", action="store_true", help="show the plan, and change nothing")
         each.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     for each in (balancing, moving):
@@ -366,4 +372,28 @@ def cancel(options: argparse.Namespace) -> int:
     text = f"cancelled {output.counted(len(moves), 'move')}" if moves else none
     ids = [each.id for each in moves]
     output.result(options, DRY if moves and options.dry_run else text, cancelled=ids, dry_run=options.dry_run)
+    return 0
+
+
+def disable(options: argparse.Namespace) -> int:
+    with _first(options) as first:
+        status = shards.current_status(first)
+        if status is None:
+            if shard_changes.is_unjoined(first):
+                raise Refused(shard_changes.UNJOINED)
+            text = f"{first.name} has no shards"
+        else:
+            shard_changes.check_alone(first, status)
+            say(options, shard_changes.DISABLING.format(name=first.name))
+            text = DRY
+            if not options.dry_run:
+                confirm(options, "Disable shards?")
+                shards.disable(first)
+                text = f"{first.name} has no shards any more"
+        # This also completes a run that was interrupted after the cluster had changed.
+        directory = _directory(options)
+        if directory is not None and not options.dry_run and shards.last_map_version(first):
+            sharding.dissolve(directory)
+    is_changed = status is not None and not options.dry_run
+    output.result(options, text, disabled=is_changed, dry_run=options.dry_run)
     return 0

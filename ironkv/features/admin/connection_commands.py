@@ -18,6 +18,7 @@ from ironkv.server.server import Server
 from ironkv.state.commands.admin.modules import described_modules
 from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.redis_version import REDIS_VERSION
+from ironkv.state.commands.slot_checks import ONE_DATABASE
 from ironkv.state.commands.table import Args
 from ironkv.state.tables.users import DEFAULT_NAME
 
@@ -120,8 +121,8 @@ class ConnectionCommands(Feature):
     def select(self, client: Client, args: Args) -> Reply:
         """SELECT index."""
         index = database_index(args[1])
-        if index and self.settings.redirects:
-            raise CommandError("ERR SELECT is not allowed in cluster mode")
+        if index and client.has_one_database:
+            raise CommandError(ONE_DATABASE)
         client.db_index = index
         return OK
 

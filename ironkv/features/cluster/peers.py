@@ -63,7 +63,7 @@ class ShardView(Struct, frozen=True, array_like=True):
     is_up: bool
     """Whether the shard is known to have a leader now."""
     map_version: int = 0
-    """Version of the map from which `slots` comes; 0 without shards."""
+    """Version of the map from which `slots` comes; 0 if the cluster has never had shards."""
 
     @property
     def epoch(self) -> int:

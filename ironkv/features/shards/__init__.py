@@ -4,7 +4,7 @@ The rules that keep the data safe are in `ironkv.state.machine.shards`. This pac
 decides which step to log next. Messages between shards may be lost, repeated or late, and a node may crash
 and forget everything that is kept here. So no part has a queue of work. Each has a method `poll`, which
 compares the replicated state with the latest messages and takes the next step. A cluster without shards runs
-none of this.
+none of this, apart from `unjoined`.
 
 docs/internals/shards.md follows one slot move through the code. Read the files in this order:
 

@@ -126,7 +126,7 @@ class Directory:
             handler(envelope, envelope.body)
 
     def ignore_all(self) -> None:
-        """Ignore all further messages. This is for a node that has stopped serving."""
+        """Ignore all further messages. This is for a node that has stopped serving, or is no shard."""
         self._handlers.clear()
 
     def _may_send(self, envelope: Envelope) -> bool:

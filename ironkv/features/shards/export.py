@@ -165,6 +165,11 @@ class Export(Observer):
         own.group.events.state_suspect.subscribe(self._abandon)
         own.group.keyspace.observers.add(self)
 
+    def close(self) -> None:
+        self._abandon()
+        self._group.events.state_suspect.unsubscribe(self._abandon)
+        self._group.keyspace.observers.remove(self)
+
     def progress(self) -> MoveProgress | None:
         """Return the progress of the running export, or None if this node is not exporting."""
         transfer = self._transfer

@@ -94,7 +94,8 @@ class HistoryCheck:
 
         def confirmed(is_current: bool) -> None:
             self._is_confirming = False
-            if is_current:  # else the evidence arrives again with the next heartbeat
+            # Without a confirmation, the evidence arrives again with the next heartbeat.
+            if is_current and not self._own.is_closed:
                 self._stop_if_proven(evidence)
 
         if isinstance(evidence, ShardHistory):

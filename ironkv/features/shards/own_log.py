@@ -33,12 +33,21 @@ class OwnLog(ReplyReceiver):
         self.in_flight: deque[Hashable] = deque()
         """Names of the steps that are submitted but not applied yet, oldest first."""
         self._shared = SharedState.of(group.keyspace)
+        assert group.keyspace.sharding is not None
+        self._last = group.keyspace.sharding
+        self.is_closed = False
+        """Whether the cluster has ceased to be this shard. No part may take a further step then."""
+        group.events.role_changed.subscribe(self.wake)
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.group.events.role_changed.unsubscribe(self.wake)
 
     @property
     def sharding(self) -> Sharding:
-        sharding = self.group.keyspace.sharding
-        assert sharding is not None
-        return sharding
+        """The state of this shard. Timers that outlive the shard get the last state that was read."""
+        self._last = self.group.keyspace.sharding or self._last
+        return self._last
 
     @property
     def leads(self) -> bool:
@@ -48,6 +57,8 @@ class OwnLog(ReplyReceiver):
         part that its predecessor has committed.
         """
         group = self.group
+        if self.is_closed:
+            return False
         return group.leading and group.is_serving and group.driver.applied_term == group.driver.core.term
 
     def members(self) -> tuple[ShardMember, ...]:

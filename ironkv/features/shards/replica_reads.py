@@ -29,6 +29,9 @@ class ReplicaReads:
         self._last_ms = 0.0
         group.events.batch_applied.subscribe(self._on_applied)
 
+    def close(self) -> None:
+        self._group.events.batch_applied.unsubscribe(self._on_applied)
+
     def _on_applied(self, batch: Batch, took_ns: int, has_failed: bool) -> None:
         if batch.began_ms < self._last_ms + self._pause_ms:
             self._streak += 1

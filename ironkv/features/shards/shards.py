@@ -1,4 +1,4 @@
-"""Shards: the feature that builds the other parts once the cluster has become a shard, and polls them."""
+"""Shards: the feature that runs the other parts for as long as the cluster is a shard, and polls them."""
 
 from __future__ import annotations
 
@@ -20,13 +20,15 @@ from ironkv.features.shards.messages import Envelope, PublishedMessages
 from ironkv.features.shards.monitor import ShardMonitor
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.features.shards.replica_reads import ReplicaReads
-from ironkv.features.shards.shared import FirstShardCommands, SharedCommands
+from ironkv.features.shards.shared import FirstShardCommands, SharedCommands, run_without_shards
 from ironkv.features.shards.unjoined import Unjoined
 from ironkv.replication.events import Event
+from ironkv.replication.peers.shard_links import ShardLinks
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
+from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.slots import SLOTS, slot_of
@@ -61,7 +63,8 @@ class Neighbours(NamedTuple):
 class Shards(Feature, Observer):
     """The entry point of the feature.
 
-    It exists on every node, and creates a `ShardNode` when one is needed.
+    It exists on every node. It creates a `ShardNode` when the cluster becomes a shard, and closes that after
+    SHARDS DISABLE. What cannot be unregistered is registered here, and passed on to the current `ShardNode`.
     """
 
     def __init__(self, server: Server, neighbours: Neighbours) -> None:
@@ -71,34 +74,90 @@ class Shards(Feature, Observer):
         """None while the cluster has no shards."""
         self.began: Event[[ShardNode]] = Event()
         """This node has begun to run as a node of a shard."""
+        self._links: list[ShardLinks] = []
+        """Links of each `ShardNode` so far. Those of a closed one end when they have been idle."""
         self.unjoined = Unjoined(server.clients)
+        neighbours.config.submit.provide(self._submit_settings)
+        neighbours.stale_logins.add_doubt(lambda: self.node is not None and self.node.contact.is_late())
         self.keyspace.observers.add(self, tables=[Tables.sharding])
         self.group.events.serving_changed.subscribe(self._follow)
         self.route(self._run_founding, lambda command: command.founds_shard)
+        self.route(self._run_disabling, lambda command: command.name == "SHARDS|DISABLE")
         self.wrap(self._run_shared, lambda command: command.for_all_shards)
 
     def table_changed(self, table: Table[Any]) -> None:
         self._follow()
 
     def _follow(self) -> None:
-        if self.keyspace.sharding is not None and not self.group.loading:
-            if self.node is None:
-                self.node = ShardNode(self.server, self._neighbours)
-                self.began(self.node)
-            self.node.follow()
+        sharding = self.keyspace.sharding
+        # A snapshot may take a follower past SHARDS DISABLE, and on into another sharded cluster.
+        if self.node is not None and (sharding is None or sharding.token != self.node.token):
+            self.node.close()
+            self.node = None
+        if sharding is not None and not self.group.loading:
+            node = self.node or self._begin()
+            node.follow()
             self.unjoined.follow()
+
+    def _begin(self) -> ShardNode:
+        if not self._links:  # a cluster that has never been a shard needs no timers
+            self.group.cron.every(0.0, self._poll)
+            self.group.cron.every(1.0, self._report)
+        node = self.node = ShardNode(self.server, self._neighbours)
+        self._links.append(node.directory.links)
+        self.began(node)
+        return node
+
+    def _poll(self) -> None:
+        if self.node is not None:
+            self.node.poll()
+
+    def _report(self) -> None:
+        if self.node is not None:
+            self.node.report()
+
+    def _submit_settings(self, client: Client, args: Args) -> ReplyFuture:
+        if self.node is None:
+            return self.server.writes.submit_everywhere(client, args)
+        return self.node.shared.submit(client, args)
 
     def _run_shared(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         if self.node is None:
-            return here(client, command, args)
+            return run_without_shards(here, client, command, args)
         return self.node.shared.run(here, client, command, args)
 
     def _run_founding(self, client: Client, command: Command, args: Args) -> bool:
         """Run SHARDS INIT or JOIN, if the settings and the clients of this node allow shards."""
-        if (obstacle := self._obstacle(args[2])) is None:
-            return self.server.writes.run(client, command, args)
-        client.refuse(command, args, CommandError(f"ERR {obstacle}"))
-        return True
+        if (obstacle := self._obstacle(args[2])) is not None:
+            client.refuse(command, args, CommandError(f"ERR {obstacle}"))
+            return True
+        if not self._has_current_state(client):
+            return False
+        former = self.keyspace.tables.former_sharding
+        if command.name == "SHARDS|INIT" and former is not None and former.cluster_id == self._cluster_id:
+            # The token is the id of the map, by which an archive finds the shards of this log. So the log
+            # keeps its first token. Only the leader can tell this log from a restored copy of its state.
+            args[3] = former.sharding.token
+        return self.server.writes.run(client, command, args)
+
+    def _run_disabling(self, client: Client, command: Command, args: Args) -> bool:
+        """Run SHARDS DISABLE if it names this cluster."""
+        if not self._has_current_state(client):
+            return False
+        if self.group.leading and args[2] != self._cluster_id:
+            client.refuse(command, args, CommandError("ERR this is not the raft_cluster_id of this cluster"))
+            return True
+        return self.server.writes.run(client, command, args)
+
+    def _has_current_state(self, client: Client) -> bool:
+        """Return False if a leader must first apply earlier entries. The request then runs again."""
+        if not self.group.leading:
+            return True
+        return not client.pending and self.server.reads.is_exact_for(client)
+
+    @property
+    def _cluster_id(self) -> bytes:
+        return b"%x" % self.group.machine.membership[1].cluster_id
 
     def _obstacle(self, name: bytes) -> str | None:
         settings = self.settings
@@ -118,8 +177,8 @@ class Shards(Feature, Observer):
 
     async def close(self) -> None:
         """Close the connections to other shards."""
-        if self.node is not None:
-            await self.node.directory.links.close()
+        for links in self._links:
+            await links.close()
 
 
 class ShardNode:
@@ -127,14 +186,19 @@ class ShardNode:
 
     def __init__(self, server: Server, neighbours: Neighbours) -> None:
         self._group = server.group
+        self._clients = server.clients
         self._neighbours = neighbours
-        self.own = own = OwnLog(server.group, server.admission, self._poll)
+        self.own = own = OwnLog(server.group, server.admission, self.poll)
+        self.token = own.sharding.token
         self.directory = directory = Directory(own, server.presence)
         self.gate = SlotGate(server.clients, directory, neighbours.transactions)
         self.history_check = HistoryCheck(own, directory, self._stop)
         self.export = Export(own, directory, self._on_freezing)
         self.shared = SharedCommands(server, own, directory, neighbours.accounts)
         self.distribution = Distribution(own, directory, server.admission, neighbours.accounts)
+        self.first_shard_commands = FirstShardCommands(
+            server, own, directory, neighbours.accounts, self.distribution
+        )
         self.monitor = ShardMonitor(own, directory)
         self.replica_reads = ReplicaReads(server.group)
         self._polls: list[Callable[[], None]] = [
@@ -144,7 +208,7 @@ class ShardNode:
             Coordinator(own, directory, self.history_check).poll,
             directory.poll,
             self.distribution.poll,
-            FirstShardCommands(server, own, directory, neighbours.accounts, self.distribution).poll,
+            self.first_shard_commands.poll,
             self.shared.poll,
             self.monitor.poll,
         ]
@@ -153,15 +217,11 @@ class ShardNode:
         self._served = self._open
         self._owned = self._open
         self._published: list[tuple[bytes, bytes]] = []
-        neighbours.config.submit.provide(self.shared.submit)
-        neighbours.stale_logins.add_doubt(Contact(own, directory).is_late)
+        self.contact = Contact(own, directory)
         neighbours.pubsub.published.subscribe(self._publish)
         directory.on(PublishedMessages, self._on_published)
         server.clients.close_gate(self.gate)
         self._group.links.accept_shards(directory)
-        self._group.events.role_changed.subscribe(own.wake)
-        self._group.cron.every(0.0, self._poll)
-        self._group.cron.every(1.0, self._report)
         if self.history_check.reason:
             self._stop()
         if not server.settings.redirects:
@@ -178,11 +238,25 @@ class ShardNode:
         self.gate.renew(self.own.sharding, self.export.freezing)
         self.own.wake()
 
+    def close(self) -> None:
+        """End all parts, because the cluster has ceased to be this shard."""
+        log.info("this cluster is no longer a shard")
+        self.own.close()
+        self.directory.ignore_all()
+        self.export.close()
+        self.replica_reads.close()
+        self._neighbours.pubsub.published.unsubscribe(self._publish)
+        self._group.links.refuse_shards()
+        self._clients.open_gate(self.gate)
+        # These two answer clients, which must not happen in the middle of an entry.
+        self._group.scheduler.call_later(0, self.first_shard_commands.close)
+        self._group.scheduler.call_later(0, self.shared.close)
+
     def _stop(self) -> None:
         """Stop serving clients and other shards, and take no further step of a move."""
         self.gate.stop(self.history_check.reason)
         self.directory.ignore_all()
-        self._polls.clear()  # this also ends a round of `_poll` that is under way
+        self._polls.clear()  # this also ends a round of `poll` that is under way
         self._neighbours.tracking.invalidate_all()
         self.own.wake()
 
@@ -190,14 +264,16 @@ class ShardNode:
         self.follow()
         self._end_uses()
 
-    def _poll(self) -> None:
-        if self._group.is_serving:
+    def poll(self) -> None:
+        """Let each part take its next step."""
+        if self._group.is_serving and not self.own.is_closed:
             self._end_uses()
             for poll in self._polls:
                 poll()
             self.history_check.poll()
 
-    def _report(self) -> None:
+    def report(self) -> None:
+        """Log which shards have fallen silent."""
         if self._group.is_serving and not self.history_check.reason:
             self.monitor.report_silence()
 

@@ -72,6 +72,18 @@ class _ForAllShards(ConsoleClient):
         self.user = user or DEFAULT_NAME  # for the audit log
 
 
+def run_without_shards(here: Step, client: Client, command: Command, args: Args) -> bool:
+    """Run a command in a cluster without shards. This is a `Wrapper`.
+
+    A `SharedRequest` may have waited behind a change of users until after SHARDS DISABLE. It must not run
+    now: its internal client has no guard, and that change may have deleted its user.
+    """
+    if isinstance(client, _ForAllShards):
+        client.refuse(command, args, NO_LEADER)
+        return True
+    return here(client, command, args)
+
+
 @dataclass(slots=True)
 class _Asked:
     """A client's command that was sent to the first shard and has no reply yet."""
@@ -189,6 +201,11 @@ class SharedCommands:
                 self._resolve(number, STALE)
             elif now >= asked.retry_ms or asked.request.users != self._own.shared.users_digest:
                 self._send(asked)
+
+    def close(self) -> None:
+        """Answer all waiting clients, because no response can arrive any more."""
+        for number, asked in [*self._asked.items()]:
+            self._resolve(number, OutcomeUnknown(NO_ANSWER) if asked.retry_ms is None else STALE)
 
     def _give_up(self, asked: _Asked) -> None:
         self._resolve(asked.request.number, OutcomeUnknown(NO_ANSWER))
@@ -313,6 +330,12 @@ class FirstShardCommands:
             now = self._scheduler.steady_ms()
             while self._unsent and (is_spread or now >= self._unsent[0].until_ms):
                 self._unsent.pop(0).send()
+
+    def close(self) -> None:
+        """Send the held replies, because there is no other shard to wait for."""
+        self._server.group.events.role_changed.unsubscribe(self._loaded.clear)
+        while self._unsent:
+            self._unsent.pop(0).send()
 
 
 def _is_shared(args: Args) -> bool:

@@ -55,6 +55,8 @@ class ShardStatus(Feature):
         if self._shards.node is None:
             if self._shards.unjoined.refuses:
                 own = replace(own, slots=())
+            if (former := self.keyspace.tables.former_sharding) is not None:  # an epoch never falls
+                own = replace(own, map_version=former.sharding.map.version)
             return [own]
         sharding = self._node.own.sharding
         slots = () if sharding.own is None else sharding.own.slots
@@ -210,6 +212,8 @@ class ShardStatus(Feature):
         if self._shards.node is None:
             if self._shards.unjoined.refuses:
                 yield "shard_unjoined", 1
+            if (former := self.keyspace.tables.former_sharding) is not None:
+                yield "shard_last_map_version", former.sharding.map.version
             return
         sharding = self._node.own.sharding
         progress = self._node.export.progress()

@@ -28,7 +28,8 @@ class Unjoined(Gate):
     """A gate for all clients, from the start of the node until its cluster is a shard or has a key.
 
     The exception for keys lets an operator set `cluster.sharded` on a cluster that is in use, before making
-    it the first shard.
+    it the first shard. After SHARDS DISABLE the gate stays open even without keys, because the state itself
+    then proves that the disks were not lost.
     """
 
     def __init__(self, clients: Clients) -> None:
@@ -43,9 +44,9 @@ class Unjoined(Gate):
     def refuses(self) -> bool:
         """Whether this gate currently refuses requests for keys."""
         keyspace = self._group.keyspace
-        return (
-            self in self._clients.gates and keyspace.sharding is None and not any(map(len, keyspace.used()))
-        )
+        if keyspace.sharding is not None or keyspace.tables.former_sharding is not None:
+            return False
+        return self in self._clients.gates and not any(map(len, keyspace.used()))
 
     def follow(self) -> None:
         """Remove the gate once it is no longer needed. Until then, let the leader log one warning."""

@@ -7,7 +7,6 @@ docs/decisions/0006-transactions.md explains why WATCH misses no change.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from functools import partial
 from time import perf_counter_ns
@@ -37,6 +36,7 @@ from ironkv.state.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter, Too
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.scripting.eval import asks_to_debug
+from ironkv.state.commands.slot_checks import ONE_DATABASE
 from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
 from ironkv.state.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
@@ -251,11 +251,10 @@ class Transactions(Feature):
                 parts.append(args)
             elif command.route is READ:
                 parts.append(Read(server, client, command, args, meter))
+            elif command.name == "SELECT":
+                parts += _selection(LocalCommand(server, client, command, args, meter), client, args)
             else:
                 parts.append(LocalCommand(server, client, command, args, meter))
-                if command.name == "SELECT" and not self.settings.redirects:
-                    with contextlib.suppress(CommandError):
-                        parts.append(database_index(args[1]))
         return parts
 
     def _submit(self, client: Client, queue: TransactionQueue) -> None:
@@ -438,6 +437,18 @@ class Transactions(Feature):
     def unwatch(self, client: Client) -> None:
         client.leave(Watching)
         self.unwatched(client)
+
+
+def _selection(select: LocalCommand, client: Client, args: Args) -> list[Part]:
+    """Return the parts for a queued SELECT: the command, and the database of the following parts."""
+    try:
+        index = database_index(args[1])
+    except CommandError:
+        return [select]
+    if not client.has_one_database:
+        return [select, index]
+    # Refuse it now. If SHARDS DISABLE came first, it would succeed behind writes that went to database 0.
+    return [Refusal(CommandError(ONE_DATABASE)) if index else select]
 
 
 def _is_of_proxy(args: Args) -> bool:

@@ -188,6 +188,10 @@ class Links:
             raise RuntimeError("the messages of other shards already have a receiver")
         self.shards = shards
 
+    def refuse_shards(self) -> None:
+        """Undo `accept_shards`. An open connection from another shard is closed at its next message."""
+        self.shards = None
+
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Open the cluster port. Raises OSError."""
         await self._port.open(host, port, tls)

@@ -13,6 +13,7 @@ The tables
     migration                  the Redis server that the cluster follows
     master_name                the name under which Sentinel knew that server
     sharding, shard_map        the slots of this shard, and of all others
+    former_sharding            the last map of a cluster that no longer has shards
     indexes                    the definitions of search indexes, and their aliases
     change_feeds               the rules that record changes of keys in streams
 """

@@ -53,6 +53,8 @@ CHANGE_FEEDS: Final = 4
 """Level from which entries record changes of keys in streams (`state.tables.change_feeds`)."""
 RESTARTED_MOVES: Final = 4
 """Level from which the first shard restarts a move that has failed after its freeze."""
+DISABLED_SHARDS: Final = 4
+"""Level from which the only shard can give up its map (`state.tables.former_sharding`)."""
 FACTS: Final = 4
 """Level from which nodes ask each other for the facts that show their health."""
 FAIR_SESSIONS: Final = 4

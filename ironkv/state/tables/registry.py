@@ -21,6 +21,7 @@ from ironkv.errors import Fault
 from ironkv.state.tables.change_feeds import ChangeFeedsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
+from ironkv.state.tables.former_sharding import FormerShardingTable
 from ironkv.state.tables.indexes import IndexesTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
 from ironkv.state.tables.libraries import LibrariesTable
@@ -53,6 +54,7 @@ class Tables:
     master_name = MasterNameTable()
     change_feeds = ChangeFeedsTable()
     keyspace_events = KeyspaceEventsTable()
+    former_sharding = FormerShardingTable()
 
     def __init__(
         self, on_change: Callable[[Table[Any], Any], None] | None = None, below: Tables | None = None

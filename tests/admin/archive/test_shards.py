@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.client.connection import info
 from ironkv.cli.online import backup, import_target
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for
-from tests.admin.archive.helpers import Ran, at_owner, ironkv, start_uploader
+from tests.admin.archive.helpers import Ran, at_owner, ironkv, mark_of, start_uploader
 from tests.cli.test_shard_directories import state_of
 from tests.write_load import Pattern, WriteLoad
 
@@ -112,6 +113,55 @@ def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytes
         cluster.move(f"{slot_of(min(counts).encode())},16000", "new-3")
         assert {key: int(at_owner(second.access, "GET", key)) for key in counts} == counts
         assert sum(at_owner(node.access, "DBSIZE") for node in nodes.values()) == KEYS + 1 + COUNTERS
+
+
+@pytest.mark.nightly
+def test_archive_goes_on_when_shards_are_disabled_and_added_again(tmp_path: Path) -> None:
+    url = f"file://{tmp_path}/archive"
+    log = tmp_path / "uploader.log"
+
+    def archived() -> list[str]:
+        listed = ironkv("archive", "list", url, "--json")
+        shards = listed.json.get("shards", []) if listed.status == 0 else []
+        return [each["shard"] for each in shards if each["ranges"]]
+
+    def wait_for_upload(node: Node) -> None:
+        applied = int(info(at_owner(node.access, "INFO", "raft"))["raft_applied_index"])
+        wait_for(lambda: int(mark_of(node).get("uploaded_index", 0)) >= applied, "the log is uploaded")
+
+    with ShardedCluster(2, 1, parent=tmp_path) as cluster:
+        first, second = cluster.nodes
+        at = ("-p", first.port, "--yes")
+        uploader = start_uploader(url, [first], log, "--interval=0.2")
+        try:
+            at_owner(first.access, "SET", "a", "with shards")
+            wait_for(lambda: archived() == ["shard2"], "the second shard is archived", pause=0.2)
+            assert ironkv("shards", "remove", "shard2", *at).status == 0
+            assert ironkv("shards", "disable", *at).status == 0
+            second.kill()
+            at_owner(first.access, "RENAME", "a", "b")
+            wait_for_upload(first)
+            assert ironkv("archive", "verify", url, "-q").out.endswith("no longer has shards: ok\n")
+            # The last state with shards would lack the RENAME.
+            refused = restore(url, {"shard1": first}, {"shard1": tmp_path / "unused"})
+            assert "is not a shard at this point" in refused.err
+            assert ironkv("restore", url, "--cluster=plain", f"--into=node1={tmp_path / 'plain'}").status == 0
+            assert state_of(tmp_path / "plain").database(0).find(b"b") == b"with shards"
+
+            third = cluster.shards[cluster.add_shard()].nodes[0]
+            cluster.move(str(slot_of(b"b")), "shard3")
+            at_owner(first.access, "APPEND", "b", " again")
+            wait_for_upload(first)
+            wait_for_upload(third)
+            uploader.terminate()
+            assert uploader.wait(30) == 0, log.read_text()
+        finally:
+            uploader.kill()
+            uploader.wait()
+        assert ironkv("archive", "verify", url, "-q").out.endswith("all shards together: ok\n")
+        into = {name: tmp_path / "restored" / name for name in ("shard1", "shard3")}
+        assert restore(url, {"shard1": first}, into).json
+        assert state_of(into["shard3"]).database(0).find(b"b") == b"with shards again"
 
 
 def recover_second_shard(cluster: ShardedCluster, tmp_path: Path) -> None:

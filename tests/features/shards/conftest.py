@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.features.shards.virtual import Shard, Shards
+from tests.node.conftest import make_cluster  # noqa: F401
 from tests.node.virtual import directory_for_nodes
 
 

@@ -9,6 +9,7 @@ random times would seldom meet one. Clocks, disks and threads are those of `test
     clients    requests that follow MOVED, and their history
     faults     what may fail at a step of a move
     checks     the invariants
+    disabling  the way back: a run gives up its shards, and grows again
     histories  the end of a run: a shard is set back, or rejoins from a backup
     scale      measurements of a cluster of many shards
 """

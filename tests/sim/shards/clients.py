@@ -15,6 +15,7 @@ from string import ascii_lowercase
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
 from tests.node.virtual import Error
 from tests.sim.checks import must
@@ -144,6 +145,10 @@ def _errors(replies: list[Any]) -> list[str]:
         for each in replies
         for text in (_errors(each) if type(each) is list else [str(each)] * isinstance(each, Error))
     ]
+
+
+def _has_been_shard(keyspace: Keyspace) -> bool:
+    return keyspace.sharding is not None or keyspace.tables.former_sharding is not None
 
 
 class Clients:
@@ -315,7 +320,7 @@ class Clients:
         self.history.began(op)
         commands = [_words(each, op.key.decode(), value) for each in form.commands.split(";")]
         line = machine.line()
-        if line is None or machine.process is None or machine.process.keyspace.sharding is None:
+        if line is None or machine.process is None or not _has_been_shard(machine.process.keyspace):
             if line is not None:
                 line.is_used = False
             return ["CLUSTERDOWN no node of this cluster listens there"]

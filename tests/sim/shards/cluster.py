@@ -26,6 +26,7 @@ from tests.sim.checks import Violation, must
 from tests.sim.shards.access import Access
 from tests.sim.shards.checks import Checks
 from tests.sim.shards.clients import Clients
+from tests.sim.shards.disabling import Disabling
 from tests.sim.shards.faults import Faults
 from tests.sim.shards.histories import Histories
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task, Writer
@@ -206,6 +207,7 @@ class Cluster:
         self.checks = Checks(self)
         self.faults = Faults(self)
         self.access = Access(self)
+        self.disabling = Disabling(self, seed)
         self.operator = Operator(self)
         self.histories = Histories(self)
         self.tell(f"{[len(each.machines) for each in self.shards]} {self.raft} {self.limits} {self.knobs}")
@@ -359,6 +361,10 @@ class Cluster:
             self.tell("the storm is over")
             self.unreliability = 0.0
             self.faults.end()
+            if self.disabling.is_wanted:
+                self.complete(self.checks.wait_for_rest())
+                self.complete(self.disabling.run())
+                self.faults.end()
             self.complete(self.checks.wait_for_rest())
             if self._ends_with_flood:
                 self.complete(self.operator.move_under_flood())

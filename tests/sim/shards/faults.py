@@ -146,7 +146,7 @@ class Faults:
             fitting = [shard for shard in concerned if self._fits(fault, shard)]
             if fitting:
                 self._aimed.remove(aimed)
-                cluster.spawn(self._strike(step, fault, self._chance.choice(fitting), move))
+                cluster.spawn(self.strike(step, fault, self._chance.choice(fitting), move))
 
     def _fits(self, fault: str, shard: Shard) -> bool:
         if (fault in OF_THREE and len(shard.machines) == 1) or (fault == "lost map" and shard.number == 1):
@@ -178,7 +178,8 @@ class Faults:
             machine.crash()
         self._for_a_while(*(machine.start for machine in machines))
 
-    def _strike(self, step: str, fault: str, shard: Shard, move: Move) -> Task[None]:
+    def strike(self, step: str, fault: str, shard: Shard, move: Move | None) -> Task[None]:
+        """Let a fault happen to a shard. Only a cancellation needs `move`."""
         cluster = self._cluster
         chance = self._chance
         if chance.random() < 0.5:  # by then the entry may be on some disks
@@ -255,6 +256,7 @@ class Faults:
             case "clock ahead":
                 yield from self._run_ahead(shard)
             case _:
+                assert move is not None
                 yield from cluster.operator.cancel(again=fault != "cancel")
                 if fault != "cancel":  # the target still has these keys
                     yield from cluster.clients.delete_some(move.slots[0][0], cluster.by_name[move.source])

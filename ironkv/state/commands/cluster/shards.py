@@ -1,7 +1,7 @@
-"""SHARDS: the writes that turn a cluster into a shard, and that change the map. `ironkv shards` sends them.
+"""SHARDS: the writes that turn a cluster into a shard and back, and that change the map.
 
-Each of these writes is the last item of its entry. So all other writes of an entry see the same map, and
-`state.machine.shards.slot_fence` needs to check the entry only once.
+`ironkv shards` sends them. Each of these writes is the last item of its entry. So all other writes of an
+entry see the same map, and `state.machine.shards.slot_fence` needs to check the entry only once.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from ironkv.state.commands.local import declare
 from ironkv.state.commands.table import Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.tables.change_feeds import is_within_slot
-from ironkv.state.tables.feature_level import SHARD_HISTORIES, SHARDS
+from ironkv.state.tables.feature_level import DISABLED_SHARDS, SHARD_HISTORIES, SHARDS
+from ironkv.state.tables.former_sharding import FormerSharding
 from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
 from ironkv.state.tables.sharding import ShardHistory, Sharding
 
@@ -54,6 +55,8 @@ MOVE <name> <slots> [<name> <slots> ...]
     Move slots, such as 0-99,200, to these shards.
 CANCEL [<id> ...]
     Cancel these moves, or all.
+DISABLE <cluster-id>
+    Make the only shard a cluster without shards. The id is raft_cluster_id of INFO.
 """,
 )
 declare("SHARDS|STATUS", 2, "noscript stale +harmless")
@@ -133,13 +136,20 @@ def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
     keyspace.sharding = after
 
 
+def _become_shard(keyspace: Keyspace, sharding: Sharding) -> None:
+    keyspace.sharding = sharding
+    keyspace.tables.former_sharding = None
+
+
 @_write("INIT", 4, "+founds_shard")
 def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
     """Make this cluster the first shard: SHARDS INIT name token."""
     name = _name(args[2])
     token = _token(args[3])
     _check_unsharded(db.keyspace)
-    db.keyspace.sharding = Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),)))
+    founded = Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),)))
+    former = db.keyspace.tables.former_sharding
+    _become_shard(db.keyspace, founded if former is None else former.continued(founded))
     return OK
 
 
@@ -161,7 +171,7 @@ def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError("ERR only a cluster without keys can become a further shard")
     if db.keyspace.tables.change_feeds.by_stream:
         raise CommandError("ERR only a cluster without change feeds can become a further shard")
-    db.keyspace.sharding = Sharding(name, token, known)
+    _become_shard(db.keyspace, Sharding(name, token, known))
     return OK
 
 
@@ -224,3 +234,23 @@ def shards_cancel(db: Database, args: Args, now_ms: int) -> Reply:
     cancelled = sharding.map.cancelled([*map(integer, args[2:])])
     record_map(db.keyspace, cancelled)
     return len(sharding.map.moves) - len(cancelled.moves)
+
+
+@_write("DISABLE", 3, level=DISABLED_SHARDS)
+def shards_disable(db: Database, args: Args, now_ms: int) -> Reply:
+    """Make the only shard a cluster without shards: SHARDS DISABLE cluster-id.
+
+    A second call changes nothing, so the tool can safely retry. The leader has checked the id, which the
+    state does not know.
+    """
+    keyspace = db.keyspace
+    if keyspace.tables.former_sharding is not None:
+        return OK
+    sharding = _first_shard(keyspace)
+    # With one shard there is no move, and this shard has all keys of all slots. A shard that was removed may
+    # still run, and may never have heard of that. But it froze each slot before it lost that slot.
+    if len(sharding.map.shards) > 1:
+        raise CommandError("ERR this cluster has several shards: remove all but the first one")
+    keyspace.tables.former_sharding = FormerSharding(sharding, args[2])
+    keyspace.sharding = None
+    return OK

@@ -145,6 +145,8 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
             f"the log holds a step of sharding that is unknown ({error}): upgrade this node"
         ) from error
     if sharding is None:
+        if keyspace.tables.former_sharding is not None:
+            return OK  # the leader has logged the step behind SHARDS DISABLE, before it applied that
         raise Fault("the log holds a step of sharding, but the state has no shards")
     move = sharding.move
     match step:
