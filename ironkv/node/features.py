@@ -66,6 +66,8 @@ from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.features.sessions.sessions import SessionManager
 from ironkv.features.shards.access_report import AccessReport
 from ironkv.features.shards.gate import SlotGate
+from ironkv.features.shards.growth_check import GrowthCheck
+from ironkv.features.shards.growth_gate import GrowthGate
 from ironkv.features.shards.shards import Neighbours, Shards
 from ironkv.features.shards.status import ShardStatus
 from ironkv.features.shards.unjoined import Unjoined
@@ -100,6 +102,7 @@ GATES: Final = (
     PausedForLevel,  # waits
     AwaitingUsers,  # waits
     TransactionQueue,  # QUEUED
+    GrowthGate,  # counts what shards would refuse
     WritesPaused,  # waits
     PausedForTransfer,  # waits
     IndexBacklog,  # waits
@@ -185,6 +188,7 @@ class Features:
             ),
         )
         self.archives = Archives(server, self.lineage, self.shards.unjoined)
+        self.growth_check = GrowthCheck(server, authorizer, scripts.runner, self.shards.unjoined)
         self.access_report = AccessReport(server, authorizer.accounts)
         self.shard_status = ShardStatus(server, self.shards)
         self.recent = RecentPast(server, self.comparison)

@@ -44,6 +44,8 @@ docs/internals/forwarding.md shows the messages of one request.
     between any two nodes of feature level 4 (`presence`, `features.cluster.topology`)
         PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
         TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
+    between any two nodes that support feature level 4 (`features.shards.growth_check`)
+        REQUEST_COUNTS  round, bytes  All rows that the sender has of the check before growing.
     from the leader; `index` is its applied index, and only present for a RUN with a record
         PART     remote, serial, bytes, index*   Part of large replies.
         DONE     remote, serial, refused, bytes, index*
@@ -100,6 +102,7 @@ ASK_FACTS: Final = 112
 FACTS: Final = 113
 PRESENT: Final = 96
 TOPOLOGY: Final = 97
+REQUEST_COUNTS: Final = 120
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
 FROM_LEADER: Final = (PART, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 

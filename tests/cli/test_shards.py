@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+import re
 import shutil
 import socketserver
 import threading
@@ -82,14 +83,19 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
             status, _, err = ctl("shards", "add", unfit.nodes[0].address, *at, "--yes")
         assert status == 1
         assert all(step in err for step in ("cluster.name", "1 key", "same cluster.secret"))
-        status, out, _ = ctl("shards", "add", new, *at, "--dry-run")
+        status, out, _ = ctl("shards", "add", new, *at, "--yes")
+        assert status == 1
+        assert "the requests at node1 are not checked" in out
+        status, out, _ = ctl("shards", "add", new, *at, "--dry-run", "--force")
         assert status == 0
         assert "CROSSSLOT" in out
         assert "users, functions" in out
         assert out.count("Set cluster.sharded = true") == 2
-        assert ctl("shards", "add", new, *at)[0] == 64
+        assert ctl("shards", "add", new, *at, "--force")[0] == 64
         assert document(ctl("shards", "--json", *at))["shards"] == []
-        assert [document(ctl("shards", "add", new, *at, "-y", "--json"))["added"] for _ in "12"] == [
+        assert [
+            document(ctl("shards", "add", new, *at, "-y", "--force", "--json"))["added"] for _ in "12"
+        ] == [
             True,
             False,
         ]
@@ -128,12 +134,30 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
             False,
         ]
         assert a.write("MSET", "a", 1, "b", 2) == "OK"
-        assert ctl("shards", "add", new, *at, "--yes")[0] == 0  # it has run all the while
+        assert ctl("shards", "add", new, *at, "--yes", "--force")[0] == 0  # it has run all the while
         assert ctl("shards", "move", "15495", "--to", "b", *at, "--yes")[0] == 0
         assert b.write("GET", "a") == b"1"
 
 
 @pytest.mark.nightly
+def test_requests_that_shards_would_refuse_stop_the_first_shard(ctl: Ctl) -> None:
+    with ShardedCluster(1, size=1) as cluster:
+        at = ("-p", cluster.nodes[0].port)
+        adding = ("shards", "add", cluster.spare().nodes[0].address, *at, "--yes")
+        assert "has shards already" in ctl("shards", "check", *at)[2]
+        assert ctl("shards", "disable", *at, "--yes")[0] == 0
+        for _ in range(2):
+            cluster.first.write("MSET", "a", 1, b"\xff", 2)
+        status, out, err = ctl(*adding)
+        assert (status, "nothing was changed" in err) == (1, True)
+        assert re.search(r'2 +MSET +default +\d+ s ago +a "\\xff"', out)
+        assert ctl(*adding, "--force", "--dry-run")[0] == 0
+        status, out, _ = ctl("shards", "check", *at, "--json")
+        assert (status, json.loads(out)["refused"]) == (1, 2)
+        assert "none would be refused" in ctl("shards", "check", *at, "--reset")[1]
+        assert ctl(*adding)[0] == 0
+
+
 def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp_path: Path) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
         at = ("-u", a.nodes[0].url)
@@ -341,7 +365,7 @@ def test_a_local_cluster_gives_up_its_shards(ctl: Ctl, tmp_path: Path) -> None:
         assert ctl("cluster", "restart", *at)[0] == 0
         assert "node1 leads" in ctl("cluster", "status", *at)[1]
         assert ctl("cluster", "test", *at)[0] == 0
-        assert document(ctl("shards", "add", *at, "--yes", "--json"))["shard"] == "shard2"
+        assert document(ctl("shards", "add", *at, "--yes", "--force", "--json"))["shard"] == "shard2"
         assert "shard1, 16,384 slots" in ctl("cluster", "status", *at)[1]
     finally:
         ClusterDirectory(tmp_path).open().kill_all()

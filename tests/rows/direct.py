@@ -17,6 +17,7 @@ from ironkv.state.commands.admin import source_commands
 from ironkv.state.commands.costs.model import Cost, Growths, Sizes, cost_of_state
 from ironkv.state.commands.key_specs import keys_and_uses
 from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.routing import classify
 from ironkv.state.commands.table import LOCAL, SHORT_REQUEST, WORD_NS, WRITE, Args, Command
 from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.packing import PackedValue
@@ -76,6 +77,7 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
     if row.find_prefixes is not None:
         with suppress(CommandError):
             row.find_prefixes(data.keyspace.tables.indexes, args)
+    classify(row, args)  # it calls `shard_refusal`, for requests that nothing has checked
     if row.fills is not None:
         row.fills(args, 0, {(0, b"list"), (1, b"list")})
     if row.blocks:

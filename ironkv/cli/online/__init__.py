@@ -8,7 +8,8 @@ report it. They get the list of members from one node, and then query all member
     status               a live table of the nodes
     doctor               the findings of `ironkv.admin.diagnosis`, and a measurement of a disk (`disk`)
     members              list, add, remove and promote members; transfer leadership
-    shards               show and change shards (`shard_changes`, `shard_plan`, `shard_requirements`)
+    shards               show and change shards (`shard_changes`, `shard_check`, `shard_plan`,
+                         `shard_requirements`)
     snapshot             take snapshots now
     watch                print the changes of keys, from a change feed
     backup               write a backup, or verify one

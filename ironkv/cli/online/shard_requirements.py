@@ -38,7 +38,7 @@ _PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
 def nodes_of(leader: ClusterClient) -> list[NodeStatus]:
     """Query all nodes of a cluster. Raises Unreachable."""
     leader.call("PING")
-    sections = "server", "memory", "persistence", "raft", "cluster", "keyspace", "host"
+    sections = "server", "memory", "persistence", "raft", "cluster", "keyspace", "host", "search"
     return read_status(leader.access, *sections, parameters=PARAMETERS)
 
 
@@ -59,6 +59,8 @@ def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterat
         yield f"Upgrade all nodes, and wait until INFO shows raft_feature_level:{SHARDS}."
     if others := [str(index) for index in sorted(keys_by_database(newest) if newest else ()) if index]:
         yield f"Move the keys of database {', '.join(others)} to 0, or delete them: shards have no other."
+    if newest is not None and newest.number("search_number_of_indexes") > 0:
+        yield "Drop the search indexes that FT._LIST shows: shards have none."
     for feed in list_feeds(leader):
         if feed.db or not is_within_slot(feed.stream, feed.prefixes):
             yield (

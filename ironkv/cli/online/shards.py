@@ -23,7 +23,7 @@ from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage, confirm
 from ironkv.cli.local import sharding
 from ironkv.cli.local.directory import ClusterDirectory
-from ironkv.cli.online import connection_options, shard_changes, shard_plan, shard_requirements
+from ironkv.cli.online import connection_options, shard_changes, shard_check, shard_plan, shard_requirements
 from ironkv.cli.online.node_queries import ANSWER_S
 from ironkv.cli.online.shard_changes import Change, say, short
 from ironkv.errors import CommandError
@@ -31,6 +31,7 @@ from ironkv.state.tables.shard_map import bits_of, format_ranges, format_slots, 
 
 EPILOG: Final = """\
 examples:
+  ironkv shards check -h 10.0.0.1                # which requests would be refused with shards
   ironkv shards add -h 10.0.0.1 10.0.0.4:6379    # an empty cluster becomes a shard without slots
   ironkv shards rebalance -h 10.0.0.1            # it gets its share of the slots
   ironkv shards remove -h 10.0.0.1 shard2
@@ -54,6 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
     )
     showing = add_command(commands, "status", "Show the shards, their slots, and the moves under way", run)
+    checking = add_command(commands, "check", "Show the requests that would be refused with shards", check)
     adding = add_command(commands, "add", "Make an empty cluster a further shard, without slots", add)
     balancing = add_command(commands, "rebalance", "Move slots until all shards have equally many", rebalance)
     moving = add_command(commands, "move", "Move these slots to one shard", move)
@@ -64,6 +66,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "The exit status is 1 if a shard has no leader or has lost its state, if a move is held up, or if "
         "the cluster waits to be added as a shard."
     )
+    checking.epilog = (
+        "Nodes with cluster.sharded count these requests until their cluster is a shard. The exit status "
+        "is 1 if `ironkv shards add` would stop because of this check."
+    )
+    checking.add_argument("--reset", action="store_true", help="forget the requests so far, and count anew")
+    adding.add_argument(
+        "--force", action="store_true",
+        help="make the first shard although requests would be refused, or were not checked",
+    )  # fmt: skip
     adding.epilog = (
         "A cluster without shards becomes the first shard. The same login must work at both clusters. If the "
         "cluster at ADDRESS is a shard already, the command does nothing and succeeds. With --dir and "
@@ -227,6 +238,40 @@ def _advice(status: ShardingStatus, rows: Sequence[dict[str, Any]]) -> Iterator[
                 leaders.update({shard.leader.host: -1, idle.host: 1})
 
 
+# -- the check before growing
+
+
+def check(options: argparse.Namespace) -> int:
+    with _first(options) as first:
+        if shards.current_status(first) is not None:
+            raise Refused(
+                "this cluster has shards already, so it refuses such requests instead of counting them"
+            )
+        if options.reset:
+            shard_check.reset(first)
+        report = shard_check.read(first)
+    if options.json:
+        output.as_json(report.facts())
+    elif report.not_counting and not report.has_keys and not report.requests:
+        output.line(f"{report.name} has no keys, and counts no requests without cluster.sharded")
+    else:
+        report.print()
+    return exit_status.FAILED if any(report.objections()) else 0
+
+
+def _check_requests(options: argparse.Namespace, first: ClusterClient) -> None:
+    """Show what the future first shard has counted. Raises Refused if that speaks against shards."""
+    if shard_changes.is_unjoined(first):  # it has served no request
+        return
+    report = shard_check.read(first)
+    with arguments.commentary(options):
+        report.print()
+    if any(report.objections()) and not options.force:
+        raise Refused(
+            f"shards may break the clients of {first.name}, so nothing was changed. --force overrides this"
+        )
+
+
 # -- changes
 
 
@@ -255,6 +300,7 @@ def _add_running(options: argparse.Namespace, first: ClusterClient, new: Cluster
         output.result(options, text, shard=new.name, added=False, dry_run=options.dry_run)
         return 0
     if status is None:
+        _check_requests(options, first)
         shard_changes.say_founding(options, first)
     say(options, f"{new.name} at {new.access.host}:{new.access.port} becomes a shard without slots.")
     say(options, f"Its users, functions and encoding limits are replaced by those of {first.name}.")
@@ -270,6 +316,7 @@ def _add_running(options: argparse.Namespace, first: ClusterClient, new: Cluster
 def _add_local(options: argparse.Namespace, first: ClusterClient, directory: ClusterDirectory) -> int:
     if (status := shards.current_status(first)) is None:
         shard_changes.check_first(first)
+        _check_requests(options, first)
         shard_changes.say_founding(options, first)
     name = sharding.next_name(directory, [first.name] if status is None else [s.name for s in status.shards])
     say(options, f"{name} starts in {directory.path}, and becomes a shard without slots.")

@@ -11,7 +11,7 @@ wait (`busy`). All calls share one Lua state, so only one runs at a time.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from time import perf_counter, perf_counter_ns
 
@@ -184,6 +184,11 @@ class Runner:
 
         The error is None if the command has succeeded.
         """
+        self.unfit_for_shards: Event[[Client, Command, CommandError, Iterable[bytes]]] = Event()
+        """A script has called a command that would fail with shards: (client, script's command, error, keys).
+
+        Scripts are examined for that only while this has a subscriber.
+        """
         self._command_stats = CallStats()
         """Commands of scripts on the event loop that INFO does not count yet. They are added per batch."""
         # A batch that fails never reaches `deliver`.
@@ -313,6 +318,10 @@ class Runner:
         context.redirect = call.redirect
         context.logs_messages = call.client.in_session
         context.permissions = self._authorizer.rights_of(call.client)
+        if self.unfit_for_shards.callbacks:
+            context.looks_for_misfit = True
+        if context.looks_for_misfit or self._group.keyspace.sharding is not None:
+            context.is_routed = call.client.is_proxied
         if self._monitors.clients:
             context.shown = []
         if type(call.command) is CachedRead:
@@ -385,6 +394,8 @@ class Runner:
                 if failure is None and is_discarded:  # the command succeeded, but its effect was dropped
                     outcome = reply
                 self.audited(call.client, command, args, database, outcome)
+        if context.misfit is not None:
+            self.unfit_for_shards(call.client, call.command, *context.misfit)
         for database, args in context.shown or ():
             self._monitors.show_script(database, args)
         if type(call.command) is CachedRead:

@@ -4,7 +4,7 @@ The rules that keep the data safe are in `ironkv.state.machine.shards`. This pac
 decides which step to log next. Messages between shards may be lost, repeated or late, and a node may crash
 and forget everything that is kept here. So no part has a queue of work. Each has a method `poll`, which
 compares the replicated state with the latest messages and takes the next step. A cluster without shards runs
-none of this, apart from `unjoined`.
+none of this, apart from `unjoined` and the check before growing if it has `cluster.sharded`.
 
 docs/internals/shards.md follows one slot move through the code. Read the files in this order:
 
@@ -26,4 +26,8 @@ docs/internals/shards.md follows one slot move through the code. Read the files 
     unjoined        refuses keys in a cluster that is meant to be a shard, but is not one yet
     replica_reads   keeps followers current for clients that read from them
     monitor, status, access_report    inform operators
+
+    growth_check    the check before growing: which requests would be refused if this cluster had shards
+    growth_gate     finds these requests
+    request_counts  counts them, in a form that nodes can merge
 """

@@ -3,9 +3,9 @@
 The result depends only on the request, and never on the map. So a request that cannot work with its slots on
 different shards is refused even while one shard has them all, and no later move breaks an application.
 
-The proxy routes by `classify`. A cluster that is about to get shards uses it to find the requests that would
-then be refused. What a command refuses by itself on a shard is not covered: the options of SORT and COPY, and
-the keys that a script uses without declaring them.
+The proxy routes by `classify`, and a shard checks the scripts of its clients by `refusal_in_script`. The
+check before growing asks the same two functions (`features.shards.growth_check`). So a request that it has
+passed is not refused later. Any new reason to refuse a request with shards must be added here.
 """
 
 from __future__ import annotations
@@ -15,7 +15,15 @@ from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.state.commands.named_keys import keys_of
-from ironkv.state.commands.slot_checks import CROSS_SLOT, NOT_IN_TRANSACTION, ONE_DATABASE
+from ironkv.state.commands.slot_checks import (
+    CROSS_SLOT,
+    NON_LOCAL_KEY,
+    NOT_IN_TRANSACTION,
+    ONE_DATABASE,
+    OTHER_SLOT_IN_SCRIPT,
+    not_in_cluster_mode,
+    several_slots_in_script,
+)
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.slots import slot_of
 
@@ -50,21 +58,30 @@ _FIRST_SHARD: Final = Placement(Reach.FIRST_SHARD)
 
 
 def classify(
-    command: Command, args: Args, *, in_transaction: bool = False, bound_slot: int | None = None
+    command: Command,
+    args: Args,
+    *,
+    in_transaction: bool = False,
+    bound_slot: int | None = None,
+    direct: bool = False,
 ) -> Placement:
     """Return where a request runs. A malformed request has no keys, so the first shard gives its error.
 
     `in_transaction` says that the request follows MULTI. `bound_slot` is the slot of the first key that the
     client has watched or queued since its last transaction ended, or None. It binds only WATCH and the queued
     commands: a client may read other slots between WATCH and MULTI.
+
+    `direct` asks about a client of Redis Cluster, which has chosen the shard itself. Nothing splits its
+    requests, or sends them to all shards.
     """
-    if command.not_with_shards or command.uses_index:
-        return _refused(CommandError(f"ERR {command.name} is not allowed in cluster mode"))
-    if command.name == "SELECT" and args[1] != b"0":
-        return _refused(CommandError(ONE_DATABASE))
-    if in_transaction and (command.on_every_shard or command.for_all_shards):
+    if (refusal := _refusal_of_shard(command, args)) is not None:
+        return _refused(refusal)
+    if command.not_with_shards and not direct:
+        return _refused(not_in_cluster_mode(command.name))
+    needs_all_shards = command.on_every_shard and not direct
+    if in_transaction and (needs_all_shards or command.for_all_shards):
         return _refused(NOT_IN_TRANSACTION)
-    if command.on_every_shard:
+    if needs_all_shards:
         return _ALL_SHARDS
     slots = {*map(slot_of, keys_of(command, args))}
     if not slots:
@@ -73,9 +90,53 @@ def classify(
         slots.add(bound_slot)
     if len(slots) == 1:
         return Placement(Reach.ONE_SLOT, slots.pop())
-    if command.splits and not in_transaction:
-        return _SPLIT
-    return _refused(CROSS_SLOT)
+    if in_transaction or direct or not command.splits:
+        return _refused(CROSS_SLOT)
+    _, _, words_per_key = command.keys
+    if (len(args) - 1) % words_per_key:  # all parts but one would be valid, and take effect
+        return _refused(command.wrong_arity())
+    return _SPLIT
+
+
+def always_has_one_slot(command: Command) -> bool:
+    """Return whether `classify` gives the slot of the only key for each request outside a transaction."""
+    may_be_refused = command.not_with_shards or command.shard_refusal or "search" in command.acl_categories
+    return command.has_one_key and not may_be_refused
+
+
+def refusal_in_script(
+    command: Command, args: Args, declared_slot: int | None, *, direct: bool = False
+) -> CommandError | None:
+    """Return the error for a command that a script calls, or None if it works wherever the slots are.
+
+    The declared keys have chosen the shard, and `declared_slot` is None without any. A key of another slot
+    might be on that shard by chance, until a move. So the clients of a proxy get this error from the start.
+    A `direct` client gets it only after such a move, as in Redis Cluster.
+    """
+    if (refusal := _refusal_of_shard(command, args)) is not None:
+        return refusal
+    if command.on_every_shard and not direct:
+        return CommandError(f"ERR Command '{command.lower_name}' in script would see only one shard")
+    slots = {*map(slot_of, keys_of(command, args))}
+    if len(slots) > 1:
+        return several_slots_in_script(command)
+    if slots <= {declared_slot}:
+        return None
+    return CommandError(NON_LOCAL_KEY if declared_slot is None else OTHER_SLOT_IN_SCRIPT)
+
+
+def _refusal_of_shard(command: Command, args: Args) -> CommandError | None:
+    """Return the error for a request that no shard runs, whoever sends it and whatever its slots are."""
+    if command.shard_refusal is not None:
+        try:
+            return command.shard_refusal(args)
+        except CommandError:  # it is malformed, and fails without shards, too
+            return None
+    if "search" in command.acl_categories:
+        return not_in_cluster_mode(command.name)
+    if command.name == "SELECT" and args[1] != b"0":
+        return CommandError(ONE_DATABASE)
+    return None
 
 
 def _refused(error: CommandError) -> Placement:

@@ -10,7 +10,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.state.commands.named_keys import keys_of
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import Args, Command, ShardRefusal
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.sharding import Sharding
@@ -20,6 +20,8 @@ CROSS_SLOT: Final = CommandError("CROSSSLOT Keys in request don't hash to the sa
 NOT_IN_TRANSACTION: Final = CommandError("ERR Command not allowed inside a transaction in cluster mode")
 NO_OWNER: Final = NotAvailable("CLUSTERDOWN Hash slot not served")
 SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
+NON_LOCAL_KEY: Final = "ERR Script attempted to access a non local key in a cluster node"
+OTHER_SLOT_IN_SCRIPT: Final = "ERR Script attempted to access keys that do not hash to the same slot"
 NO_WAIT_AT_REPLICA: Final = (
     "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is "
     "configured to be writable (which is not the default) writes to replicas are just local and are not "
@@ -51,10 +53,23 @@ def refusal_of_request(sharding: Sharding, command: Command, args: Args) -> NotA
     return None
 
 
-def refuse_with_shards(db: Database, what: str) -> None:
-    """Raise CommandError if this cluster is a shard. `what` names a command or option for other databases."""
-    if db.keyspace.sharding is not None:
-        raise CommandError(f"ERR {what} is not allowed in cluster mode")
+def several_slots_in_script(command: Command) -> CommandError:
+    """Return the error for one command of a script whose keys are in several slots."""
+    return CommandError(
+        f"ERR Command '{command.lower_name}' in script attempted to access keys that don't hash to the same "
+        "slot"
+    )
+
+
+def not_in_cluster_mode(what: str) -> CommandError:
+    """Return the error of Redis Cluster for a command or an option that it lacks."""
+    return CommandError(f"ERR {what} is not allowed in cluster mode")
+
+
+def refuse_with_shards(db: Database, shard_refusal: ShardRefusal, args: Args) -> None:
+    """Raise the error of a row's `shard_refusal`, if it has one and this cluster is a shard."""
+    if db.keyspace.sharding is not None and (refusal := shard_refusal(args)) is not None:
+        raise refusal
 
 
 def refuse_during_move(db: Database) -> None:

@@ -57,6 +57,9 @@ NoopCheck: TypeAlias = tuple[Callable[[Any, Sequence[Args]], int], Reply]
 Check: TypeAlias = Callable[[Args], Any]
 """Parses the arguments, raises CommandError. It runs before a write is logged, so no malformed write is."""
 
+ShardRefusal: TypeAlias = Callable[[Args], CommandError | None]
+"""Returns the error that a shard gives for a request because of its options, or None. Raises as `Check`."""
+
 Level: TypeAlias = int | Callable[[Args], int]
 """A feature level (`state.tables.feature_level`), or a function that returns it for a request."""
 
@@ -186,6 +189,7 @@ class Command(Traits):
         "noop_check",
         "route",
         "secrets_from",
+        "shard_refusal",
         "subcommands",
         "timed",
         "unchecked_size",
@@ -214,6 +218,7 @@ class Command(Traits):
         key_specs: str = "",
         fills: Fills | None = None,
         secrets_from: int = 0,
+        shard_refusal: ShardRefusal | None = None,
         level: Level = 0,
     ) -> None:
         words = flags.split()
@@ -259,6 +264,8 @@ class Command(Traits):
         """WRITE: returns the keys where it may add elements for blocked clients."""
         self.secrets_from = secrets_from
         """Index of the first argument that no log or MONITOR may show, 0 if there is none."""
+        self.shard_refusal = shard_refusal
+        """What its handler refuses on a shard. The proxy and the check before growing ask this, too."""
         self.subcommands: dict[bytes, Command] = {}
         self.lower_name = name.lower()
         """Name as in error messages and COMMAND INFO: `get`, `client|list`."""
@@ -396,6 +403,7 @@ def command(
     key_specs: str = "",
     fills: Fills | None = None,
     secrets_from: int = 0,
+    shard_refusal: ShardRefusal | None = None,
     level: Level = 0,
 ) -> Callable[[F], F]:
     """Add the decorated handler to the table. A container must be added before its subcommands.
@@ -422,6 +430,7 @@ def command(
             key_specs=key_specs,
             fills=fills,
             secrets_from=secrets_from,
+            shard_refusal=shard_refusal,
             level=level,
         )
         container, _, sub = name.encode().partition(b"|")

@@ -74,7 +74,7 @@ class Traits:
     on_every_shard: bool = False
     """Whether it names no key, and the proxy must ask every shard."""
     not_with_shards: bool = False
-    """Whether the proxy refuses it in front of shards."""
+    """Whether the proxy refuses it in front of shards, although a shard would serve a direct client."""
     founds_shard: bool = False
     """WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
     needs_slots: bool = False

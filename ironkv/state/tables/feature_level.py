@@ -55,6 +55,8 @@ RESTARTED_MOVES: Final = 4
 """Level from which the first shard restarts a move that has failed after its freeze."""
 DISABLED_SHARDS: Final = 4
 """Level from which the only shard can give up its map (`state.tables.former_sharding`)."""
+GROWTH_CHECK: Final = 4
+"""Level of nodes that tell each other which requests shards would refuse (`features.shards.growth_check`)."""
 FACTS: Final = 4
 """Level from which nodes ask each other for the facts that show their health."""
 FAIR_SESSIONS: Final = 4

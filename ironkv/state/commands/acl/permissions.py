@@ -258,6 +258,10 @@ class Permissions:
             for rules in self._selectors
         )
 
+    def may_read_all_keys_with(self, command: Command, args: Args) -> bool:
+        """Return whether one selector allows both a command and the reading of all keys."""
+        return any(rules.allows(command, args) and rules.reads_all_keys() for rules in self._selectors)
+
     def may_subscribe(self, channels: Sequence[bytes], *, patterns: bool) -> bool:
         """Return whether one selector allows all of these channels or patterns."""
         return any(rules.forbidden_channel(channels, patterns=patterns) is None for rules in self._selectors)

@@ -41,6 +41,10 @@ SIZES <slots>
     Return the estimated bytes of the keys in each of at most 512 slots.
 ACCESS
     Return the settings and users that decide about access to this node. Shards must have the same.
+CHECK
+    Return the requests that shards would have refused or split. This needs cluster.sharded.
+RESET-CHECK
+    Forget these requests on all nodes, and count anew.
 INIT <name> <token>
     Make this cluster the first shard, which owns all slots.
 JOIN <name> <token> <map>
@@ -63,6 +67,8 @@ declare("SHARDS|STATUS", 2, "noscript stale +harmless")
 declare("SHARDS|MAP", 2, "admin noscript stale")
 declare("SHARDS|SIZES", 3, "admin noscript no_multi stale")
 declare("SHARDS|ACCESS", 2, "admin noscript stale")
+declare("SHARDS|CHECK", 2, "admin noscript no_multi stale")
+declare("SHARDS|RESET-CHECK", 2, "admin noscript no_multi stale +audited")
 
 
 def _write(

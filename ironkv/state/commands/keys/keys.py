@@ -12,7 +12,7 @@ from ironkv.resp.replies import OK, Reply, Status
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import database_index, int32
 from ironkv.state.commands.deletion import delete
-from ironkv.state.commands.slot_checks import refuse_during_move, refuse_with_shards
+from ironkv.state.commands.slot_checks import not_in_cluster_mode, refuse_during_move, refuse_with_shards
 from ironkv.state.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route, command
 from ironkv.state.keyspace.keyspace import DATABASES, Database
 from ironkv.state.slots import slot_of
@@ -156,6 +156,10 @@ def parse_copy(args: Args) -> CopyOptions:
     return CopyOptions(index, replace)
 
 
+def _copy_on_shard(args: Args) -> CommandError | None:
+    return not_in_cluster_mode("Copying to another database") if parse_copy(args).database else None
+
+
 @command(
     "COPY",
     -3,
@@ -165,12 +169,13 @@ def parse_copy(args: Args) -> CopyOptions:
     key_specs="1 range 0 1 0: RO access; 2 range 0 1 0: OW update",
     check=parse_copy,
     fills=fills.copied,
+    shard_refusal=_copy_on_shard,
 )
 def copy(db: Database, args: Args, now_ms: int) -> Reply:
     """Copy a key: COPY source destination [DB destination-db] [REPLACE]."""
     options = parse_copy(args)
     if options.database:
-        refuse_with_shards(db, "Copying to another database")
+        refuse_with_shards(db, _copy_on_shard, args)
     target = db if options.database is None else db.keyspace.database(options.database)
     source = args[1]
     destination = args[2]
@@ -190,18 +195,23 @@ def parse_move(args: Args) -> int:
     return database_index(args[2])
 
 
+def _never_on_shard(args: Args) -> CommandError:
+    return not_in_cluster_mode(args[0].upper().decode())
+
+
 @command(
     "MOVE",
     3,
     Route.WRITE,
-    "write fast @keyspace +not_with_shards",
+    "write fast @keyspace",
     keys=ONE_KEY,
     check=parse_move,
     fills=fills.moved,
+    shard_refusal=_never_on_shard,
 )
 def move(db: Database, args: Args, now_ms: int) -> Reply:
     """Move a key to another database: MOVE key db."""
-    refuse_with_shards(db, "MOVE")
+    refuse_with_shards(db, _never_on_shard, args)
     target = db.keyspace.database(parse_move(args))
     if target is db:
         raise _same_object()
@@ -293,13 +303,14 @@ def parse_swapdb(args: Args) -> tuple[int, int]:
     "SWAPDB",
     3,
     Route.WRITE,
-    "write fast @keyspace @dangerous +heavy +audited +audits_arguments +not_with_shards",
+    "write fast @keyspace @dangerous +heavy +audited +audits_arguments",
     check=parse_swapdb,
     fills=fills.swapped,
+    shard_refusal=_never_on_shard,
 )
 def swapdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Swap two databases: SWAPDB index1 index2."""
-    refuse_with_shards(db, "SWAPDB")
+    refuse_with_shards(db, _never_on_shard, args)
     one, other = parse_swapdb(args)
     for index, _ in db.keyspace.tables.change_feeds.by_stream:
         if index in (one, other):  # any number of matching keys would change at once

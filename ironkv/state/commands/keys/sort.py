@@ -14,6 +14,7 @@ from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import integer, real
 from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.ordering import in_order
+from ironkv.state.commands.slot_checks import refuse_with_shards
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
@@ -130,20 +131,20 @@ def sort_keys(args: Args) -> list[bytes]:
     return args[1:2] + stored
 
 
-def _check_slots(key: bytes, sorting: Sorting) -> None:
-    """Raise CommandError unless the patterns name only keys in the slot of `key`, as Redis Cluster does."""
+def _sort_on_shard(args: Args) -> CommandError | None:
+    """Return an error unless the patterns name only keys in the slot of the source, as Redis Cluster does."""
+    sorting = parse_sort(args)
     for option, pattern in [("BY", sorting.by), *(("GET", each) for each in sorting.gets)]:
-        if pattern is not None and not pattern.is_constant and pattern.slot != slot_of(key):
-            raise CommandError(
+        if pattern is not None and not pattern.is_constant and pattern.slot != slot_of(args[1]):
+            return CommandError(
                 f"ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may "
                 "be in different slots."
             )
+    return None
 
 
 def _sorted(db: Database, key: bytes, sorting: Sorting) -> list[bytes]:
     """Return the elements in order, limited by LIMIT. Raises WrongType, CommandError, ExpiryNotLogged."""
-    if db.keyspace.sharding is not None:
-        _check_slots(key, sorting)
     value = db.find(key)
     if not (value is None or isinstance(value, List | Set | SortedSet)):
         raise WrongType
@@ -213,6 +214,7 @@ def _shown(db: Database, elements: list[bytes], sorting: Sorting) -> list[bytes 
     check=parse_sort,
     find_keys=sort_keys,
     fills=fills.stored,
+    shard_refusal=_sort_on_shard,
 )
 def sort(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the sorted elements, or store them and return their number.
@@ -221,6 +223,7 @@ def sort(db: Database, args: Args, now_ms: int) -> Reply:
     [STORE destination]
     """
     sorting = parse_sort(args)
+    refuse_with_shards(db, _sort_on_shard, args)
     shown = _shown(db, _sorted(db, args[1], sorting), sorting)
     destination = sorting.destination
     if destination is None:
@@ -240,6 +243,7 @@ def sort(db: Database, args: Args, now_ms: int) -> Reply:
     "readonly movablekeys @set @sortedset @list @dangerous +reads_by_pattern",
     keys=ONE_KEY,
     key_specs="1 range 0 1 0: RO access; ? ?: RO access",
+    shard_refusal=_sort_on_shard,
 )
 def sort_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the sorted elements.
@@ -247,4 +251,5 @@ def sort_ro(db: Database, args: Args, now_ms: int) -> Reply:
     SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]
     """
     sorting = parse_sort(args)
+    refuse_with_shards(db, _sort_on_shard, args)
     return _shown(db, _sorted(db, args[1], sorting), sorting)

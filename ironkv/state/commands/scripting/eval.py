@@ -169,6 +169,8 @@ def commands_for(
     commands = ScriptCommands(context, db, now_ms, read_only, may_add)
     if db.keyspace.sharding is not None and flags is not None and "allow-cross-slot-keys" not in flags:
         commands.confine_to_slot(keys)
+    if context.is_routed or context.looks_for_misfit:
+        commands.judge_by_declared_keys(keys)
     return commands
 
 

@@ -27,13 +27,17 @@ from ironkv.state.commands.costs.meter import HELD_FREE, TooCostly, WriteMeter, 
 from ironkv.state.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.routing import refusal_in_script
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.effects import EFFECTS, MESSAGE
 from ironkv.state.commands.slot_checks import (
     NO_WAIT_AT_REPLICA,
     NO_WAITAOF_AT_REPLICA,
+    NON_LOCAL_KEY,
+    ONE_DATABASE,
+    OTHER_SLOT_IN_SCRIPT,
     refusal_of_request,
-    refuse_with_shards,
+    several_slots_in_script,
 )
 from ironkv.state.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.state.keyspace.keyspace import Database, Keyspace
@@ -160,6 +164,12 @@ class Context(Struct):
     """On a follower, the reply that ends the script before its first write; None on the leader."""
     is_cluster: bool = False
     """Whether the node presents itself as part of a Redis Cluster."""
+    is_routed: bool = False
+    """Whether a proxy chooses the shard by the declared keys. Only set if shards exist or are planned."""
+    looks_for_misfit: bool = False
+    """Whether the check before growing wants `misfit`."""
+    misfit: tuple[CommandError, list[bytes]] | None = None
+    """The first error that shards would cause, with a declared key and the keys of the command."""
     meter: WriteMeter | None = None
     """Costs of the writes so far. None if no limits apply."""
     before_long_write: Callable[[], None] = lambda: None
@@ -311,8 +321,8 @@ class ScriptCommands:
     """Executor of the commands that one script calls. Implements `state.lua.interpreter.Caller`."""
 
     __slots__ = (
-        "_context", "_has_one_slot", "_is_checked", "_may_add", "_memory", "_read_only", "_slot", "_stats",
-        "db", "now_ms",
+        "_context", "_declared", "_has_one_slot", "_is_checked", "_may_add", "_memory", "_read_only", "_slot",
+        "_stats", "db", "now_ms",
     )  # fmt: skip
 
     def __init__(self, context: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
@@ -329,6 +339,8 @@ class ScriptCommands:
         """Whether all keys of the script must be in `_slot`."""
         self._slot: int | None = None
         """Slot of the script's first key; None until it has one."""
+        self._declared: Sequence[bytes] | None = None
+        """The first declared key, if there is any. None unless `refusal_in_script` must see each command."""
         may_write = may_add and not read_only and context.redirect is None
         is_restricted = not may_write or context.permissions is not None or db.keyspace.sharding is not None
         is_observed = context.shown is not None or context.reads is not None
@@ -340,6 +352,15 @@ class ScriptCommands:
         self._has_one_slot = True
         if declared:
             self._slot = slot_of(declared[0])
+
+    def judge_by_declared_keys(self, declared: Sequence[bytes]) -> None:
+        """Pass each command to `refusal_in_script`. Without shards, its error is only noted.
+
+        Declared keys in several slots need no further look, because shards refuse the request as a whole.
+        """
+        if len({*map(slot_of, declared)}) <= 1:
+            self._declared = declared[:1]
+            self._is_checked = True
 
     def poll(self) -> None:
         """Raise an exception if the script must end."""
@@ -451,8 +472,22 @@ class ScriptCommands:
             raise Abandoned(self._context.redirect)
         if not self._may_add and command.is_refused_for(self._context.no_room):
             raise CommandError(str(self._context.no_room))
+        if self._declared is not None:
+            self._judge(self._declared, command, args)
         if (sharding := self.db.keyspace.sharding) is not None:
             self._check_slots(sharding, command, args)
+
+    def _judge(self, declared: Sequence[bytes], command: Command, args: Args) -> None:
+        """Refuse a command that breaks the rules for a proxy's scripts. Without shards, only note it."""
+        context = self._context
+        declared_slot = next(map(slot_of, declared), None)
+        refusal = refusal_in_script(command, args, declared_slot, direct=not context.is_routed)
+        if refusal is None:
+            return
+        if context.is_routed and self.db.keyspace.sharding is not None:
+            raise refusal
+        if context.misfit is None:
+            context.misfit = refusal, [*declared, *keys_of(command, args)]
 
     def _check_slots(self, sharding: Sharding, command: Command, args: Args) -> None:
         """Raise CommandError unless a command keeps the rules of Redis Cluster for scripts.
@@ -462,17 +497,14 @@ class ScriptCommands:
         """
         slots = {*map(slot_of, keys_of(command, args))}
         if len(slots) > 1:
-            raise CommandError(
-                f"ERR Command '{command.lower_name}' in script attempted to access keys that don't hash to "
-                "the same slot"
-            )
+            raise several_slots_in_script(command)
         for slot in slots:
             if not sharding.served[slot]:
-                raise CommandError("ERR Script attempted to access a non local key in a cluster node")
+                raise CommandError(NON_LOCAL_KEY)
             if self._slot is None:
                 self._slot = slot
             if self._has_one_slot and slot != self._slot:
-                raise CommandError("ERR Script attempted to access keys that do not hash to the same slot")
+                raise CommandError(OTHER_SLOT_IN_SCRIPT)
 
     def _write_audited(self, command: Command, args: Args) -> Reply:
         """Run a write as `call` does, and record it for the audit log."""
@@ -605,8 +637,9 @@ def _echo(commands: ScriptCommands, args: Args) -> Reply:
 
 
 def _select(commands: ScriptCommands, args: Args) -> Reply:
-    if index := database_index(args[1]):
-        refuse_with_shards(commands.db, "SELECT")
+    index = database_index(args[1])
+    if index and commands.db.keyspace.sharding is not None:
+        raise CommandError(ONE_DATABASE)
     commands.db = commands.db.keyspace.database(index)
     shown = commands._context.shown
     if shown is not None:  # Redis shows it with the new database

@@ -16,6 +16,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import INT64_MAX
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.numkeys import number_between
+from ironkv.state.commands.slot_checks import refuse_with_shards
 from ironkv.state.commands.streams.stream_ids import id_text, stream_at
 from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
@@ -115,6 +116,17 @@ def _check_names(stream: bytes, prefixes: Collection[bytes]) -> None:
         raise CommandError(f"ERR the stream's name and each prefix may have at most {NAME_MAX} bytes")
 
 
+def _create_on_shard(args: Args) -> CommandError | None:
+    """Return an error unless all keys of a rule are in one slot."""
+    rule = parse_rule(args)
+    if is_within_slot(rule.stream, rule.prefixes):
+        return None
+    return CommandError(
+        "ERR with shards, each prefix must contain the hash tag of the stream, as in "
+        "CHANGEFEED CREATE changes:{shop} PREFIX {shop}:"
+    )
+
+
 @command(
     "CHANGEFEED|CREATE",
     -4,
@@ -123,6 +135,7 @@ def _check_names(stream: bytes, prefixes: Collection[bytes]) -> None:
     keys=SECOND,
     key_flags="RW update",
     check=parse_rule,
+    shard_refusal=_create_on_shard,
     level=CHANGE_FEEDS,
 )
 def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
@@ -141,6 +154,7 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
         return OK
     if len(feeds.by_stream) >= RULES_MAX:
         raise CommandError(f"ERR there are {RULES_MAX} change feeds already, which is the maximum")
+    refuse_with_shards(db, _create_on_shard, args)
     if keyspace.sharding is not None:
         _check_slot(keyspace.sharding, rule)
     keyspace.tables.change_feeds = ChangeFeeds([*feeds, ChangeFeed(rule, _begin_chain(db, rule, now_ms))])
@@ -148,16 +162,11 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _check_slot(sharding: Sharding, rule: FeedRule) -> None:
-    """Raise CommandError unless all keys of a rule are in one slot, which is not about to move.
+    """Raise CommandError if the slot of a rule is about to move.
 
     A move copies only the keys that commands name, so it would miss records. The check must be part of apply:
     a map with such a move may be in the log in front of a CREATE that the leader has already admitted.
     """
-    if not is_within_slot(rule.stream, rule.prefixes):
-        raise CommandError(
-            "ERR with shards, each prefix must contain the hash tag of the stream, as in "
-            "CHANGEFEED CREATE changes:{shop} PREFIX {shop}:"
-        )
     for move in sharding.map.moves:
         if bits_of(move.slots) >> rule.slot & 1:
             raise CommandError(f"TRYAGAIN slot {rule.slot} is part of move {move.id}: wait, or cancel it")
