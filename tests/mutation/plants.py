@@ -46,6 +46,8 @@ SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
 ACCESS: Final = ("tests/features/shards/test_access.py",)
+DISABLING: Final = ("tests/features/shards/test_disabling.py", SHARDS)
+GROWTH_CHECK: Final = ("tests/features/shards/test_growth_check.py",)
 DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
 SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/features/search/test_queries.py", WHOLE)
@@ -2185,6 +2187,106 @@ PLANTS: Final = (
         "elif False:",
         (SHARDS,),
     ),
+    # -- the way back from shards, and the check before growing
+    Plant(
+        "disabling: a late step of sharding stops every node",
+        "state/machine/shards/effects.py",
+        "if keyspace.tables.former_sharding is not None:",
+        "if False:",
+        DISABLING,
+    ),
+    Plant(
+        "disabling: the slot gate stays",
+        "features/shards/shards.py",
+        "        self._clients.open_gate(self.gate)\n",
+        "",
+        DISABLING,
+    ),
+    Plant(
+        "disabling: the next map begins at version 1",
+        "state/tables/former_sharding.py",
+        "last.map.version + 1, last.map.last_move)",
+        "1, 0)",
+        DISABLING,
+    ),
+    Plant(
+        "disabling: the next map has another id",
+        "features/shards/shards.py",
+        "args[3] = former.sharding.token",
+        "pass",
+        DISABLING,
+    ),
+    Plant(
+        "disabling: a restored copy takes the same id",
+        "features/shards/shards.py",
+        " and former.cluster_id == self._cluster_id:",
+        ":",
+        DISABLING,
+    ),
+    Plant(
+        "disabling: other shards are still in the map",
+        "state/commands/cluster/shards.py",
+        "if len(sharding.map.shards) > 1:",
+        "if False:",
+        DISABLING,
+    ),
+    Plant(
+        "disabling: an empty cluster waits to become a shard",
+        "features/shards/unjoined.py",
+        " or keyspace.tables.former_sharding is not None:",
+        ":",
+        DISABLING,
+    ),
+    Plant(
+        "disabling: a deleted user's waiting request runs unchecked",
+        "features/shards/shards.py",
+        "return run_without_shards(here, client, command, args)",
+        "return here(client, command, args)",
+        DISABLING,
+    ),
+    Plant(
+        "growth check: only the leader has its counts",
+        "features/shards/growth_check.py",
+        "if self._counts.merge(rows):",
+        "if False:",
+        GROWTH_CHECK,
+    ),
+    Plant(
+        "growth check: a stop of all nodes empties the report",
+        "features/shards/growth_check.py",
+        "        self._counts.merge(saved.rows)\n",
+        "",
+        GROWTH_CHECK,
+    ),
+    Plant(
+        "growth check: a late node erases the counts of the others",
+        "features/shards/growth_check.py",
+        "first_round = former.sharding.map.version * ROUNDS_PER_MAP",
+        "first_round = self._counts.round + 1",
+        GROWTH_CHECK,
+    ),
+    Plant(
+        "growth check: every administrator sees the keys of all users",
+        "features/shards/growth_check.py",
+        "if shows_keys else []",
+        "",
+        GROWTH_CHECK,
+    ),
+    Plant(
+        "growth check: a transaction is not bound to its watched key",
+        "features/shards/growth_gate.py",
+        "    bound_slot = next(map(slot_of, watched), None)\n",
+        "    bound_slot = None\n",
+        GROWTH_CHECK,
+    ),
+    Plant(
+        "growth check: the undeclared keys of scripts are not seen",
+        "state/commands/scripting/eval.py",
+        "if context.is_routed or context.looks_for_misfit:",
+        "if False:",
+        GROWTH_CHECK,
+    ),
+    # -- large values on the move
     Plant(
         "V1: a large value moves as one part",
         "state/machine/shards/parts.py",
