@@ -94,7 +94,7 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
         assert ctl("shards", "add", new, *at, "--force")[0] == 64
         assert document(ctl("shards", "--json", *at))["shards"] == []
         assert [
-            document(ctl("shards", "add", new, *at, "-y", "--force", "--json"))["added"] for _ in "12"
+            document(ctl("shards", "add", new, *at, "-y", "--unchecked", "--json"))["added"] for _ in "12"
         ] == [
             True,
             False,
@@ -148,7 +148,7 @@ def test_requests_that_shards_would_refuse_stop_the_first_shard(ctl: Ctl) -> Non
         assert ctl("shards", "disable", *at, "--yes")[0] == 0
         for _ in range(2):
             cluster.first.write("MSET", "a", 1, b"\xff", 2)
-        status, out, err = ctl(*adding)
+        status, out, err = ctl(*adding, "--unchecked")
         assert (status, "nothing was changed" in err) == (1, True)
         assert re.search(r'2 +MSET +default +\d+ s ago +a "\\xff"', out)
         assert ctl(*adding, "--force", "--dry-run")[0] == 0

@@ -75,6 +75,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--force", action="store_true",
         help="make the first shard although requests would be refused, or were not checked",
     )  # fmt: skip
+    adding.add_argument(
+        "--unchecked", action="store_true",
+        help="accept nodes that have not checked their requests, but no request that would be refused",
+    )  # fmt: skip
     adding.epilog = (
         "A cluster without shards becomes the first shard. The same login must work at both clusters. If the "
         "cluster at ADDRESS is a shard already, the command does nothing and succeeds. With --dir and "
@@ -266,7 +270,8 @@ def _check_requests(options: argparse.Namespace, first: ClusterClient) -> None:
     report = shard_check.read(first)
     with arguments.commentary(options):
         report.print()
-    if any(report.objections()) and not options.force:
+    is_accepted = options.force or (options.unchecked and not report.refused)
+    if any(report.objections()) and not is_accepted:
         raise Refused(
             f"shards may break the clients of {first.name}, so nothing was changed. --force overrides this"
         )

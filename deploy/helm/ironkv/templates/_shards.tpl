@@ -89,7 +89,7 @@ spec:
 {{/* Script that adds the missing shards, and gives them slots. It changes nothing if every shard has slots. */}}
 {{- define "ironkv.addShards" -}}
 {{- range include "ironkv.furtherShards" . | fromJsonArray }}
-until ask shards add {{ . }}.{{ $.Release.Namespace }}.svc:6379 --yes; do sleep 5; done
+until ask shards add {{ . }}.{{ $.Release.Namespace }}.svc:6379 --yes --unchecked; do sleep 5; done
 {{- end }}
 until status=$(ask status --json); do echo "waiting until all nodes are healthy"; sleep 5; done
 case $status in *'"slots": 0,'*) until ask shards rebalance --yes; do sleep 5; done ;; esac
