@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter, deque
 from typing import Final, NamedTuple
 
@@ -11,6 +12,12 @@ from ironkv.state.commands.table import WrongArity
 
 SAMPLES: Final = 8
 """Number of samples, taken about once a second, over which throughput is measured."""
+ERROR_CODES_MAX: Final = 128
+"""Number of error codes that are counted apart, as in Redis. Errors with further codes count as ERR."""
+REFUSAL_CODES: Final = ("OOM", "MISCONF")
+"""Codes of writes that were refused for lack of memory or disk space. They are always counted apart."""
+
+_is_error_code: Final = re.compile(r"[\w-]{1,30}", re.ASCII).fullmatch
 
 
 class _TrafficSample(NamedTuple):
@@ -39,7 +46,13 @@ class Statistics:
             return
         if type(error) is WrongArity:
             error.usage.rejected += 1
-        self.errors[str(error).partition(" ")[0]] += 1
+        # A client can choose the first word: a script returns any error, and `NAME: no such index` begins
+        # with an argument. Each code becomes a line of INFO and a label of a metric, and stays in memory.
+        code = str(error).partition(" ")[0]
+        is_new = code not in self.errors and code not in REFUSAL_CODES
+        if is_new and (len(self.errors) >= ERROR_CODES_MAX or not _is_error_code(code)):
+            code = "ERR"
+        self.errors[code] += 1
 
     def leave_out(self, request_bytes: int, reply_bytes: int) -> None:
         """Take the request that is running out of the counters, and its reply, which is counted next.

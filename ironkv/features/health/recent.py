@@ -20,6 +20,7 @@ import msgspec
 from ironkv.histogram import Histogram
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
+from ironkv.server.statistics import REFUSAL_CODES
 
 if TYPE_CHECKING:
     from ironkv.replication.comparison import ReplicaComparison
@@ -108,7 +109,7 @@ class RecentPast(Feature):
         statistics = self.server.statistics
         counts = {
             "rejected_connections": statistics.connections_rejected,
-            "refused_writes": statistics.errors["OOM"] + statistics.errors["MISCONF"],
+            "refused_writes": sum(statistics.errors[code] for code in REFUSAL_CODES),
             "replica_differences": self._comparison.differences,
         }
         stats = self.group.stats

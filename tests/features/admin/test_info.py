@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.server.statistics import ERROR_CODES_MAX
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.version import full_version
 from tests.features.session import Session
@@ -200,6 +201,22 @@ def test_info_counts_commands_bytes_and_errors(session: Session) -> None:
     assert found["total_net_input_bytes"] == str(sum(len(encode(line.split())) for line in lines))
     assert (found["total_error_replies"], found["errorstat_ERR"]) == ("3", "count=2")
     assert found["errorstat_WRONGTYPE"] == "count=1"
+
+
+def test_names_of_missing_indexes_do_not_become_error_codes(session: Session) -> None:
+    for name in ("books", "idx:users", "x" * 100):
+        session.do(f"FT.INFO {name}")
+    assert info(session, "errorstats") == {"errorstat_ERR": "count=3"}
+
+
+def test_number_of_error_codes_is_limited(session: Session) -> None:
+    for number in range(ERROR_CODES_MAX + 2):
+        session.do(f"EVAL return({{err=ARGV[1]}}) 0 CODE{number}")
+    session.do("EVAL return({err=ARGV[1]}) 0 OOM")
+    found = info(session, "errorstats")
+    assert found.pop("errorstat_ERR") == "count=2"
+    assert found.pop("errorstat_OOM") == "count=1", "the check for refused writes depends on it"
+    assert len(found) == ERROR_CODES_MAX
 
 
 def test_uptime_is_counted_from_the_start(session: Session) -> None:

@@ -10,13 +10,14 @@ from pathlib import Path
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
+from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.node.http.conftest import TOKEN, get
 
 
-def stats(node: Node) -> dict[tuple[str, ...], float]:
+def stats(node: Node, token: str | None = None) -> dict[tuple[str, ...], float]:
     """Return the metrics of a node, by name and label values."""
-    answer = get(node, "/metrics")
+    answer = get(node, "/metrics", token)
     assert answer.status == 200
     return {
         (sample.name, *sample.labels.values()): sample.value
@@ -96,6 +97,27 @@ def test_node_at_maxmemory_is_not_healthy(watched: Cluster) -> None:
         finally:
             client.call("CONFIG", "SET", "maxmemory", "0")
     wait_for(lambda: get(node, "/health").status == 200, "well again")
+
+
+def test_metrics_count_documents_that_failed_to_index(node: Node, client: Client) -> None:
+    def documents() -> tuple[float, float]:
+        client.call("FT.SEARCH", "prices", "*")  # waits for the index
+        found = stats(node, TOKEN)
+        return found["ironkv_search_documents",], found["ironkv_search_failed_documents",]
+
+    client.call("FT.CREATE", "prices", "SCHEMA", "price", "NUMERIC")
+    client.call("HSET", "item", "price", "cheap")
+    assert documents() == (0, 1)
+    client.call("HSET", "item", "price", 3)
+    assert documents() == (1, 0)
+
+
+def test_metrics_survive_any_name_of_a_missing_index(node: Node, client: Client) -> None:
+    """The error begins with the name, where other errors have their code."""
+    client.pipeline([["FT.INFO", b"\xff"], ["FT.INFO", "payroll"]])
+    answer = get(node, "/metrics", TOKEN)
+    assert answer.status == 200
+    assert "payroll" not in answer.text
 
 
 def test_metrics_are_available_as_openmetrics(watched: Cluster) -> None:
