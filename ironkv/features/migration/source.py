@@ -539,8 +539,9 @@ def _index_commands(indexes: SourceIndexes, saved: SavedIndexes) -> list[Args]:
     `saved` is what the file of the transfer has. It shows an index that existed only between the two
     questions to the source, and it is the only place that has the aliases.
     """
-    if saved.number and indexes.denial:
-        raise IndexesRefused(f"the source has search indexes, but does not list them: {indexes.denial}")
+    if saved.number and (indexes.denial or not indexes.has_module):
+        why = indexes.denial or "it does not know FT._LIST"
+        raise IndexesRefused(f"the source has search indexes, but does not list them: {why}")
     if saved.number != len(indexes.definitions):
         raise IndexesChanged
     commands = [create_command(definition) for definition in indexes.definitions.values()]

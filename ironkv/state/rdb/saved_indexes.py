@@ -7,7 +7,8 @@ frame around them is the same in all these versions:
     when   number of indexes   for each: name  flags  number of fields  first field  …  number n  n aliases
 
 That suffices to name the indexes that an import leaves out, and to find the aliases, which FT.INFO does not
-show. The frame is known from the source code of RediSearch, and not from a file that Redis has written.
+show. The frame is known from the source code of RediSearch. It was checked on the files of RediSearch 2.0 to
+8.0 in that project's tests, none of which has an alias.
 """
 
 from __future__ import annotations

@@ -126,6 +126,8 @@ class ScriptedRedis(socketserver.ThreadingTCPServer):
         self.url = f"redis://127.0.0.1:{self.port}"
         self.indexes = [*indexes]
         self.denied: set[bytes] = set()
+        self.hidden: set[bytes] = set()
+        """Commands that it claims not to know, as after `rename-command`."""
         self.primaries = 0
         """Size of the Redis Cluster that it claims to belong to; 0 for none."""
         self.transfers = 0
@@ -164,6 +166,8 @@ class ScriptedRedis(socketserver.ThreadingTCPServer):
     def _reply(self, words: list[bytes]) -> Any:
         if words[0] in self.denied:
             return ErrorReply(f"NOPERM User me has no permissions to run the '{words[0].decode()}' command")
+        if words[0] in self.hidden:
+            return ErrorReply(f"ERR unknown command '{words[0].decode()}'")
         by_name = {each.name.encode(): each for each in self.indexes}
         match words:
             case [b"FT._LIST"]:

@@ -164,6 +164,14 @@ def test_index_that_cannot_be_copied_stops_the_link(index: ScriptedIndex, denied
     assert EffectKind.KEYS not in [part.kind for part in parts]
 
 
+def test_source_that_hides_its_indexes_is_not_asked_for_transfers_for_ever() -> None:
+    with ScriptedRedis(BOOKS) as source:
+        source.hidden.add(b"FT._LIST")
+        _, (reason, is_final) = transfer(source)
+    assert "does not know FT._LIST" in reason
+    assert is_final
+
+
 def test_user_without_rights_for_search_can_copy_a_source_without_indexes() -> None:
     with ScriptedRedis() as source:
         source.denied.add(b"FT._LIST")
