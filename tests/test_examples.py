@@ -14,6 +14,7 @@ import contextlib
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -81,9 +82,14 @@ class Terminal:
 
     def enter_new_environment(self) -> None:
         """Install IronKV from this checkout into a new virtual environment, and use that from now on."""
+        # pip builds in the source folder, and what it leaves in `build/` there would enter later wheels.
+        source = self.folder.parent / "source"
+        shutil.copytree(ROOT / "ironkv", source / "ironkv")
+        for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
+            shutil.copy(ROOT / name, source)
         environment = self.folder.parent / "venv"
         subprocess.run([sys.executable, "-m", "venv", environment], check=True)
-        subprocess.run([environment / "bin" / "pip", "install", "--quiet", ROOT], check=True)
+        subprocess.run([environment / "bin" / "pip", "install", "--quiet", source], check=True)
         self._environment["PATH"] = f"{environment / 'bin'}:{os.environ['PATH']}"
         # Nothing runs beside a nightly test, and a client's own timeout could end before a slow election.
         del self._environment["IRONKV_RAFT_ELECTION_TIMEOUT_MS"]
