@@ -27,6 +27,7 @@ BOOKS = (
     ("Moby-Dick", "Herman Melville", 1851), ("Buddenbrooks", "Thomas Mann", 1901),
     ("Frankenstein", "Mary Shelley", 1818), ("Les Misérables", "Victor Hugo", 1862),
 )  # fmt: skip
+BOOK_FIELDS = "title TEXT WEIGHT 2 author TEXT NOSTEM year NUMERIC SORTABLE price NUMERIC shelf TAG"
 
 
 def stock(client: Client) -> None:
@@ -41,6 +42,8 @@ def stock(client: Client) -> None:
         ["SET", "config:banner", "Winter sale", "EX", 259_200],
         ["XGROUP", "CREATE", "visits", "analytics", "0", "MKSTREAM"],
         ["PFADD", "visitors", *range(3_000)],
+        ["FT.CREATE", "books", "PREFIX", 1, "book:", "SCHEMA", *BOOK_FIELDS.split()],
+        ["FT.CREATE", "carts", "PREFIX", 1, "cart:", "SCHEMA", "coupon", "TAG"],
     ]
     for number, (title, author, year) in enumerate(BOOKS, 1):
         edition = json.dumps({"format": "paperback", "pages": 312 + 40 * number, "illustrated": False})
@@ -103,6 +106,7 @@ def main() -> None:
             time.sleep(seconds / 2)
             page.picture(IMAGES / "console-light.png")
             take(page, origin)
+            take_indexes(cluster, page, origin)
         finally:
             stop.set()
             load.join()
@@ -118,6 +122,16 @@ def take(page: Page, origin: str) -> None:
         page.log_in(origin + address, TOKEN)
         time.sleep(3)
         page.picture(IMAGES / f"console-{name}.png")
+
+
+def take_indexes(cluster: Cluster, page: Page, origin: str) -> None:
+    """Take the picture of a query. It comes last, because its failed key is a warning on every tab."""
+    cluster.write("HSET", "book:7", "title", "The Mystery of Edwin Drood", "year", "unfinished")
+    page.emulate(1280, 800)
+    page.log_in(f"{origin}/indexes#index=books&query=%40year:%5B1800%201820%5D", TOKEN)
+    page.find("#results li")
+    page.find("#index-failure", "book:7")
+    page.picture(IMAGES / "console-indexes.png")
 
 
 def take_shards() -> None:
