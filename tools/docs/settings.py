@@ -49,7 +49,7 @@ def _paragraphs(comment: list[str]) -> Iterator[str]:
         if indented:
             yield code(textwrap.dedent("\n".join(group)), "text")
             continue
-        prose = re.sub(r"\bdocs/(guides/[\w-]+\.md)", r"[guide](../\1)", escaped(" ".join(group)))
+        prose = re.sub(r"\bdocs/(guides/[\w-]+\.md(?:#[\w-]+)?)", r"[guide](../\1)", escaped(" ".join(group)))
         yield re.sub(
             r'(?<=\. )CONFIG SET ([a-z][\w.-]+(?: "[^"]+")?)$', r"At run time: `CONFIG SET \1`.", prose
         )
