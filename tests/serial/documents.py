@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from tests.serial.grammar import Args, templates
-from tests.serial.operations import SCRIPT
+from tests.serial.operations import READING_SCRIPT, SCRIPT
 
 TEMPLATES: Final = templates("""
     JSON.SET document $ array; JSON.SET document $ array [NX | XX]; JSON.SET document elements unique XX;
@@ -115,5 +115,6 @@ def for_redis(request: Args) -> Args:
     if request[0].startswith(b"JSON."):
         return [b"EVAL", _COMMAND, b"0", *request]
     if request[0].startswith((b"EVAL", b"FCALL")) and any(word.startswith(b"JSON.") for word in request):
-        return [b"EVAL", _SCRIPT, *request[2:]]
+        may_write = not request[0].endswith(b"_RO") and request[1] != READING_SCRIPT
+        return [b"EVAL" if may_write else b"EVAL_RO", _SCRIPT, *request[2:]]
     return request

@@ -118,7 +118,8 @@ class Model:
 
     def run(self, call: Call) -> Any:
         """Run a command and return its reply, or FAILS. A command that fails changes nothing."""
-        if call.name == "SET" and not call.steps:
+        sets_root = call.name == "SET" or (call.name == "MERGE" and not self._holder)
+        if sets_root and not call.steps:
             self._holder = [deepcopy(call.values[0])]
             return b"OK"
         if not self._holder:
