@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import tempfile
+import time
 from pathlib import Path
 
 from tests.change_feeds import campaign
@@ -14,5 +15,10 @@ parser.add_argument("--timers", type=int, default=100_000, metavar="N", help="ke
 
 if __name__ == "__main__":
     options = parser.parse_args()
+    began = time.monotonic()
+
+    def tell(line: str) -> None:
+        print(f"{time.monotonic() - began:5.0f} s  {line}", flush=True)
+
     with tempfile.TemporaryDirectory(prefix="ironkv-feeds-") as directory:
-        print(campaign.run(Path(directory), options.kills, options.timers))
+        campaign.run(Path(directory), options.kills, options.timers, tell)

@@ -145,5 +145,6 @@ def test_trap_8_a_restore_keeps_the_rule_and_a_reader_that_is_ahead_sees_a_gap(
         assert line == f"! changes were missed between {undone_id} and {kept_id}\n"
 
 
+@pytest.mark.nightly
 def test_copies_and_timers_under_kills(tmp_path: Path) -> None:
     campaign.run(tmp_path, kills=2, timers=1_000)
