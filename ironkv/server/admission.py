@@ -30,10 +30,10 @@ from ironkv.errors import (
     ReplyError,
     internal_error,
 )
-from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.server.extension_point import ExtensionPoint
-from ironkv.state.commands.costs.feed_estimates import bound_of_records
+from ironkv.state.commands.costs.feed_estimates import bound_of_records, needs_room
 from ironkv.state.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import (
     FREE,
@@ -45,8 +45,10 @@ from ironkv.state.commands.costs.model import (
     cost_of_state,
 )
 from ironkv.state.commands.scripting.effects import EVICTIONS
+from ironkv.state.commands.streams.change_feeds import parse_rule
 from ironkv.state.commands.table import LONG_REQUEST, SHORT_REQUEST, WRITE, Args, Command, command_named, find
 from ironkv.state.machine.items import BatchItem, Deferred, Effects, commands_of, cost_of_size
+from ironkv.state.tables.change_feeds import ChangeFeed, ChangeFeeds
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
@@ -155,6 +157,8 @@ class Admission:
         """Whether there was a measurement since the last call of `forget`."""
         self._room = MemoryRoom(0, 0, 0, 0)
         """Room at the last measurement, without what the writes in flight were charged with."""
+        self._coming_rules: list[tuple[Batch, ChangeFeeds]] = []
+        """The rule of each CHANGEFEED CREATE that may be in flight, with its batch."""
 
     def forget(self) -> None:
         """Make the next write measure the memory. A script in a thread keeps the room that it has."""
@@ -231,6 +235,8 @@ class Admission:
             return Undecided.ON_DRAFT
         feeds = self._keyspace.tables.change_feeds
         records = bound_of_records(feeds, command, requests) if feeds.by_stream else FREE
+        if self._coming_rules:
+            records += self._bound_of_coming_records(command, requests)
         costs_when = command.costs_when
         is_cheap = (
             longest < command.estimated_from
@@ -240,7 +246,7 @@ class Admission:
         if records.work and self.must_wait(owner):
             return Undecided.WAIT
         if is_cheap and records.work < ENTRY_WORK_NS:
-            if not (command.adds_data or command.cost_bytes_max):
+            if not (command.adds_data or command.cost_bytes_max or (records.memory and needs_room(command))):
                 return records
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + records.memory
             memory += (command.key_bytes + command.cost_bytes_max) * count
@@ -256,6 +262,23 @@ class Admission:
             return Undecided.WAIT
         cost = self.estimate([(command, words, index)])
         return Undecided.ON_DRAFT if cost is None else cost
+
+    def end_entry(self, owner: ReplyReceiver, command: Command, args: Args) -> None:
+        """Close the batch that a command with the trait `ends_entry` has just joined."""
+        if command.name == "CHANGEFEED|CREATE":
+            assert owner.batch is not None
+            self._coming_rules.append((owner.batch, ChangeFeeds([ChangeFeed(parse_rule(args), 0)])))
+        self._proposals.close_batch()
+
+    def _bound_of_coming_records(self, command: Command, requests: Sequence[Args]) -> Cost:
+        """Return a bound for the records of rules that are in flight.
+
+        The state does not have such a rule yet, but it will record the writes that are admitted now. One
+        pipeline behind the CREATE could otherwise fill the stream, whatever memory there is.
+        """
+        unresolved = self._proposals.unresolved()
+        self._coming_rules = [each for each in self._coming_rules if each[0] in unresolved]
+        return sum((bound_of_records(feeds, command, requests) for _, feeds in self._coming_rules), FREE)
 
     def holds_copies(self, requests: Sequence[tuple[Command, Args]]) -> bool:
         """Return whether the machine has room for the copies that logging makes of writes that add no data.
@@ -320,9 +343,11 @@ class Admission:
         known = 0  # the commands before this position are in the last of `earlier`
         feeds = self._keyspace.tables.change_feeds
         for position, (command, args, index) in enumerate(commands):
-            if feeds.by_stream and command.route is WRITE:
+            if (feeds.by_stream or self._coming_rules) and command.route is WRITE:
                 records = bound_of_records(feeds, command, [args])
-                if not command.adds_data:  # such a write is never refused for its records
+                if self._coming_rules:
+                    records += self._bound_of_coming_records(command, [args])
+                if not needs_room(command):
                     unlimited_ns += min(records.work, ENTRY_WORK_NS)
                 elif records.work:
                     work += records.work

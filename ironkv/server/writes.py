@@ -152,7 +152,7 @@ class Writes:
         if cost.work:
             self.admission.close_if_full()
         if command.ends_entry:
-            group.proposals.close_batch()
+            self.admission.end_entry(client, command, requests[0])
 
     def submit_for_draft(self, client: Client, command: Command, args: Args) -> None:
         """Log a script, a message, or a write whose cost only a draft will show."""
@@ -164,7 +164,7 @@ class Writes:
         item = self.on_draft.current(client, command, args)
         self._group.submit_item(client, item, cost, client.db_index)
         if command.ends_entry:
-            self._group.proposals.close_batch()
+            self.admission.end_entry(client, command, args)
 
     def submit_everywhere(self, client: Client, args: Args) -> ReplyFuture:
         """Log a write, and reply once all connected nodes have applied it. Raises NotAvailable."""

@@ -216,6 +216,14 @@ def test_a_record_describes_the_key_after_its_command(
     assert replica.news() == records
 
 
+@pytest.mark.parametrize("key", ["k", "other\0k"])
+def test_a_long_bulk_is_searched_for_matching_keys(replica: Replica, key: str) -> None:
+    others = [f"SET other{number} v" for number in range(20)]
+    replica.entry(f"SET {key} v", *others)
+    replica.entry(*others, f"SET {key} v")
+    assert len(replica.news()) == (2 if key == "k" else 0)
+
+
 def test_a_hash_with_very_many_fields_has_no_value() -> None:
     replica = Replica("CHANGEFEED CREATE feed PREFIX k MAXLEN 9 VALUES 65536")
     replica.entry("HSET k " + " ".join(f"{n} v" for n in range(1_024)), "HSET k more v")
@@ -350,6 +358,18 @@ def test_a_flush_is_recorded_on_a_replica_that_never_used_the_database() -> None
 
 
 # -- the stream and its chain
+
+
+def test_trap_5_a_snapshot_in_progress_keeps_the_old_stream(replica: Replica) -> None:
+    replica.entry("SET k1 a")
+    stream = replica.keyspace.database(0).values[slot_of(b"feed")]
+    lengths = []
+    replica.keyspace.mark_images()
+    replica.keyspace.before_write = lambda slot: (
+        lengths.append(len(slot[b"feed"])) if slot is stream else None
+    )
+    replica.entry("SET k2 b")
+    assert lengths == [1]
 
 
 def test_trap_6_commands_see_the_stream_as_the_previous_entry_left_it(replica: Replica) -> None:

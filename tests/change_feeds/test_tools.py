@@ -8,6 +8,7 @@ import re
 import select
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -15,8 +16,10 @@ import pytest
 
 from ironkv.admin.client.change_feeds import FeedInfo
 from ironkv.cli.__main__ import main
+from ironkv.state.slots import SLOTS, slot_of
 from ironkv.testing import Cluster, wait_for
 from tests.change_feeds import campaign
+from tests.cli.test_shards import settings as shard_settings
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/change-feed.md"
 EXAMPLES = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", GUIDE.read_text(), re.DOTALL))
@@ -24,7 +27,7 @@ EXAMPLES = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", GUIDE.read_text(), r
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(1) as started:
+    with Cluster(1, settings={"http": {"enabled": True}}) as started:
         with contextlib.closing(campaign.AnyNode(started)) as client:
             client.ask([[b"CHANGEFEED", b"DROP", b"none"]])  # is repeated until the feature level has risen
         yield started
@@ -106,6 +109,42 @@ def test_watch_prints_changes_and_gaps(cluster: Cluster, capsys: pytest.CaptureF
     assert main([*watch, "--json"]) == 0
     gap, changed, deleted = map(json.loads, capsys.readouterr().out.splitlines())
     assert (gap["gap"], changed["fields"], deleted["type"]) == (True, {"f": "b"}, "none")
+
+
+def test_a_metric_counts_the_records_that_a_group_has_missed(cluster: Cluster) -> None:
+    cluster.write("CHANGEFEED", "CREATE", "metered", "PREFIX", "m:", "MAXLEN", 1)
+    cluster.write("XGROUP", "CREATE", "metered", "slow", "$")
+    cluster.write("MSET", "m:1", "a", "m:2", "b", "m:3", "c")
+
+    def metrics() -> str:
+        with urllib.request.urlopen(
+            f"http://127.0.0.1:{cluster.nodes[0].settings.http_port}/metrics"
+        ) as reply:
+            return str(reply.read().decode())
+
+    line = 'ironkv_changefeed_missed_records_total{db="0",stream="metered"} 2'
+    wait_for(lambda: line in metrics(), "the metric")
+
+
+@pytest.mark.nightly
+def test_the_commands_for_shards_respect_rules(capsys: pytest.CaptureFixture[str]) -> None:
+    with Cluster(1, settings=shard_settings("a")) as a, Cluster(1, settings=shard_settings("b")) as b:
+        at = ["-u", a.nodes[0].url, "--yes"]
+        add = ["shards", "add", b.nodes[0].address, *at]
+        a.write("CHANGEFEED", "CREATE", "{a}feed", "PREFIX", "k", "MAXLEN", 9)
+        assert main(add) == 1
+        assert "Drop the change feed {a}feed" in capsys.readouterr().err
+        a.write("CHANGEFEED", "DROP", "{a}feed")
+        a.write("CHANGEFEED", "CREATE", "{a}feed", "PREFIX", "{a}k", "MAXLEN", 9)
+        assert main(add) == 0
+        assert slot_of(b"a") > SLOTS // 2, "a rebalance without the rule would move its slot"
+        assert main(["shards", "rebalance", *at]) == 0
+        assert main(["shards", "move", str(slot_of(b"a")), "--to", "b", *at]) == 1
+        assert "has the change feed {a}feed" in capsys.readouterr().err
+        after = last_id(a, b"{a}feed")
+        a.write("SET", "{a}k", "v")
+        assert main(["watch", "{a}k", "-u", b.nodes[0].url, "--after", after, "--count", "1"]) == 0
+        assert "{a}k" in capsys.readouterr().out
 
 
 def test_trap_8_a_restore_keeps_the_rule_and_a_reader_that_is_ahead_sees_a_gap(

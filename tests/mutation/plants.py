@@ -2339,8 +2339,8 @@ PLANTS: Final = (
     Plant(
         "feeds, trap 1: records need another observer",
         "state/machine/change_recorder.py",
-        "keyspace.observers.add(self, keys=KeyPrefixes(prefixes))",
-        "keyspace.observers.add(self, keys=KeyPrefixes(prefixes if keyspace.observers.want_keys else {}))",
+        "KeyPrefixes(self._feeds.prefixes_by_database)",
+        "KeyPrefixes(self._feeds.prefixes_by_database if keyspace.observers.want_keys else {})",
         ("tests/change_feeds/test_records.py",),
     ),
     Plant(
@@ -2372,11 +2372,32 @@ PLANTS: Final = (
         ("tests/change_feeds/test_nodes.py",),
     ),
     Plant(
+        "feeds, trap 5: a running snapshot gets the new records",
+        "state/machine/change_recorder.py",
+        "        keyspace.applying = True  # so",
+        "        keyspace.applying = False  # so",
+        ("tests/change_feeds/test_records.py",),
+    ),
+    Plant(
         "feeds, trap 5: WATCH overlooks records in flight",
         "replication/item_keys.py",
         "if feeds.by_stream and feeds.last_ids(keys):",
         "if False:",
         ("tests/change_feeds/test_nodes.py",),
+    ),
+    Plant(
+        "feeds, trap 9: writes behind a rule in flight are not charged",
+        "server/admission.py",
+        'if command.name == "CHANGEFEED|CREATE":',
+        "if False:",
+        ("tests/change_feeds/test_memory.py",),
+    ),
+    Plant(
+        "feeds: the records of EXPIRE need no memory",
+        "state/commands/costs/feed_estimates.py",
+        ' or not (command.deletes or "stream" in command.acl_categories)',
+        "",
+        ("tests/change_feeds/test_memory.py",),
     ),
     Plant(
         "feeds, trap 6: records are appended after each item",

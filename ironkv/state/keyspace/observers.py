@@ -24,7 +24,7 @@ writes only after it has stopped observing:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from enum import Enum
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
@@ -48,6 +48,23 @@ class _EveryKey:
 EVERY_KEY: Final[ObservedKeys] = _EveryKey()
 
 
+JOINED_FROM: Final = 8
+"""Number of names from which one search in all of them is faster than a test of each."""
+
+
+def any_begins_with(names: Sequence[bytes], prefixes: tuple[bytes, ...]) -> bool:
+    """Return whether one of the names begins with one of the prefixes."""
+    if len(names) >= JOINED_FROM:
+        # A name may contain the separator itself, so only a search that finds nothing is conclusive.
+        joined = b"\0".join([b"", *names])
+        for prefix in prefixes:
+            if b"\0" + prefix in joined:
+                break
+        else:
+            return False
+    return any(map(bytes.startswith, names, repeat(prefixes)))
+
+
 class KeyPrefixes:
     """The keys with certain prefixes, as `ObservedKeys`. Bulks of writes are tested against it at once."""
 
@@ -60,10 +77,10 @@ class KeyPrefixes:
         index, name = key
         return index in self._by_database and name.startswith(self._by_database[index])
 
-    def has_any(self, index: int, names: Iterable[bytes]) -> bool:
+    def has_any(self, index: int, names: Sequence[bytes]) -> bool:
         """Return whether it contains one of these keys of the database with this index."""
         prefixes = self._by_database.get(index)
-        return prefixes is not None and any(map(bytes.startswith, names, repeat(prefixes)))
+        return prefixes is not None and any_begins_with(names, prefixes)
 
 
 class Cause(Enum):

@@ -129,10 +129,7 @@ class ChangeRecorder(Observer):
         """Whether `end_item` must be called after the current item."""
         self._expiry_ns = 0
         """Estimated work for the records of expired keys so far."""
-        prefixes: dict[int, tuple[bytes, ...]] = {}
-        for feed in self._feeds:
-            prefixes[feed.rule.database] = prefixes.get(feed.rule.database, ()) + feed.rule.prefixes
-        keyspace.observers.add(self, keys=KeyPrefixes(prefixes))
+        keyspace.observers.add(self, keys=KeyPrefixes(self._feeds.prefixes_by_database))
 
     # -- step 1: notes
 

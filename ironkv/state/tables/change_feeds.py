@@ -80,7 +80,7 @@ class ChangeFeed:
 class ChangeFeeds:
     """All feeds. CREATE and DROP make a new object, so the attributes never change."""
 
-    __slots__ = ("by_stream", "prefixes")
+    __slots__ = ("by_stream", "prefixes", "prefixes_by_database")
 
     def __init__(self, feeds: Iterable[ChangeFeed] = ()) -> None:
         in_order = sorted(feeds, key=lambda feed: feed.rule)
@@ -88,6 +88,10 @@ class ChangeFeeds:
         """Feeds by the index of their database and the name of their stream, in this order."""
         self.prefixes = tuple(prefix for feed in in_order for prefix in feed.rule.prefixes)
         """Prefixes of all rules, whatever their databases. There are none exactly if there is no rule."""
+        self.prefixes_by_database: dict[int, tuple[bytes, ...]] = {}
+        for rule in (feed.rule for feed in in_order):
+            earlier = self.prefixes_by_database.get(rule.database, ())
+            self.prefixes_by_database[rule.database] = earlier + rule.prefixes
 
     def __iter__(self) -> Iterator[ChangeFeed]:
         return iter(self.by_stream.values())

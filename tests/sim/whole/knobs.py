@@ -134,6 +134,7 @@ CONSTANTS: Final[Table] = {
     "proxy.client_socket.OUTPUT_MAX": (1, 100),
     # the keyspace
     "state.keyspace.keyspace.SWEEP_WORTH": (0, 2),
+    "state.keyspace.observers.JOINED_FROM": (1,),
     "state.expiry.CROWD": (1, 3),
     "state.expiry.FEW": (0, 2),
     "state.types.field_expiry.FEW": (0, 1),

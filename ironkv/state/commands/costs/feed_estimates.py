@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cache
-from itertools import repeat
 from math import ceil
 from typing import Any, Final
 
@@ -15,6 +14,7 @@ from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import Args, Command, command_named, find
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.observers import any_begins_with
 from ironkv.state.tables.change_feeds import ChangeFeeds, FeedRule
 from ironkv.state.types.packing import readable
 from ironkv.state.types.value_types import VALUE_TYPES, type_of
@@ -49,13 +49,23 @@ def _cost(records: int, size: int, fields: int) -> Cost:
     return Cost(work, RECORD_BYTES * records + FIELD_BYTES * fields + size)
 
 
+def needs_room(command: Command) -> bool:
+    """Return whether a write is refused if there is no memory for its records.
+
+    That includes writes that add no data themselves. Each EXPIRE of a key may copy its value into a stream,
+    and so could take a full node far beyond its limit. Deletes must always work. The other commands of
+    streams change only consumer groups, and so have no records.
+    """
+    return command.adds_data or not (command.deletes or "stream" in command.acl_categories)
+
+
 def bound_of_records(feeds: ChangeFeeds, command: Command, requests: Sequence[Args]) -> Cost:
     """Return an upper bound for the records of requests of one write, whose values are not known yet."""
     if command.has_one_key:
         keys = [args[1] for args in requests]
     else:
         keys = [key for args in requests for key in keys_of(command, args)]
-    if not any(map(bytes.startswith, keys, repeat(feeds.prefixes))):
+    if not any_begins_with(keys, feeds.prefixes):
         return FREE
     total = FREE
     for feed in feeds:
@@ -93,24 +103,23 @@ def _fields_max(command: Command) -> int:
 def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
     """Yield the cost of each record that effects will cause, from the values that they have left on a draft.
 
-    Only writes that add data count, because no other write is refused for lack of memory. The bound of
+    Only writes that need room count (`needs_room`), and no key that they have deleted. The bound of
     `bound_of_records` would not do here: for many small values it may be a thousand times too high, and
     the leader would evict that much to make room.
     """
     feeds = draft.tables.change_feeds
-    keys: dict[tuple[int, bytes], None] = {}
-    index = 0
+    keys: dict[bytes, None] = {}
     for effect in effects:
-        if type(effect) is int:
-            index = effect
-        elif command_named(effect[0]) is not None and (command := find(effect)).adds_data:
+        if type(effect) is int or command_named(effect[0]) is None:
+            continue
+        if needs_room(command := find(effect)):
             for key in keys_of(command, effect):
                 if key.startswith(feeds.prefixes):
-                    keys[index, key] = None
+                    keys[key] = None
     for feed in feeds:
         rule = feed.rule
         database = draft.database(rule.database)
-        matching = [key for index, key in keys if index == rule.database and key.startswith(rule.prefixes)]
+        matching = [key for key in keys if key.startswith(rule.prefixes)]
         for key in matching[-rule.maxlen :]:
-            value = database.look_at(key, as_logged=True)
-            yield cost_of_record(key, [] if value is None else fields_of(value, rule.value_bytes))
+            if (value := database.look_at(key, as_logged=True)) is not None:
+                yield cost_of_record(key, fields_of(value, rule.value_bytes))

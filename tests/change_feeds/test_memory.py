@@ -1,0 +1,107 @@
+"""Records do not take a node beyond the margin above `maxmemory`."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.features.memory import counted_memory
+from ironkv.testing import Server
+from tests.change_feeds.copies import records_after
+from tests.node.conftest import make_cluster
+from tests.node.virtual import Client, Maker, VirtualNode
+from tests.server.test_admission import LIMIT, MARGIN, MB, Gauge, ask, gauge
+
+__all__ = ["gauge", "make_cluster"]
+
+VALUE_BYTES = 60_000
+RULE = "CHANGEFEED CREATE feed PREFIX k MAXLEN 1000000 VALUES 65536"
+WRITES = (LIMIT + MARGIN + MB) // VALUE_BYTES
+"""Number of records that would take more memory than there is."""
+
+
+class RecordGauge(Gauge):
+    """Counts the values in the records, and nothing else."""
+
+    _last_id = b"0-0"
+
+    def bytes(self, share: float = 0.0) -> int:
+        self.measurements += 1
+        for record in records_after(self._node.keyspace.database(0), b"feed", self._last_id):
+            self._last_id = record.id
+            self._used += len(record.value or b"")
+        return self._used
+
+
+@pytest.fixture
+def leader(make_cluster: Maker) -> VirtualNode:
+    return make_cluster(1).boot().elect()
+
+
+@pytest.fixture
+def records(leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch) -> RecordGauge:
+    records = RecordGauge(leader)
+    monkeypatch.setattr(counted_memory, "process_memory", records)
+    return records
+
+
+@pytest.fixture
+def client(leader: VirtualNode, records: RecordGauge) -> Client:
+    connected = leader.client()
+    ask(connected, f"SETRANGE k {VALUE_BYTES - 1} x", "JSON.SET kjson $ 1")
+    return connected
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        ["SETRANGE k 0 y"],
+        ["EXPIRE k 1000"],
+        ["MULTI", "EXPIRE k 1000", "EXEC"],
+        ["EVAL redis.call('EXPIRE','k',1000) 0"],
+        ["RENAME k other", "RENAME other k"],
+        ["MOVE k 1", "SELECT 1", "MOVE k 0", "SELECT 0"],
+    ],
+    ids=" ".join,
+)
+def test_small_writes_of_a_large_value_stay_within_the_margin(
+    client: Client, records: RecordGauge, write: list[str]
+) -> None:
+    ask(client, RULE)
+    assert "OOM" in str(ask(client, *write * WRITES))
+    assert LIMIT - MB < records.bytes() <= LIMIT + MARGIN
+
+
+@pytest.mark.parametrize("write", [["SETRANGE k 0 y"], ["MULTI", "SETRANGE k 0 y", "EXEC"]], ids=" ".join)
+def test_trap_9_writes_behind_a_rule_in_flight_are_charged(
+    client: Client, records: RecordGauge, write: list[str]
+) -> None:
+    assert "OOM" in str(ask(client, RULE, *write * WRITES))
+    assert LIMIT - MB < records.bytes() <= LIMIT + MARGIN
+
+
+def test_a_node_without_any_room_deletes_keys_and_serves_groups(client: Client, records: RecordGauge) -> None:
+    ask(client, RULE, "XGROUP CREATE kstream g 0 MKSTREAM", "XADD kstream * a b", "SET k1 v", "SET k2 v")
+    assert ask(client, *["EXPIRE k 1000"] * WRITES)[-1].startswith("-OOM")
+    records._used += MB  # beyond the margin
+    client.node.server.writes.admission.forget()
+    deletes = ["DEL k1", "EXPIRE k2 0", "JSON.DEL kjson", "XGROUP SETID kstream g $", "DEL k"]
+    for line in deletes:
+        assert "OOM" not in str(ask(client, line)), line
+    assert ask(client, "EXISTS k k1 k2 kjson") == [0]
+
+
+@pytest.mark.nightly
+def test_a_real_node_stays_within_the_margin() -> None:
+    with Server() as node, node.connect(timeout=120) as client:
+        client.call("SETRANGE", "k", VALUE_BYTES - 1, "x")
+        limit = int(info(client.call("INFO", "memory"))["used_memory"]) + 30 * MB
+        client.call("CONFIG", "SET", "maxmemory", limit)
+        for requests in (
+            [RULE.split(), *[["SETRANGE", "k", 0, "y"]] * 3_000],
+            [["EXPIRE", "k", 1_000]] * 3_000,
+        ):
+            last = client.pipeline(requests)[-1]
+            assert isinstance(last, ErrorReply)
+            assert last.code == "OOM"
+            assert int(info(client.call("INFO", "memory"))["used_memory"]) <= limit + 64 * MB
