@@ -37,6 +37,7 @@ from ironkv.state.commands.costs.feed_estimates import bound_of_records, needs_r
 from ironkv.state.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import (
     FREE,
+    UNCHANGED,
     WORD_BYTES,
     Cost,
     Growths,
@@ -355,9 +356,10 @@ class Admission:
                     is_exact = False  # a draft shows how large the values are
             if command.adds_data:
                 cost = cost_of_request(command, args)
-                work = work + cost.work
-                memory = memory + cost.memory
-                scratch = max(scratch, cost.scratch)
+                work += cost.work
+                memory += cost.memory
+                if cost.scratch > scratch:  # `max` takes five times as long
+                    scratch = cost.scratch
             elif command.route is WRITE and not command.deletes:
                 work += command.word_ns * min(len(args), command.estimated_from)  # the estimate counts more
             if len(args) >= command.estimated_from and command.has_estimate(args):
@@ -368,10 +370,11 @@ class Admission:
                     earlier = self._in_flight()
                     if len(commands) > 1:
                         earlier.append(Growths())
-                for write, its_args, _ in commands[known:position]:
+                while known < position:
+                    write, its_args, _ = commands[known]
                     if write.route is WRITE:
                         earlier[-1].add(write, its_args)
-                known = position
+                    known += 1
                 work_max = READS_ESTIMATED_NS if is_read else limit_ns
                 sizes = Sizes(self._keyspace.database(index), work_max, earlier)
                 self.is_checking = not is_read
@@ -389,9 +392,10 @@ class Admission:
                 elif cost.memory and self._proposals.open_batch.unprepared:
                     return None  # the batch may be split, and only a run is charged in the right part then
                 else:
-                    work = work + cost.work
-                    memory = memory + cost.memory
-                    scratch = max(scratch, cost.scratch)
+                    work += cost.work
+                    memory += cost.memory
+                    if cost.scratch > scratch:
+                        scratch = cost.scratch
                     is_exact = is_exact and sizes.is_exact
             if work > limit_ns:
                 return TooCostly("write", work, limit_ns) if is_exact else None
@@ -407,16 +411,24 @@ class Admission:
                 return None
         if unlimited_ns or copies:
             # A byte of the copies counts as a nanosecond, so that they also close the batch.
-            work += min(max(unlimited_ns, copies - work), ENTRY_WORK_NS)
+            further_ns = copies - work if copies - work > unlimited_ns else unlimited_ns
+            work += further_ns if further_ns < ENTRY_WORK_NS else ENTRY_WORK_NS
         return Cost(work, memory, scratch)
 
-    def work_of_deferred(self, command: Command, args: Args, index: int) -> int:
-        """Return the nanoseconds that a read may take behind the writes in flight."""
+    def estimate_deferred(self, command: Command, args: Args, index: int) -> tuple[int, bool]:
+        """Return the nanoseconds that a read may take behind the writes in flight, and whether that is final.
+
+        It is final if the read is within its limit, and no write in flight adds to its key. Any other read is
+        estimated again when it runs, because only then the elements are known that a pattern must match.
+        """
         if not command.has_estimate(args):
-            return 0
+            return 0, True
         sizes = Sizes(self._keyspace.database(index), ENTRY_WORK_NS, self._in_flight())
         cost = cost_of_state(command, sizes, args)
-        return max(cost.work, REPLY_BYTE_NS * cost.scratch)
+        # Beyond `ENTRY_WORK_NS`, the estimate may have stopped counting.
+        is_small = cost.work < ENTRY_WORK_NS and cost.work <= self.limits.read_ns
+        is_final = is_small and command.has_one_key and sizes.growth(args[1]) is UNCHANGED
+        return max(cost.work, REPLY_BYTE_NS * cost.scratch), is_final
 
     def charge_read(self, owner: ReplyReceiver, work_ns: int) -> None:
         """Charge the newest batch of `owner`, which a deferred read has just joined."""
@@ -458,16 +470,19 @@ class Admission:
             inherited.is_unknown = True
             found.append(inherited)
         for batch in self._proposals.unresolved():
-            if batch.items:
-                growths = batch.growths = batch.growths or Growths()
+            count = len(batch.items)
+            if not count:
+                continue
+            growths = batch.growths = batch.growths or Growths()
+            if batch.examined < count:
                 for item in batch.items[batch.examined :]:
                     if type(item) is list:
                         command = command_named(item[0])
                         growths.add(find(item) if command is None or command.subcommands else command, item)
                     elif not isinstance(item, Deferred):
                         _add(growths, item)
-                batch.examined = len(batch.items)
-                found.append(growths)
+            batch.examined = count
+            found.append(growths)
         return found
 
     # -- effects of the leader itself

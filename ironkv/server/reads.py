@@ -92,9 +92,9 @@ class Reads:
                 self.wait_for_tick(client)
                 return False
             if client.next_reply_is_kept:
-                self._submit_for_draft(client, command, args, 0)
+                self._submit_for_draft(client, command, args, 0, False)
             else:
-                answer = partial(self._deferred, client, command, args, client.db_index, keyspace)
+                answer = partial(self._deferred, client, command, args, client.db_index, False, keyspace)
                 self.defer_with_tick(client, args, answer, client.db_index)
             return True
         if (size := client.answer(reply)) >= self._stats.large_reply:
@@ -110,8 +110,12 @@ class Reads:
         args: Args,
         now_ms: int,
         budget: Budget | None = None,
+        is_estimated: bool = False,
     ) -> Reply:
-        """Run a read, and return its reply or its error. Raises ExpiryNotLogged and WouldBlock."""
+        """Run a read, and return its reply or its error. Raises ExpiryNotLogged and WouldBlock.
+
+        `is_estimated` says that the read is already known to be within the limit for its work.
+        """
         stats = self._stats
         began = perf_counter_ns()
         try:
@@ -119,7 +123,7 @@ class Reads:
                 raise ReadInterrupted
             if command.uses_index:
                 self.check_index_access.current(client, command, database, args)
-            if len(args) >= command.estimated_from:
+            if len(args) >= command.estimated_from and not is_estimated:
                 work = check_read(self._admission.limits, command, database, args)
                 if budget is not None:
                     budget.spend(work)
@@ -285,8 +289,9 @@ class Reads:
     def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
         index = client.db_index
         work = 0
+        is_estimated = False
         if len(args) >= command.estimated_from:
-            work = self._admission.work_of_deferred(command, args, index)
+            work, is_estimated = self._admission.estimate_deferred(command, args, index)
         if client.pending >= WEIGHED_FROM and command.name == "GET":
             value = self._keyspace.database(index).values[slot_of(args[1])].get(args[1])
             work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0
@@ -295,29 +300,31 @@ class Reads:
         if client.in_session and client.next_reply_is_kept:
             if command.is_cached:  # a read on a draft is not tracked
                 return False
-            self._submit_for_draft(client, command, args, work)
+            self._submit_for_draft(client, command, args, work, is_estimated)
         else:
-            self.defer(
-                client, args, partial(self._deferred, client, command, args, index, self._keyspace), work
-            )
+            answer = partial(self._deferred, client, command, args, index, is_estimated, self._keyspace)
+            self.defer(client, args, answer, work)
         return True
 
-    def _submit_for_draft(self, client: Client, command: Command, args: Args, work_ns: int) -> None:
+    def _submit_for_draft(
+        self, client: Client, command: Command, args: Args, work_ns: int, is_estimated: bool
+    ) -> None:
         """Run a read before its batch is proposed, because the entry must hold the reply for a session."""
-        answer = partial(self._deferred, client, command, args, client.db_index)
+        answer = partial(self._deferred, client, command, args, client.db_index, is_estimated)
         self._group.submit_item(client, DraftRead(args, answer), Cost(work_ns), client.db_index)
         if work_ns:
             self._admission.close_if_full()
 
     def _deferred(
-        self, client: Client, command: Command, args: Args, index: int, keyspace: Keyspace
+        self, client: Client, command: Command, args: Args, index: int, is_estimated: bool, keyspace: Keyspace
     ) -> Reply:
         if keyspace.sharding is not None and (
             refusal := refusal_of_request(keyspace.sharding, command, args)
         ):
             return refusal  # the entries in front of it have taken its slot away
         try:
-            return self.execute(client, command, keyspace.database(index), args, keyspace.now_ms)
+            database = keyspace.database(index)
+            return self.execute(client, command, database, args, keyspace.now_ms, None, is_estimated)
         except WouldBlock:
             return NULL_ARRAY
         except ExpiryNotLogged as error:  # the time of the batch is logged

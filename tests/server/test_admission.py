@@ -453,3 +453,13 @@ def test_removing_a_range_builds_no_reply(leader: VirtualNode, monkeypatch: pyte
     ask(client, "ZADD z 1 a 2 b 3 c 4 d")
     monkeypatch.delattr("ironkv.state.types.zsets.SortedSet.scored")
     assert ask(client, "ZREMRANGEBYRANK z 0 1", "ZREMRANGEBYSCORE z 0 9", "EXISTS z") == [2, 2, 0]
+
+
+def test_a_deferred_read_is_estimated_again_only_if_its_key_grows(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checked = []
+    monkeypatch.setattr("ironkv.server.reads.check_read", lambda *args: checked.append(args[3][1]) or 0)
+    replies = ask(leader.client(), "SADD grown m", "SMEMBERS grown", "SMEMBERS other")
+    assert replies == [1, [b"m"], []]
+    assert checked == [b"grown"]

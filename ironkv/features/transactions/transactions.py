@@ -345,7 +345,7 @@ class Transactions(Feature):
         costly = [(command, args) for command, args in queue.commands if len(args) >= command.estimated_from]
         work = 0
         for command, args in costly:
-            work += self._admission.work_of_deferred(command, args, index)
+            work += self._admission.estimate_deferred(command, args, index)[0]
             if work > READS_ESTIMATED_NS:
                 break
         if client.pending:  # changes of watched keys are known only after they are applied

@@ -89,17 +89,9 @@ def _named(sizes: Sizes, keys: Sequence[bytes], size: Callable[[Sizes, bytes], i
 
 def _copying(length: int) -> int:
     """Return the work of copying a string. A long one needs new pages from the system."""
-    return length // 8 + 2 * max(0, length - CACHED_BYTES)
-
-
-def _padded(sizes: Sizes, key: bytes, end: int) -> Cost:
-    """Return the cost of changing a string up to byte `end`. Strings are immutable, so it is copied."""
-    value = sizes.stored(key)
-    growth = sizes.growth(key)
-    # What earlier writes pad does not count as present: they may be refused, or name another database.
-    known = len(value) if type(value) is bytes and growth.bytes < UNKNOWN else 0
-    length = max(sizes.length(key), end)
-    return Cost(_copying(length), max(0, end - known), 2 * length)
+    if length <= CACHED_BYTES:
+        return length // 8
+    return length // 8 + 2 * (length - CACHED_BYTES)
 
 
 def _end_of_range(args: Args) -> int:
@@ -111,9 +103,22 @@ def _end_of_fields(args: Args) -> int:
     return max((step.field.end for step in parse_bitfield(args) if step.name != b"GET"), default=0)
 
 
-def _pads(name: str, end: Callable[[Args], int]) -> None:
-    cost_of(name)(lambda sizes, args: _padded(sizes, args[1], reach) if (reach := end(args)) else FREE)
-    growth_of(name)(lambda args: Growth(reach=end(args)))
+def _pads(name: str, end_of: Callable[[Args], int]) -> None:
+    """Add the estimate for a write that changes a string up to some byte. The whole string is copied."""
+
+    @cost_of(name)
+    def estimate(sizes: Sizes, args: Args) -> Cost:
+        end = end_of(args)
+        if not end:
+            return FREE
+        value, length, growth = sizes.string(args[1])
+        if end > length:
+            length = end
+        # What earlier writes pad does not count as present: they may be refused, or name another database.
+        known = len(value) if growth.bytes < UNKNOWN else 0
+        return Cost(_copying(length), end - known if end > known else 0, 2 * length)
+
+    growth_of(name)(lambda args: Growth(0, 0, end_of(args)))
 
 
 _pads("SETRANGE", _end_of_range)
@@ -218,16 +223,21 @@ def _lcs(sizes: Sizes, args: Args) -> Cost:
 
 def _sparse_bytes(sizes: Sizes, key: bytes) -> int:
     """Return the bytes of a HyperLogLog that must be decoded one by one."""
-    value = sizes.stored(key)
-    is_dense = type(value) is bytes and len(value) == DENSE_SIZE and not value[4]
-    return sizes.length(key) - (DENSE_SIZE if is_dense else 0)
+    value, length, _ = sizes.string(key)
+    return length - _dense_bytes(value)
+
+
+def _dense_bytes(value: bytes) -> int:
+    """Return the length of a dense HyperLogLog, and 0 for any other string."""
+    return DENSE_SIZE if len(value) == DENSE_SIZE and not value[4] else 0
 
 
 @cost_of("PFADD")
 def _pfadd(sizes: Sizes, args: Args) -> Cost:
-    sparse = _sparse_bytes(sizes, args[1])
+    value, length, _ = sizes.string(args[1])
+    sparse = length - _dense_bytes(value)
     work = 300 * sparse + 4_000 * len(args) + 50 * sum(map(len, args))
-    if sparse or not sizes.length(args[1]):  # each register is searched, until the value is dense
+    if sparse or not length:  # each register is searched, until the value is dense
         work += 25_000 * min(len(args) - 2, 25_000)
     return Cost(work, 0, 100 * sparse)
 

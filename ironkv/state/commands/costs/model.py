@@ -136,9 +136,18 @@ class Sizes:
 
     def length(self, key: bytes) -> int:
         """Return the bytes of a string."""
+        return self.string(key)[1]
+
+    def string(self, key: bytes) -> tuple[bytes, int, Growth]:
+        """Return the present string of a key, which is empty for another type, its `length` and `growth`."""
         value = self.stored(key)
+        if type(value) is not bytes:
+            value = b""
         growth = self.growth(key)
-        return max(len(value) if type(value) is bytes else 0, growth.reach) + growth.bytes
+        length = len(value)
+        if growth.reach > length:
+            length = growth.reach
+        return value, length + growth.bytes, growth
 
     def count(self, key: bytes) -> int:
         """Return the number of elements of a collection."""
