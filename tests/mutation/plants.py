@@ -40,6 +40,8 @@ LINEAGES: Final = ("tests/admin/archive/test_restored_clusters.py",)
 UPLOADS: Final = ("tests/admin/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
+GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
+LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 JSON: Final = ("tests/state/commands/json",)
 ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
@@ -1404,8 +1406,8 @@ PLANTS: Final = (
     Plant(
         "an index survives SWAPDB",
         "state/search/indexer.py",
-        "            for index in self.indexes.values():\n                index.restart()",
-        "            pass",
+        "                self._free_later(index)\n                index.restart()",
+        "                pass",
         QUERIES,
     ),
     Plant(
@@ -1614,6 +1616,13 @@ PLANTS: Final = (
         STATE,
     ),
     Plant(
+        "a snapshot shares the values of a large hash with later writes",
+        "state/types/hashes.py",
+        "new._values = self._values[:]",
+        "new._values = self._values",
+        ("tests/storage/snapshots/test_capture.py",),
+    ),
+    Plant(
         "the log is trimmed beyond the snapshot",
         "storage/snapshots/policy.py",
         "        return min(self.snapshot_index, pinned, tail, spared)",
@@ -1727,9 +1736,58 @@ PLANTS: Final = (
     Plant(
         "the padding of a string needs no memory",
         "state/commands/costs/estimates.py",
-        "max(0, end - known)",
+        "end - known if end > known else 0",
         "0",
         COSTS,
+    ),
+    Plant(
+        "garbage: a list that is in use is taken apart",
+        "state/keyspace/garbage.py",
+        "if _references_to_last(objects) > _UNSHARED:  # G1",
+        "if _references_to_last(objects) > _UNSHARED and type(objects[-1]) is not list:",
+        GARBAGE,
+    ),
+    Plant(
+        "garbage: any amount may wait",
+        "state/keyspace/garbage.py",
+        "if self._bytes + size < self.allowance:",
+        "if self.allowance:",
+        GARBAGE,
+    ),
+    Plant(
+        "garbage: a renamed value counts as freed",
+        "state/keyspace/garbage.py",
+        "heap.size for heap in self.heaps.values() if not heap.is_in_use",
+        "heap.size for heap in self.heaps.values()",
+        GARBAGE,
+    ),
+    Plant(
+        "garbage: flushed databases pile up in front of the timer",
+        "state/machine/state_machine.py",
+        "len(keyspace.pending_free) > 1 or ",
+        "",
+        GARBAGE,
+    ),
+    Plant(
+        "garbage counts against maxmemory",
+        "features/memory/counted_memory.py",
+        "used = max(used - garbage.pending_bytes, 0)",
+        "pass",
+        LAZY_FREE,
+    ),
+    Plant(
+        "keys are evicted for garbage that is larger than its estimate",
+        "features/memory/eviction.py",
+        "self._correct(max(min(expected, used), used - garbage))",
+        "self._correct(used)",
+        LAZY_FREE,
+    ),
+    Plant(
+        "a deferred read is not estimated again behind a write of its key",
+        "server/admission.py",
+        " and command.has_one_key and sizes.growth(args[1]) is UNCHANGED",
+        "",
+        ("tests/server/test_admission.py",),
     ),
     Plant(
         "writes in flight need no memory",

@@ -50,6 +50,8 @@ class CountedMemory:
         """Bytes by which a measurement may differ without changing `_rest`; 0 before the first one."""
         self._clears = 0
         """Value of `KeyspaceCounters.clears` when a measurement was last forced."""
+        self._has_guessed = False
+        """Whether garbage was subtracted from the last measurement, which is thus only an estimate."""
 
     def bytes(self, share: float = USUAL) -> int:
         """Return the bytes in use. They are measured again if that takes at most `share` of the time."""
@@ -57,14 +59,22 @@ class CountedMemory:
         return self.of_process(share) if counted is None else counted
 
     def notice_clears(self) -> None:
-        """Make the next call measure if the last measurement is older than a FLUSHALL."""
+        """Make the next call measure if the last measurement is older than a FLUSHALL or met garbage."""
+        if self._has_guessed and not self._keyspace.garbage.heaps:
+            self._has_guessed = False
+            process_memory.forget()
         if self._clears != self._keyspace.counters.clears:
             self._clears = self._keyspace.counters.clears
             process_memory.forget()
 
     def of_process(self, share: float) -> int:
-        """Return the bytes in use by the size of the process. Cleared databases do not count."""
+        """Return the bytes in use by the size of the process. Cleared databases and garbage do not count."""
+        before = self.measurements
         used = self.without_buffers(share)
+        garbage = self._keyspace.garbage
+        if garbage.heaps:
+            used = max(used - garbage.pending_bytes, 0)
+            self._has_guessed = self._has_guessed or self.measurements != before
         return int(used * (1 - self._keyspace.cleared_share())) if self._keyspace.pending_free else used
 
     def without_buffers(self, share: float = USUAL) -> int:
@@ -89,8 +99,9 @@ class CountedMemory:
         before = self.measurements
         rest = self.without_buffers(share) - keys
         if self.measurements != before:  # an older measurement may still include deleted keys
-            # A snapshot in progress may hold deleted keys, and so do databases that were cleared just now.
-            is_exact = (keyspace.before_write is None or not self._tolerance) and not keyspace.cleared_share()
+            # A snapshot in progress may hold deleted keys, and so do the garbage and cleared databases.
+            is_freed = not (keyspace.cleared_share() or keyspace.garbage.heaps)
+            is_exact = (keyspace.before_write is None or not self._tolerance) and is_freed
             if is_exact and abs(rest - self._rest) >= self._tolerance:
                 self._rest = rest
                 self._tolerance = FLUCTUATION

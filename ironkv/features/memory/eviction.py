@@ -198,8 +198,24 @@ class Eviction(ReplyReceiver):
         has_grown = used > max(limit, (self._measured or 0) + max(limit // 64, NOTICEABLE))
         if has_grown and memory.measurements == before:
             used = memory.of_process(SOON)
-        if memory.measurements != before:
+        if memory.measurements == before:
+            return
+        if keyspace.garbage.heaps:
+            self._correct_roughly(used, keyspace.garbage.pending_bytes)
+        else:
             self._correct(used)
+
+    def _correct_roughly(self, used: int, garbage: int) -> None:
+        """Correct the estimate by a measurement from which `garbage` bytes were subtracted.
+
+        The garbage may well be twice as large. Its rest would pass for data, and further keys would be
+        evicted for memory that is about to be free. So such a measurement raises the estimate only as far as
+        garbage cannot explain it, and the growth factor learns nothing from it.
+        """
+        expected = int(self._used) + self._in_flight
+        self._measured = None
+        self._correct(max(min(expected, used), used - garbage))
+        self._measured = None
 
     @property
     def _may_be_far_off(self) -> bool:

@@ -62,7 +62,9 @@ class NodeMemory(Feature):
         # exception would end the process, so the check is contained.
         group.events.role_changed.subscribe(partial(group.scheduler.contain, self.check))
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
-        cron.every(0.0, LazyFree(self.keyspace, group.scheduler).check)
+        lazy_free = LazyFree(group)
+        cron.every(1.0, lazy_free.renew_allowance)
+        cron.every(0.0, lazy_free.check)
         cron.every(0.0, self.keyspace.pack_oldest)
         cron.every(1.0, shared_copy.cache_clear)
         cron.every(0.0, self.eviction.advance)
@@ -145,7 +147,7 @@ class NodeMemory(Feature):
         yield from _sized("maxmemory", limits.maxmemory)
         yield "maxmemory_policy", limits.maxmemory_policy
         yield "mem_not_counted_for_evict", usage.buffers
-        yield "lazyfree_pending_objects", keyspace.cleared_keys()
+        yield "lazyfree_pending_objects", keyspace.cleared_keys() + keyspace.garbage.pending_values
         yield "lazyfreed_objects", keyspace.counters.swept
         of_scripts = sum(map(len, keyspace.tables.scripts.texts.values()))
         of_libraries = sum(len(library.text) for library in keyspace.tables.libraries)

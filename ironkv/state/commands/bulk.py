@@ -177,7 +177,10 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
     for _, key, value in calls:
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if write_seen[slot] and (none_expires or not all_deadlines[slot]):
-            all_values[slot][key] = value
+            values = all_values[slot]
+            if key in values and type(values[key]) is not bytes:
+                db.keyspace.garbage.add_value(values[key])
+            values[key] = value
             if uses is not None and (records := uses[slot]) is not None:
                 records[key] = now_ms
             elif accesses is not None:

@@ -22,7 +22,7 @@ class KeyspaceCounters(Struct):
     clears: int = 0
     """Flushes of a database, and steps of `Keyspace.sweep`. After each, the memory must be measured again."""
     swept: int = 0
-    """Keys of flushed databases that `Keyspace.sweep` has freed."""
+    """Large values, and keys of flushed databases, that `Keyspace.sweep` has freed."""
 
     def reset(self) -> None:
         """Reset the counters that INFO shows (CONFIG RESETSTAT).

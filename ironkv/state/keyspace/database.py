@@ -25,6 +25,8 @@ Writing
 
     After the change, the handler calls `notify`, which tells the observers (`observers`).
 
+    A structure that is removed or overwritten goes to the `garbage`, which frees a large one in slices.
+
 Invariants between two commands
     K1  A key with a deadline has a value: `deadlines[slot]` names only keys of `values[slot]`.
     K2  The expiry index holds exactly the pairs (key, deadline) of `deadlines`.
@@ -367,6 +369,8 @@ class Database:
         if type(value) not in IMMUTABLE:
             value = self.list_fields(key, value)
             self.keyspace.pack_later(self.index, key)
+        if key in values and type(values[key]) is not bytes:
+            self.keyspace.garbage.add_value(values[key])
         values[key] = value
         if self.accesses is not None:
             self.accesses.note(slot, key)
@@ -392,7 +396,10 @@ class Database:
             if before_ms <= self.keyspace.stamp_ms:
                 self.keyspace.counters.expired += 1
         deadlines[key] = deadline_ms
-        self.values[slot][key] = value
+        values = self.values[slot]
+        if key in values and type(values[key]) is not bytes:
+            self.keyspace.garbage.add_value(values[key])
+        values[key] = value
         if self.field_deadlines.by_name:
             self.field_deadlines.discard(key)
         if self.accesses is not None:
@@ -436,6 +443,9 @@ class Database:
             self.publish_event(b"new", key)
         if self.accesses is not None and key not in values:  # `find` has recorded the use of other keys
             self.accesses.note(slot, key)
+        # A structure that succeeds a live one shares its contents, so little would be freed.
+        if (was_dead or type(value) is bytes) and key in values and type(values[key]) is not bytes:
+            self.keyspace.garbage.add_value(values[key])
         values[key] = value
 
     def _end_deadline(self, key: bytes, value: Value, deadlines: dict[bytes, int]) -> bool:
@@ -456,6 +466,8 @@ class Database:
         if not self.write_seen[slot]:
             self.touch(slot)
         value = self.values[slot].pop(key)
+        if type(value) is not bytes:
+            self.keyspace.garbage.add_value(value)
         was_live = type(value) is not ExpiringHash or not self._has_expired(value)
         if not was_live and value:
             self.publish_event(b"hexpired", key)
@@ -574,6 +586,8 @@ class Database:
             assert deadlines is not None, "K2: the expiry index names a key without a deadline"
             deadline_ms = deadlines.pop(key)
             value = self.values[slot].pop(key)
+            if type(value) is not bytes:
+                self.keyspace.garbage.add_value(value)
             self.field_deadlines.discard(key)
             if self.accesses is not None:
                 self.accesses.forget(slot, key)

@@ -20,6 +20,7 @@ from ironkv.state.expiry import BUCKET_MS
 from ironkv.state.keyspace.accesses import Accesses
 from ironkv.state.keyspace.counters import KeyspaceCounters
 from ironkv.state.keyspace.database import Database, ExpiryNotLogged
+from ironkv.state.keyspace.garbage import Garbage
 from ironkv.state.keyspace.observers import Cause, Observers, Replacement
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.migration import NO_EXPIRY_MS
@@ -62,8 +63,8 @@ class Keyspace:
 
     __slots__ = (
         "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "counters", "databases",
-        "for_others", "logged_form", "now_ms", "observers", "outdated_members", "packing_due", "pending_free",
-        "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables", "unpacked",
+        "for_others", "garbage", "logged_form", "now_ms", "observers", "outdated_members", "packing_due",
+        "pending_free", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables", "unpacked",
     )  # fmt: skip
 
     # These three tables decide how commands of all kinds behave, so they have shorter names.
@@ -111,6 +112,8 @@ class Keyspace:
         """Whether these are too many. Each loop over commands then calls `pack_oldest` before the next."""
         self.pending_free: list[tuple[list[dict[bytes, Value]], list[dict[bytes, int] | None]]] = []
         """Values and deadlines of flushed databases, by slot, whose memory `sweep` has yet to free."""
+        self.garbage = Garbage(self.counters)
+        """Large values and other large objects that `sweep` has yet to free."""
         self._make_accesses: Callable[[int], Accesses | None] = _no_accesses
 
         # -- what only this node knows. It may keep a command out of the log, but never affects apply.
@@ -300,22 +303,37 @@ class Keyspace:
         is_held_by_snapshot = self.before_write is not None and len(self.pending_free) < DATABASES
         if is_held_by_snapshot or len(database) > SWEEP_WORTH:
             self.pending_free.append((database.values, database.deadlines))
+            # These have an item for each key, too. Their bytes count as a part of `cleared_share`.
+            self.garbage.add(database.expiry_index, 0)
+            self.garbage.add(database.field_deadlines, 0)
+            if database.accesses is not None:
+                self.garbage.add(database.accesses.by_slot, 0)
+        else:
+            self.garbage.add_slots(database.values)
+
+    @property
+    def is_freeing(self) -> bool:
+        """Whether the process holds memory that `sweep` has yet to free."""
+        return bool(self.pending_free or self.garbage.heaps)
 
     def sweep(self, slots: int) -> bool:
-        """Free the memory of up to `slots` slots of flushed databases. Return whether there is more.
+        """Free up to `slots` slots of flushed databases, and a slice of garbage. Return whether more is left.
 
         Freeing a million keys takes a quarter of a second, which is too long for one iteration of the event
-        loop. A snapshot in progress needs the flushed databases, so nothing is freed until it ends.
+        loop. A snapshot in progress needs the flushed databases, so they stay until it ends.
         """
         if self.pending_free and self.before_write is None:
             self.counters.clears += 1
             values, deadlines = self.pending_free[0]
             self.counters.swept += sum(map(len, values[-slots:]))
+            self.garbage.add_slots(values[-slots:])
+            self.garbage.add_slots(deadlines[-slots:])
             del values[-slots:]
             del deadlines[-slots:]
             if not values:
                 del self.pending_free[0]
-        return bool(self.pending_free)
+        self.garbage.free_some()
+        return self.is_freeing
 
     def cleared_keys(self) -> int:
         """Return the number of keys of flushed databases that `sweep` has not freed yet."""

@@ -243,6 +243,7 @@ class Indexer(Observer):
         for name, index in before.items():
             if indexes.get(name) is not index:
                 self.unfinished.pop(index, None)
+                self._free_later(index)
         self._observe_prefixes()
 
     def _observe_prefixes(self) -> None:
@@ -264,7 +265,13 @@ class Indexer(Observer):
     def keys_replaced(self, replacement: Replacement) -> None:
         if _concerns_indexes(replacement):
             for index in self.indexes.values():
+                self._free_later(index)
                 index.restart()
+
+    def _free_later(self, index: LocalIndex) -> None:
+        """Let the contents of an index be freed in slices, because they are about to be dropped."""
+        if index.contents is not None:
+            self._keyspace.garbage.add(index.contents, index.contents.size_bytes)
 
     def draft_begun(self, observers: Observers) -> None:
         observers.add(DraftChanges(), keys=self.covered)

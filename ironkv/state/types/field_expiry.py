@@ -251,15 +251,22 @@ class ExpiringHash(Hash):
         deadlines = self.deadlines.by_name
         if not deadlines:
             return
-        placed = [
+        placed = (
             number
             for position, field in enumerate(self.fields())
             if field in deadlines
             for number in (position, deadlines[field])
-        ]
-        placed.append(len(placed) // 2)
-        for at in range(0, len(placed), maximum):
-            yield placed[at : at + maximum]
+        )
+        count = 0
+        while len(piece := list(islice(placed, maximum))) == maximum:
+            count += maximum
+            yield piece
+        yield [*piece, (count + len(piece)) // 2]
+
+    def _copy_for_pieces(self) -> Self:
+        new = super()._copy_for_pieces()
+        new.deadlines.by_name = self.deadlines.by_name.copy()
+        return new
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[Any]) -> Self:

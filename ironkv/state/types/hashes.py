@@ -8,7 +8,7 @@ uses the structure described in `random_access`. Its values are in a list beside
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, ClassVar, Self
 
 from ironkv.interruption import interruptible
@@ -71,6 +71,21 @@ class Hash:
             piece[::2] = fields
             piece[1::2] = self._values[at : at + maximum]
             yield piece
+
+    def pieces_now(self, maximum: int) -> Callable[[], Iterator[list[Any]]]:
+        """Return a function that yields what `pieces` yields now, whatever changes later."""
+        frozen = self._copy_for_pieces()
+        return lambda: frozen.pieces(maximum)
+
+    def _copy_for_pieces(self) -> Self:
+        """Return a copy of only what `pieces` reads. Two lists are much cheaper to copy than the table."""
+        new = type(self)()
+        if self._names is None:
+            new._table = self._table.copy()
+        else:
+            new._names = self._names[:]
+            new._values = self._values[:]
+        return new
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:

@@ -141,6 +141,16 @@ class SortedSet:
             piece[1::2] = self._scores[at : at + maximum]
             yield piece
 
+    def pieces_now(self, maximum: int) -> Callable[[], Iterator[list[Any]]]:
+        """Return a function that yields what `pieces` yields now, whatever changes later.
+
+        This copies only what `pieces` reads. The pieces themselves would need an object for each score.
+        """
+        frozen = type(self)()
+        frozen._names = self._names[:]
+        frozen._scores = self._scores[:]
+        return lambda: frozen.pieces(maximum)
+
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[Any]) -> Self:
         new = cls()

@@ -135,6 +135,10 @@ CONSTANTS: Final[Table] = {
     # the keyspace
     "state.keyspace.keyspace.SWEEP_WORTH": (0, 2),
     "state.keyspace.observers.JOINED_FROM": (1,),
+    "state.keyspace.garbage.LARGE_ELEMENTS": (0, 0, 3),
+    "state.keyspace.garbage.SLICE_ITEMS": (50, 500),
+    "state.keyspace.garbage.TAKEN_ITEMS": (1, 3),
+    "features.memory.lazy_free.MACHINE_SHARE": (0.0,),
     "state.expiry.CROWD": (1, 3),
     "state.expiry.FEW": (0, 2),
     "state.types.field_expiry.FEW": (0, 1),

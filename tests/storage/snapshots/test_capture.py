@@ -254,6 +254,25 @@ def test_large_value_is_split_into_parts(what: str) -> None:
     assert again.keyspace.database(0).deadline(b"k") is not None
 
 
+@pytest.mark.parametrize("what", ["a hash", "a hash with deadlines", "a sorted set"])
+def test_write_does_not_wait_for_the_pieces_of_a_large_value(
+    what: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica = Replica()
+    replica.write(BIG[what])
+    digest = replica.digest()
+    index = replica.machine.applied
+    imaging = Capture(replica.keyspace)
+    with monkeypatch.context() as patch:
+        structure = type(replica.keyspace.database(0).look_at(b"k"))
+        patch.setattr(structure, "pieces", lambda *_: pytest.fail("the write takes the pieces"))
+        replica.write([b"ZREM", b"k", b"7"] if what == "a sorted set" else [b"HDEL", b"k", b"0"])
+    assert replica.digest() != digest
+    image = Image()
+    taken(imaging.walk(), image)
+    assert restored(image, imaging.extras, imaging, index).digest() == digest
+
+
 def test_write_does_not_wait_until_a_large_value_is_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = Replica()
     replica.write(BIG["a list"])

@@ -212,7 +212,10 @@ def set_(db: Database, args: Args, now_ms: int) -> Reply:
         db.set(key, value)
         db.notify(b"set", key)
         return OK
-    db.values[slot][key] = value
+    values = db.values[slot]
+    if key in values and type(values[key]) is not bytes:
+        db.keyspace.garbage.add_value(values[key])
+    values[key] = value
     if db.field_deadlines.by_name:
         db.unlist_fields((key,))
     if db.accesses is not None:
@@ -383,7 +386,10 @@ def set_pairs(db: Database, pairs: Args) -> None:
     for key, value in zip(pairs[::2], pairs[1::2], strict=True):
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if write_seen[slot] and (none_expires or not all_deadlines[slot]):
-            all_values[slot][key] = value
+            values = all_values[slot]
+            if key in values and type(values[key]) is not bytes:
+                db.keyspace.garbage.add_value(values[key])
+            values[key] = value
             if db.accesses is not None:
                 db.accesses.note(slot, key)
         else:

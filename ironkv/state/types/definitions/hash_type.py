@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -243,6 +243,9 @@ class HashType(CollectionType):
             value = ExpiringHash.sharing(value)
         value.add_triples(items)
         return value
+
+    def frozen_pieces(self, value: Hash, maximum: int) -> Callable[[], Iterator[Iterable[Any]]]:
+        return value.pieces_now(maximum)
 
     def rdb_encode(self, value: Hash, version: int) -> bytes:
         deadlines = value.deadlines_by_field()

@@ -62,6 +62,11 @@ class StreamType(ValueType):
         )
         return size + sample_bytes * len(value.groups) // len(sample)
 
+    def elements_to_free(self, value: Stream) -> int:
+        """Count the pending entries, too. Other entries are packed, so that about ten count as one."""
+        groups = value.groups.values()
+        return len(value) // 10 + sum(1 + len(group.consumers) + len(group.pending) for group in groups)
+
     def weight(self, value: Stream) -> int:
         return value.entries.weight()
 

@@ -169,6 +169,13 @@ class ValueType(ABC):
     def weight(self, value: Value) -> int:
         """Return an upper bound of the bytes of all strings in a value, for estimates of COPY and DUMP."""
 
+    def elements_to_free(self, value: Value) -> int:
+        """Return the work of freeing a value, as a number of elements with a few small objects each.
+
+        A value with many is freed in slices (`keyspace.garbage`), whatever lists and dicts it consists of.
+        """
+        return len(value)
+
     def length(self, value: Value) -> int:
         """Return the length that listings show, in `length_unit`."""
         return len(value)
@@ -184,6 +191,7 @@ class ValueType(ABC):
         """Return a function that yields the pieces of a value as it is now, whatever changes later.
 
         A snapshot in progress calls this just before a write changes a mutable value, so the write waits.
+        It should therefore copy only references, and leave all other work to the function.
         """
         return list(value.pieces(maximum)).__iter__
 

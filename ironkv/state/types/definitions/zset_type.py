@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import isnan
 from typing import Any, Final
 
@@ -138,6 +138,9 @@ class SortedSetType(CollectionType):
 
     def exported_arguments(self, value: SortedSet) -> Iterable[Sequence[bytes]]:
         return ((format_float(score), member) for member, score in value.scored(0, len(value)))
+
+    def frozen_pieces(self, value: SortedSet, maximum: int) -> Callable[[], Iterator[Iterable[Any]]]:
+        return value.pieces_now(maximum)
 
     def rdb_encode(self, value: SortedSet, version: int) -> bytes:
         return _encode_zset(value)

@@ -1,0 +1,187 @@
+"""Garbage: large objects that the state no longer holds, and that are freed in slices (Redis: lazyfree).
+
+Python frees an object with all its contents when the last reference goes. For a hash of a million fields,
+that stops the event loop for longer than many requests, and on all nodes at once, because they all apply the
+same UNLINK. A thread would not help: it would hold the interpreter's lock for just as long. So `Garbage`
+keeps such an object, and empties its lists and dicts a few thousand items at a time.
+
+Invariant
+    G1  An object is changed only if the garbage holds the only reference to it.
+
+A deleted value may well be in use. RENAME stores it under another key, a fork shares its lists, a move or a
+reply may still read it, and a JSON document shares most blocks with its next version. A list of all such
+users would be incomplete one day, and the result would be lost data. So the interpreter's reference count
+decides, for the value and again for each object in it. Of a shared object, the garbage only drops its own
+reference, and the last user frees it as usual.
+
+Nothing here is part of the state. Each node frees at its own pace, or at once.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from gc import get_referents
+from itertools import chain, repeat
+from sys import getrefcount
+from typing import Any, Final
+
+from msgspec import Struct
+from msgspec.structs import astuple
+
+from ironkv.state.keyspace.counters import KeyspaceCounters
+from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.value_types import type_of
+from ironkv.state.types.values import Value
+
+LARGE_ELEMENTS: Final = 1_000
+"""Number of elements from which a value, or the dict of a flushed slot, is freed in slices."""
+SLICE_ITEMS: Final = 6_000
+"""Items of lists, dicts and sets that one slice frees: about a millisecond."""
+TAKEN_ITEMS: Final = 2_000
+"""Maximum entries that are taken out of one list, dict or set at a time."""
+OBJECT_ITEMS: Final = 10
+"""Number of items that take as long to free as it takes to open one object."""
+SAMPLES: Final = 16
+"""Elements from which the size of a value is estimated."""
+SLOT_KEY_BYTES: Final = 200
+"""Assumed memory of each key in the dict of a flushed slot."""
+
+_FLAT: Final = frozenset({bytes, PackedValue, int, float, str, bool, type(None)})
+"""Types whose objects are freed in constant time, because they contain few other objects or none."""
+
+
+def _references_to_last(objects: list[Any]) -> int:
+    return getrefcount(objects[-1])
+
+
+_UNSHARED: Final = _references_to_last([object()])
+"""Reference count of an object that only its list holds. It depends on the version of Python."""
+
+
+class _Heap(Struct):
+    """What is left of one discarded object."""
+
+    objects: list[Any]
+    """A stack: at first the object itself, then the objects that were found in it."""
+    size: int
+    """Estimated bytes of the whole object."""
+    is_counted: bool
+    """Whether INFO counts it as an object."""
+    is_opened: bool = False
+
+    @property
+    def is_in_use(self) -> bool:
+        return not self.is_opened and _references_to_last(self.objects) > _UNSHARED
+
+
+class Garbage:
+    """The discarded objects of one keyspace, oldest first. Only the event loop may use it."""
+
+    __slots__ = ("_bytes", "_counters", "allowance", "heaps")
+
+    def __init__(self, counters: KeyspaceCounters) -> None:
+        self._counters = counters
+        self.allowance = 0
+        """Maximum bytes that may wait. It stays 0 where nobody calls `free_some`, as on a draft."""
+        self.heaps: OrderedDict[int, _Heap] = OrderedDict()
+        """By a number that tells whether an object is here already: its `id`, until it is opened."""
+        self._bytes = 0
+        """Sum of the sizes of the heaps."""
+
+    def allow(self, size: int) -> None:
+        """Let up to `size` bytes wait from now on. The caller must then call `free_some` regularly."""
+        self.allowance = size
+
+    def add_value(self, value: Value, *, is_counted: bool = True) -> None:
+        """Take a value that has left its key, if it is large. `is_counted`: INFO counts it as an object."""
+        if self.allowance and type(value) not in _FLAT:
+            value_type = type_of(value)
+            if value_type.elements_to_free(value) >= LARGE_ELEMENTS:
+                self.add(value, value_type.footprint(value, SAMPLES), is_counted=is_counted)
+
+    def add_slots(self, slots: Iterable[dict[bytes, Any] | None]) -> None:
+        """Take what is large in these dicts of values or deadlines, which the caller is about to drop."""
+        if not self.allowance:
+            return
+        for slot in filter(None, slots):
+            if len(slot) >= LARGE_ELEMENTS:  # a hash tag can put any number of keys into one slot
+                self.add(slot, SLOT_KEY_BYTES * len(slot))
+            elif not _FLAT.issuperset(map(type, slot.values())):
+                for value in slot.values():
+                    self.add_value(value, is_counted=False)  # a flush counts its keys itself
+
+    def add(self, discarded: object, size: int, *, is_counted: bool = False) -> None:
+        """Take any object of about `size` bytes, unless that exceeds the allowance.
+
+        Without the allowance, an entry that copies and deletes a large value a hundred times would need the
+        memory for all hundred copies.
+        """
+        earlier = self.heaps.pop(id(discarded), None)  # RENAME has discarded it, and it has lived on
+        if earlier is not None:
+            self._bytes -= earlier.size
+        if self._bytes + size < self.allowance:
+            self.heaps[id(discarded)] = _Heap([discarded], size, is_counted)
+            self._bytes += size
+
+    @property
+    def pending_values(self) -> int:
+        """Number of values of keys that are not completely freed yet."""
+        return sum(heap.is_counted and not heap.is_in_use for heap in self.heaps.values())
+
+    @property
+    def pending_bytes(self) -> int:
+        """Estimate of the bytes that will be freed. An object counts in full until nothing is left of it."""
+        return sum(heap.size for heap in self.heaps.values() if not heap.is_in_use)
+
+    def free_some(self) -> None:
+        """Free one slice."""
+        left = SLICE_ITEMS
+        while left > 0 and self.heaps:
+            number, heap = next(iter(self.heaps.items()))
+            if not heap.is_opened:
+                left -= OBJECT_ITEMS
+                self._open(number, heap)
+                continue
+            while left > 0 and heap.objects:
+                left -= OBJECT_ITEMS + _free_part_of_last(heap.objects)
+            if not heap.objects:
+                del self.heaps[number]
+                self._bytes -= heap.size
+                self._counters.swept += heap.is_counted
+
+    def _open(self, number: int, heap: _Heap) -> None:
+        """Begin with the oldest heap, or drop it if its object is in use."""
+        del self.heaps[number]
+        if heap.is_in_use:
+            self._bytes -= heap.size
+            return
+        heap.is_opened = True
+        # The object will be gone before its contents, and a new object may then get the same `id`.
+        self.heaps[id(heap)] = heap
+        self.heaps.move_to_end(id(heap), last=False)
+
+
+def _free_part_of_last(objects: list[Any]) -> int:
+    """Free some of the last object of a stack, and push the objects found in it. Return the items taken."""
+    if _references_to_last(objects) > _UNSHARED:  # G1
+        objects.pop()
+        return 0
+    last = objects[-1]
+    items: Any
+    if isinstance(last, list) and len(last) > TAKEN_ITEMS:
+        items = last[-TAKEN_ITEMS:]
+        del last[-TAKEN_ITEMS:]
+    elif isinstance(last, dict) and len(last) > TAKEN_ITEMS:
+        # A subclass such as SortedDict has a much slower `popitem`, and need not stay consistent.
+        items = [*chain.from_iterable(map(dict.popitem, repeat(last, TAKEN_ITEMS)))]
+    elif isinstance(last, set) and len(last) > TAKEN_ITEMS:
+        items = [*map(set.pop, repeat(last, TAKEN_ITEMS))]
+    else:
+        # The contents outlive the object, so dropping it frees nothing else. A Struct may be hidden from the
+        # garbage collector, and then has no referents.
+        items = astuple(last) if isinstance(last, Struct) else get_referents(last)
+        objects.pop()
+    if not _FLAT.issuperset(map(type, items)):
+        objects += [item for item in items if type(item) not in _FLAT]
+    return len(items)
