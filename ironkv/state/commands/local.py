@@ -519,6 +519,6 @@ DEL <index> <cursor-id>
     flags="noscript loading stale @search",
     traits="noscript @search",
 )
-_CURSOR: Final = "readonly noscript @search +uses_index +uses_cursor +after_pending"
+_CURSOR: Final = "readonly noscript @read @search +uses_index +uses_cursor +after_pending"
 declare("FT.CURSOR|READ", -4, _CURSOR)
 declare("FT.CURSOR|DEL", 4, _CURSOR)

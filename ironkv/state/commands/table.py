@@ -357,8 +357,12 @@ class Command(Traits):
 def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
     """Return the named ACL categories, and those that the flags imply.
 
+    Redis derives no category from the flags of a module's command, so such a row names all of its own. For
+    example, FT.CREATE has the flag `write`, but `+@write` does not allow it.
     https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/
     """
+    if not named.issubset(_CORE_CATEGORIES):
+        return frozenset(named)
     found = named | (flags & {"write", "admin", "pubsub", "blocking"})
     found.add("fast" if "fast" in flags else "slow")
     if "admin" in flags:

@@ -35,6 +35,31 @@ def test_a_query_needs_all_keys_of_the_prefix(cluster: Cluster) -> None:
     assert b"'d:*' key" in admin.ask(f"ACL DRYRUN u {ALL}")[0]
 
 
+def test_categories_allow_the_same_commands_as_in_redis(cluster: Cluster) -> None:
+    """A user who moves in from Redis must neither gain nor lose a command."""
+    queries = {"FT.SEARCH i *", "FT.AGGREGATE i *", "FT.CURSOR READ i 1", "JSON.GET j"}
+    writes = {"JSON.SET j $ 1"}
+    dangerous = {"FT.TAGVALS i t", "FT.DROPINDEX i"}
+    only_in_search = {
+        "FT.INFO i", "FT.CREATE x SCHEMA t TAG", "FT.ALTER i SCHEMA ADD x TAG", "FT.ALIASADD a i",
+        "FT.ALIASUPDATE a i", "FT.ALIASDEL a", "FT.ALIASLIST i",
+    }  # fmt: skip
+    listing = {"FT._LIST"}
+    lines = queries | writes | dangerous | only_in_search | listing
+    admin = cluster.leader().client()
+    for rules, expected in {
+        "+@read": queries | {"FT.TAGVALS i t"},
+        "+@write": writes | {"FT.DROPINDEX i"},
+        "+@read +@write -@dangerous": queries | writes,
+        "+@all -@admin": lines - listing,
+        "+@all -@slow": lines - listing - dangerous,
+        "+@search +@json": lines,
+    }.items():
+        assert admin.ask(f"ACL SETUSER u reset on nopass ~* {rules}") == [b"OK"]
+        allowed = {line for line in lines if admin.ask(f"ACL DRYRUN u {line}") == [b"OK"]}
+        assert allowed == expected, rules
+
+
 def test_no_command_reaches_a_forbidden_index(cluster: Cluster) -> None:
     client = user(cluster, "+@all ~own:*")
     cluster.leader().client().ask("FT.ALIASADD a i")

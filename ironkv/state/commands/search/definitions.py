@@ -99,7 +99,14 @@ def _deletes_documents(args: Args) -> bool:
     return option == b"DD"
 
 
-@command("FT.DROPINDEX", -2, WRITE, f"{_WRITE} @dangerous +deletes", check=_deletes_documents, level=SEARCH)
+@command(
+    "FT.DROPINDEX",
+    -2,
+    WRITE,
+    f"{_WRITE} @write @slow @dangerous +deletes",
+    check=_deletes_documents,
+    level=SEARCH,
+)
 def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD]."""
     deletes_documents = _deletes_documents(args)

@@ -23,7 +23,7 @@ COUNTED_APART_MAX: Final = 20
 """Maximum documents that FT.INFO indexes by itself. Clients repeat it often while an index is being built."""
 
 
-@command("FT._LIST", 1, READ, "readonly noscript @search")
+@command("FT._LIST", 1, READ, "readonly noscript @admin @slow @search")
 def ft_list(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the names of all indexes."""
     return Members(catalog_of(db).definitions)

@@ -29,7 +29,7 @@ EXPRESSION_BYTE_NS: Final = 300
 ASSUMED_ROWS: Final = 100
 """Matches that the estimate of an aggregation assumes, unless its query is `*`."""
 
-_QUERY: Final = "readonly noscript @search +uses_index +queries_index"
+_QUERY: Final = "readonly noscript @read @search +uses_index +queries_index"
 
 
 @command("FT.SEARCH", -3, READ, _QUERY)
@@ -71,7 +71,7 @@ def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
     return aggregate(view, parse_aggregate(view.definition, args))
 
 
-@command("FT.TAGVALS", 3, READ, _QUERY)
+@command("FT.TAGVALS", 3, READ, f"{_QUERY} @slow @dangerous")
 def ft_tagvals(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the different values of a TAG field: FT.TAGVALS index field."""
     view = view_of(db, args[1])
