@@ -86,6 +86,13 @@ def test_alter_indexes_the_new_field_of_old_documents(client: Client) -> None:
     assert replies == [b"OK", [1, b"d:1"]]
 
 
+def test_skipinitialscan_is_accepted_and_leaves_no_key_out(client: Client) -> None:
+    fill(client, 1)
+    assert client.ask("FT.CREATE x PREFIX 1 d: SKIPINITIALSCAN SCHEMA t TAG") == [b"OK"]
+    assert client.ask("FT.ALTER x SKIPINITIALSCAN SCHEMA ADD n NUMERIC") == [b"OK"]
+    assert client.call(b"FT.SEARCH", b"x", b"@t:{red} @n:[0 0]", b"NOCONTENT") == [1, b"d:0"]
+
+
 def test_dd_deletes_by_prefix_and_type(client: Client) -> None:
     client.ask("HSET d:1 t a", "HSET d:bad n x", "SET d:string 1", "HSET other t a")
     assert client.ask("FT.DROPINDEX i DD") == [b"OK"]

@@ -178,7 +178,8 @@ def _parse_index_option(reader: _SchemaReader, given: dict[str, Any]) -> None:
     elif option in _UNSUPPORTED_OPTIONS:
         raise _unsupported(f"the option {option.decode()} of FT.CREATE")
     # The keys that exist are indexed in spite of SKIPINITIALSCAN. A node builds its indexes from the keys at
-    # each start, and could not tell then which keys to leave out. Redis indexes them at its next start, too.
+    # each start, and could not tell then which keys to leave out. Redis indexes them at its next start, too,
+    # so applications use the option only to save time. An error would keep them from starting.
     elif option != b"SKIPINITIALSCAN":
         raise CommandError(f"Unknown argument `{c_text(word)}`")
 
