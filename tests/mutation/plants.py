@@ -2296,7 +2296,7 @@ PLANTS: Final = (
         DISABLING,
     ),
     Plant(
-        "disabling: a deleted user's waiting request runs unchecked",
+        "disabling: a demoted user's waiting request runs unchecked",
         "features/shards/shards.py",
         "return run_without_shards(here, client, command, args)",
         "return here(client, command, args)",

@@ -76,7 +76,7 @@ def run_without_shards(here: Step, client: Client, command: Command, args: Args)
     """Run a command in a cluster without shards. This is a `Wrapper`.
 
     A `SharedRequest` may have waited behind a change of users until after SHARDS DISABLE. It must not run
-    now: its internal client has no guard, and that change may have deleted its user.
+    now: its internal client has no guard, and that change may have taken its user's rights.
     """
     if isinstance(client, _ForAllShards):
         client.refuse(command, args, NO_LEADER)

@@ -91,6 +91,9 @@ def test_disabling_waits_for_the_upgrade_and_for_a_migration(shards: Shards, fir
 def test_empty_cluster_with_the_setting_serves_after_a_restart(shards: Shards) -> None:
     first = shards.add(sharded=True)
     disable(shards, first)
+    for node in first.nodes.values():  # otherwise the nodes would be a shard again while they apply the log
+        node.do(node.persistence.begin)
+    shards.advance(300)
     restart(shards, first, erased=False)
     assert first.ask("MSET a 1 b 2") == [b"OK"]
 
@@ -154,22 +157,22 @@ def test_disabled_cluster_can_join_another_one(shards: Shards, first: Shard) -> 
     assert second.ask("SET a 1") == [b"OK"]
 
 
-def test_deleted_user_does_not_come_back_behind_the_disabling(shards: Shards, first: Shard) -> None:
-    """Its request waits at the leader behind the deletion, and is resumed when there are no shards."""
+def test_user_does_not_regain_its_rights_behind_the_disabling(shards: Shards, first: Shard) -> None:
+    """Its request waits at the leader behind their removal, and is resumed when there are no shards."""
     assert first.ask("ACL SETUSER admin on nopass +@all") == [b"OK"]
     admin = first.client()
     assert admin.ask("AUTH admin any") == [b"OK"]
     operator = first.client()
     first.automatic_disk = False
     operator.ask(disabling(first))
-    deleting = first.client()
-    deleting.ask("ACL DELUSER admin")
-    admin.ask("ACL SETUSER admin on nopass +@all")
+    revoking = first.client()
+    revoking.ask("ACL SETUSER admin -@all")
+    admin.ask("ACL SETUSER admin +@all")
     first.automatic_disk = True
     shards.advance(100)
     assert operator.take() == [b"OK"]
-    assert b"admin" not in first.leader().keyspace.tables.users
-    assert deleting.take()[0].startswith("-UNKNOWN")  # at once, and not after `shared.ANSWER_MS`
+    assert not first.leader().keyspace.tables.users[b"admin"].root.all_commands
+    assert revoking.take()[0].startswith("-UNKNOWN")  # at once, and not after `shared.ANSWER_MS`
 
 
 def test_clients_of_the_proxy_have_all_databases_again(make_cluster: Maker) -> None:
