@@ -15,9 +15,11 @@ from urllib.parse import urlsplit
 
 from ironkv.admin.client.connection import Client
 from ironkv.system.open_files import raise_open_files_limit
-from ironkv.testing import Cluster
+from ironkv.testing import Cluster, ShardedCluster
 
 CONNECTIONS = 1000
+LOADS = (("set", 1, 0.25), ("set", 16, 1), ("set", 100, 3), ("get", 1, 1), ("get", 16, 5))
+"""(Test of redis-benchmark, requests in a pipeline, share of `--requests`)."""
 
 
 def _processor_s(pid: int) -> float:
@@ -52,11 +54,27 @@ def _pauses_s(cluster: Cluster, client: Client, kills: int) -> list[float]:
     return pauses
 
 
+def _compare_with_shards(requests: int) -> None:
+    """Print the proxy's time in front of three shards, beside that in front of one node."""
+    with Cluster(1) as plain, ShardedCluster(3, size=1) as sharded:
+        print("µs for a request   no shards   three shards   ratio")
+        for test, pipeline, share in LOADS:
+            without, with_three = (
+                _per_request_us(proxy.port, [proxy.child.pid], test, pipeline, int(share * requests))[0]
+                for proxy in (plain.proxy(), sharded.proxy())
+            )
+            print(f"{test} -P {pipeline:<10}{without:11.1f}{with_three:15.1f}{with_three / without:8.2f}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--requests", type=int, default=100_000)
     parser.add_argument("--kills", type=int, default=9)
+    parser.add_argument("--shards", action="store_true", help="measure only what three shards add")
     options = parser.parse_args()
+    if options.shards:
+        _compare_with_shards(options.requests)
+        return
     raise_open_files_limit(2 * CONNECTIONS)
     with Cluster(3) as cluster, contextlib.ExitStack() as stack:
         port = urlsplit(cluster.url).port or 0
@@ -65,7 +83,7 @@ def main() -> None:
         assert process is not None
         pids = [cluster.proxy().child.pid, process.pid]
         print("µs for a request   proxy   leader behind it   leader alone   proxy / leader alone")
-        for test, pipeline, share in (("set", 1, 0.25), ("set", 16, 1), ("get", 1, 1), ("get", 16, 5)):
+        for test, pipeline, share in LOADS:
             count = int(share * options.requests)
             proxy, behind = _per_request_us(port, pids, test, pipeline, count)
             _, alone = _per_request_us(leader.port, pids, test, pipeline, count)

@@ -51,6 +51,11 @@ RETRY_CODES: Final = (
     "UNBLOCKED", "UNKNOWN",
 )  # fmt: skip
 """Codes of all errors after which a proxy may send a request again."""
+STOP_NOTICE: Final = b">1\r\n$7\r\nstopped\r\n"
+"""Message from a shard to a proxy: no request on this connection that has no reply yet has run, or will run.
+
+See `features.shards.stopped_links`.
+"""
 
 
 def is_exhausted(tried_in: Terms, term: int, transferred: Iterable[int]) -> bool:

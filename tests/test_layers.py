@@ -84,7 +84,10 @@ MAY_IMPORT: dict[str, set[str]] = {
         "exit_status", "message_pack", "raft.log", "raft.messages", "state.machine", "storage.flush",
         "storage.origins", "storage.snapshots", "system.log_format",
     },
-    "proxy": {"errors", "repetition", "resp", "state.commands", "state.tables", "system", "version"},
+    "proxy": {
+        "errors", "message_pack", "repetition", "resp", "state.commands", "state.slots", "state.tables",
+        "system", "version",
+    },
     "cli": {
         "__main__", "admin", "config", "errors", "exit_status", "message_pack", "proxy", "raft.configuration",
         "raft.messages", "resp", "state", "storage", "system", "version",

@@ -62,6 +62,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="time for which requests wait for a leader (default: 10)",
     )
     parser.add_argument(
+        "--ordered",
+        action="store_true",
+        help="with shards, keep the order of a pipeline across shards, at one commit for each change",
+    )
+    parser.add_argument(
         "--replace",
         action="store_true",
         help="take over the ports of the proxy that runs with the same --bind and --port, which then ends",
@@ -146,7 +151,7 @@ def run(options: argparse.Namespace) -> int:
     from ironkv.proxy import handover
     from ironkv.proxy.core import ProxyOptions
     from ironkv.proxy.link import NodeAddress
-    from ironkv.proxy.process import HasShards, ProxyPorts, serve
+    from ironkv.proxy.process import ProxyPorts, serve
 
     nodes = _nodes(options)
     if not (options.port or options.tls_port or options.unixsocket):
@@ -171,6 +176,7 @@ def run(options: argparse.Namespace) -> int:
         options.maxmemory_clients,
         options.protected_mode == "yes",
         _name(options),
+        options.ordered,
     )
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,
@@ -183,11 +189,6 @@ def run(options: argparse.Namespace) -> int:
         uvloop.run(serve(proxy, ports))
     except tls.TlsError as error:
         raise WrongUsage(str(error)) from None
-    except HasShards:  # with this status, systemd does not start it again
-        raise WrongUsage(
-            "this cluster has shards, which the proxy does not support: "
-            "connect to its nodes with a client of Redis Cluster"
-        ) from None
     except OSError as error:
         raise Refused(str(error), exit_status.UNAVAILABLE) from None
     return 0

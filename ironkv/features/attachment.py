@@ -46,19 +46,23 @@ SEARCHED_BYTES: Final = 1 << 20
 WATCHED_MAX: Final = 256
 """Number of keys above which a watch does not move. Each reply to WATCH must examine all of them."""
 _RETRIED: Final = tuple(f"-{code} ".encode() for code in RETRY_CODES)
+LABEL_MAX: Final = 64
+"""Bytes of a map's label that are kept. No true label is that long."""
 
 
 class Attached(State):
     """State of a client of the proxy."""
 
-    __slots__ = ("digest", "takes_notices", "written_index")
+    __slots__ = ("digest", "map_label", "takes_notices", "written_index")
     survives_reset = True
     is_proxy = True
 
-    def __init__(self, digest: bytes, written_index: int, *, takes_notices: bool) -> None:
+    def __init__(self, digest: bytes, written_index: int, map_label: bytes, *, takes_notices: bool) -> None:
         self.digest = digest
         self.written_index = written_index
         """Index of an entry that is not before any of the client's writes on earlier connections."""
+        self.map_label = map_label
+        """`ShardMap.label` of the map that the proxy had when it opened the link; empty without one."""
         self.takes_notices = takes_notices
         """Whether the proxy gets the notices of `ironkv.repetition`. One before 0.4 would pass them on."""
 
@@ -86,14 +90,20 @@ class Attachment(Feature):
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
-        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES]: reply with the client's id.
+        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [MAP label]: reply with the client's id.
 
         The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
-        NOTICES asks for a message whenever a command blocks, or returns an error that reads like a refusal.
+        NOTICES asks for the messages of `ironkv.repetition`, for example when a command blocks. MAP names the
+        version of the map that the proxy has.
         """
-        options = {word.upper() for word in args[3:]}
+        words = args[3:]
+        map_label = b""
+        if len(words) >= 2 and words[-2].upper() == b"MAP":
+            map_label = words[-1][:LABEL_MAX]
+            words = words[:-2]
+        options = {word.upper() for word in words}
         by_id = self.server.clients.by_id
         if not options <= {b"RESUMED", b"WATCHING", b"NOTICES"}:
             raise SyntaxFault
@@ -109,7 +119,7 @@ class Attachment(Feature):
             client.id = id_
             by_id[id_] = client
         written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
-        client.enter(Attached(digest, written_index, takes_notices=b"NOTICES" in options))
+        client.enter(Attached(digest, written_index, map_label, takes_notices=b"NOTICES" in options))
         client.enter(RequestLinkState())
         if b"RESUMED" in options and client.state(Restoring) is None:
             client.enter(_ResumedByPipeline())
@@ -161,6 +171,12 @@ class Attachment(Feature):
             entries += more
             left -= size_of(more)
         return entries if left > 0 else None
+
+
+def is_routed(client: Client) -> bool:
+    """Return whether a client is the request link of a proxy that routes requests to shards."""
+    attached = client.state(Attached)
+    return attached is not None and attached.takes_notices
 
 
 def _tell_blocked(client: Client) -> None:

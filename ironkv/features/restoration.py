@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from ironkv.errors import NO_PROXY, CommandError, ReplyError
+from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard, PermissionDenied
 from ironkv.features.audit.audit import Audit
 from ironkv.features.limits.rate_limits import LIMITED, Allowance, RateLimits
@@ -116,8 +116,6 @@ class Restoration(Feature):
 
     def _continue(self, client: Client, restoring: Restoring, args: Args) -> bool:
         """Run the next requests. Return False if the client is suspended. Raises ReplyError."""
-        if self.keyspace.sharding is not None:
-            raise NO_PROXY
         for _ in range(PIECES_PER_TURN):
             while restoring.requests:
                 if not self._run_one(client, restoring, restoring.requests[0]):

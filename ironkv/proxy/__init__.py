@@ -18,6 +18,13 @@ The way of a request; start with `client` and `backend`:
     restoring           builds the request that sets this up again, and classifies its refusals
     attempts            counts the leaders that were lost while they ran a request
 
+The choice of shards, which is trivial in a cluster without any:
+
+    router              says which shards get the first requests of a queue
+    backends            holds a client's backend at each shard, and takes a transaction to its slot
+    wave                sends requests to several shards at once, and puts the replies in order
+    gathering           makes one reply out of those of several shards
+
 The way of a published message:
 
     subscriptions       follows a client's SUBSCRIBE and UNSUBSCRIBE requests
@@ -28,7 +35,8 @@ The way of a published message:
 What all clients share:
 
     core                has the options, the clock, the list of clients and the bound on memory
-    shard               has what the proxy knows about the cluster: the leader and the session
+    known_shards        follows the map; a cluster without shards is one shard
+    shard               has what the proxy knows about one shard: the leader and the session
     leader_tracker      finds the leader
     session             gives each request group a lane and a number
     link                is a connection to a node

@@ -19,8 +19,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from ironkv.errors import NotAvailable
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import RequestAttempts
+from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.leader_tracker import KnownLeader
@@ -30,7 +32,15 @@ from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
 from ironkv.proxy.session import OpenRequestGroup
 from ironkv.proxy.shard import ProxyShard
-from ironkv.repetition import BLOCKED_NOTICE, FINAL_NOTICE, NO_TERMS, NOT_REPEATED, is_exhausted
+from ironkv.repetition import (
+    BLOCKED_NOTICE,
+    FINAL_NOTICE,
+    NO_TERMS,
+    NOT_READ,
+    NOT_REPEATED,
+    STOP_NOTICE,
+    is_exhausted,
+)
 from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10
@@ -45,27 +55,12 @@ PAUSE_FIRST_S: Final = 0.01
 """Seconds before a refused request of the proxy is tried again. Each further refusal doubles the pause."""
 PAUSE_MAX_S: Final = 0.25
 """Maximum seconds of that pause."""
+STOPPED: Final = b"-TRYAGAIN no shard serves the slot now, or the shards do not have the same map\r\n"
+"""The refusal that `STOP_NOTICE` stands for. A client sees it only after the whole failover timeout."""
 
 
-class BackendOwner(Protocol):
-    """Client of a backend. The client holds the requests, and the backend tells it what becomes of them."""
-
-    state: ConnectionState
-
-    def restoring_requests(self) -> list[Args]:
-        """Return the requests that give a new link the connection state."""
-
-    def on_restored(self, wire: bytes) -> None:
-        """Handle the final reply to IRONKV RESTORE, which is a success or a refusal that will not pass."""
-
-    def on_refused(self, error: bytes, refused_s: float) -> None:
-        """Handle a refusal that the backend will retry. The leader has refused for `refused_s` seconds."""
-
-    def is_push(self, wire: bytes) -> bool:
-        """Return whether `wire` is a message, which must not be taken for the reply to a proxy's request."""
-
-    def take_message(self, wire: bytes) -> bool:
-        """Handle a message or the confirmation of a subscription. Return False if `wire` is neither."""
+class GroupReceiver(Protocol):
+    """Holder of the requests of a group: the client itself, or its share of a wave that spans shards."""
 
     def on_reply(self, wire: bytes) -> None:
         """Handle the reply to the first request in flight."""
@@ -79,14 +74,39 @@ class BackendOwner(Protocol):
     def on_part(self, data: bytes, *, is_last: bool) -> None:
         """Handle a part of a large reply."""
 
+    def on_kept(self, kept: list[bytes | None]) -> None:
+        """Answer the first requests, which must not be sent again. None stands for an unknown outcome."""
+
+
+class BackendOwner(Protocol):
+    """Client of a backend. It has the connection state, and learns of all that concerns the link itself."""
+
+    socket: ClientSocket
+    state: ConnectionState
+
+    def restoring_requests(self, backend: Backend) -> list[Args]:
+        """Return the requests that give a new link the connection state."""
+
+    def on_restored(self, backend: Backend, wire: bytes) -> None:
+        """Handle the final reply to IRONKV RESTORE, which is a success or a refusal that will not pass."""
+
+    def on_refused(self, error: bytes, refused_s: float) -> None:
+        """Handle a refusal that the backend will retry. The leader has refused for `refused_s` seconds."""
+
+    def is_push(self, wire: bytes) -> bool:
+        """Return whether `wire` is a message, which must not be taken for the reply to a proxy's request."""
+
+    def take_message(self, backend: Backend, wire: bytes) -> bool:
+        """Handle a message or the confirmation of a subscription. Return False if `wire` is neither."""
+
     def on_chunk_end(self, size: int) -> None:
         """Continue, now that all replies in a chunk of `size` bytes are handled."""
 
-    def on_link_end(self, in_flight_s: float) -> None:
-        """Handle the end of the link. Requests had been in flight for `in_flight_s` seconds; 0 if none."""
+    def on_idle_timeout(self, backend: Backend) -> None:
+        """Handle a shard that is closing the link, because the link has been idle for its `timeout`."""
 
-    def on_kept(self, kept: list[bytes | None]) -> None:
-        """Answer the first requests, which must not be sent again. None stands for an unknown outcome."""
+    def on_link_end(self, backend: Backend, in_flight_s: float) -> None:
+        """Handle the end of the link. Requests had been in flight for `in_flight_s` seconds; 0 if none."""
 
     def close(self, last: bytes = b"") -> None:
         """Send `last` and close the client's connection, because the node has closed the link on purpose."""
@@ -96,21 +116,27 @@ class Backend(LinkOwner):
     """One client's connection to whichever node leads a shard."""
 
     __slots__ = (
-        "_awaits_header", "_closed_by", "_counter", "_group", "_is_final", "_is_plain", "_is_restored",
-        "_needed_poll", "_owner", "_pause_s", "_proxy", "_refused_at", "_restore_tried_in", "_retry_at",
-        "_sent_at", "_shard", "_term", "attempts", "in_flight", "is_ready", "is_running", "link", "refusal",
+        "_awaits_header", "_closed_by", "_counter", "_group", "_is_final", "_is_plain", "_needed_poll",
+        "_owner", "_pause_s", "_proxy", "_receiver", "_refused_at", "_restore_tried_in", "_retry_at",
+        "_sent_at", "_term", "attempts", "in_flight", "is_ready", "is_restored", "is_running", "link",
+        "map_label", "refusal", "shard",
     )  # fmt: skip
 
-    def __init__(self, proxy: ProxyCore, shard: ProxyShard, owner: BackendOwner) -> None:
+    def __init__(
+        self, proxy: ProxyCore, shard: ProxyShard, owner: BackendOwner, receiver: GroupReceiver
+    ) -> None:
         self._proxy = proxy
-        self._shard = shard
+        self.shard = shard
         self._owner = owner
+        self._receiver = receiver
         self._counter = ReplyCounter()
 
         # The present link.
         self.link: NodeLink | None = None
         self._term = 0
-        self._is_restored = False
+        self.map_label = b""
+        """Label of the map that the proxy had when it restored the link."""
+        self.is_restored = False
         """Whether the link has the client's connection state."""
         self.is_ready = False
         """Whether there is a link, and no request of the proxy itself is in flight on it."""
@@ -150,9 +176,22 @@ class Backend(LinkOwner):
         """Time before which no new link is made."""
 
     @property
-    def term(self) -> int:
-        """Term of the leader at the other end of the link."""
-        return self._term
+    def is_busy(self) -> bool:
+        """Whether open requests may have taken effect here, so that no other shard may get them."""
+        return bool(self.in_flight) or self._group is not None
+
+    def reply_to(self, receiver: GroupReceiver) -> None:
+        """Pass the replies of further groups to `receiver`."""
+        self._receiver = receiver
+
+    def reason_for_timeout(self) -> bytes:
+        """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
+        tracker = self.shard.tracker
+        if tracker.has_old_leader:
+            return replies.OLD_LEADER
+        if tracker.leader is not None and self.refusal:
+            return replies.refused_by_leader(self.refusal)
+        return replies.NO_LEADER
 
     # -- a new link
 
@@ -165,7 +204,10 @@ class Backend(LinkOwner):
         comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
         has meant it, and the client is closed, too.
         """
-        tracker = self._shard.tracker
+        if self._owner.socket.closing:  # dropping another link may just have closed the client
+            return
+        self.shard.users[self] = None
+        tracker = self.shard.tracker
         leader = tracker.leader
         if self.link is not None or leader is None or tracker.confirmed_poll < self._needed_poll:
             return
@@ -186,7 +228,7 @@ class Backend(LinkOwner):
 
         def check(wire: bytes) -> None:
             if wire[0] == ERROR:
-                self._owner.on_restored(wire)
+                self._owner.on_restored(self, wire)
             else:
                 then()
 
@@ -209,23 +251,24 @@ class Backend(LinkOwner):
             self.try_again(wire)
             return
         if wire.startswith(b"-NOSESSION"):
-            self._shard.session.expired(group.session)
+            self.shard.session.expired(group.session)
         self._proxy.statistics.resumed_runs += 1
         if wire[0] == ERROR:
             self.abandon_group()
         else:
             # The kept replies begin with the group's first request, which the old link may have answered.
-            self._owner.on_kept(decode(wire)[group.answered :])
+            self._receiver.on_kept(decode(wire)[group.answered :])
             self._end_group()
         if self.link is not None:  # a kept reply may have closed the client
             self._restore()
 
     def _restore(self) -> None:
         """Give the link the client's connection state, in one request that succeeds or fails as a whole."""
-        request = restore_request(self._owner.restoring_requests())
+        self.map_label = self._proxy.shards.table.label
+        request = restore_request(self._owner.restoring_requests(self))
         if sum(map(len, request)) > HARMLESS_BYTES:
-            if is_exhausted(self._restore_tried_in, self._term, self._shard.tracker.transferred_terms()):
-                self._owner.on_restored(NOT_REPEATED.wire)
+            if is_exhausted(self._restore_tried_in, self._term, self.shard.tracker.transferred_terms()):
+                self._owner.on_restored(self, NOT_REPEATED.wire)
                 return
             self._restore_tried_in |= {self._term}
         if needs_login_first(request):
@@ -239,9 +282,9 @@ class Backend(LinkOwner):
             self.try_again(wire)
             return
         if wire[0] != ERROR:
-            self._is_restored = True
+            self.is_restored = True
             self._forget_refusals()
-        self._owner.on_restored(wire)
+        self._owner.on_restored(self, wire)
 
     # -- the proxy's own requests
 
@@ -268,7 +311,7 @@ class Backend(LinkOwner):
             elif is_passing(wire):
                 self.try_again(wire)
             else:
-                if self._is_restored:
+                if self.is_restored:
                     self._forget_refusals()
                 self.is_ready = True
                 then(wire)
@@ -324,7 +367,7 @@ class Backend(LinkOwner):
         refused a session, the result is True: a write that a failover might leave unknown is better than no
         write at all.
         """
-        session = self._shard.session
+        session = self.shard.session
         if session.id:
             return True
         if session.begin_opening(self, self._owner.state.user, self._proxy.now):
@@ -333,7 +376,7 @@ class Backend(LinkOwner):
 
     def _on_session(self, wire: bytes) -> None:
         proxy = self._proxy
-        session = self._shard.session
+        session = self.shard.session
         if wire.startswith(b"-NOAUTH"):
             self._owner.state.log_out()
             session.abandon_opening(self)
@@ -356,7 +399,7 @@ class Backend(LinkOwner):
 
     def send_recorded(self, wire: bytes, size: int, recorded: int, *, is_plain: bool) -> None:
         """Send a group of `size` requests, and have the cluster keep the first `recorded` replies."""
-        group = self._shard.session.begin_group(recorded)
+        group = self.shard.session.begin_group(recorded)
         self._group = group
         if group.session:
             wire = encode([group.header(self._term)]) + wire
@@ -385,6 +428,26 @@ class Backend(LinkOwner):
             self.attempts = RequestAttempts()
         self.attempts.add(count, self._term)
 
+    def withheld(self, *, is_abandoned_read: bool) -> tuple[int, NotAvailable]:
+        """Return how many of the first open requests must not be sent again, and the error for them.
+
+        A request is refused if two leaders were lost while they ran it. A read is already refused after one,
+        if the client has ended its input: such a client has usually left, and nobody would get the reply.
+        `is_abandoned_read` says that the first request is such a read.
+
+        The error says that nothing was done, and that is true. Either resuming has shown that the request has
+        not taken effect, or a leader has refused it, or it only reads.
+        """
+        assert self.attempts is not None
+        count = self.attempts.exhausted(self._term, self.shard.tracker.transferred_terms())
+        if count or not is_abandoned_read:
+            return count, NOT_REPEATED
+        return 1, NOT_READ
+
+    def forget_attempts(self) -> None:
+        """Forget the attempts of requests that go to another shard, whose terms are not comparable."""
+        self.attempts = None
+
     def _excuse_first(self) -> None:
         if self.attempts is not None:
             self.attempts.excuse_first(self._term)
@@ -394,12 +457,12 @@ class Backend(LinkOwner):
     def abandon_group(self) -> None:
         """Give up on the open group: each of its requests that has no reply yet gets UNKNOWN."""
         if self._group is not None:
-            self._owner.on_kept([None] * self._group.unanswered)
+            self._receiver.on_kept([None] * self._group.unanswered)
             self._end_group()
 
     def _end_group(self) -> None:
         if self._group is not None:
-            self._shard.session.end_group(self._group)
+            self.shard.session.end_group(self._group)
             self._group = None
 
     # -- replies (`LinkOwner`)
@@ -419,7 +482,7 @@ class Backend(LinkOwner):
         if not count:
             return False
         self._awaits_header = False
-        self._owner.on_plain_replies(data, count)
+        self._receiver.on_plain_replies(data, count)
         return True
 
     def on_reply(self, wire: bytes) -> None:
@@ -432,7 +495,10 @@ class Backend(LinkOwner):
         if wire == FINAL_NOTICE:
             self._is_final = True
             return
-        if self._owner.take_message(wire):
+        if wire == STOP_NOTICE:
+            self._on_stopped()
+            return
+        if self._owner.take_message(self, wire):
             return
         is_final = self._is_final
         self._is_final = False
@@ -445,7 +511,18 @@ class Backend(LinkOwner):
                 self._end_group()  # its only open request has not happened, so it must not get UNKNOWN
             self.drop_link()
         else:
-            self._owner.on_reply(wire)
+            self._receiver.on_reply(wire)
+
+    def _on_stopped(self) -> None:
+        """Handle the shard's promise that the open requests have not run. They may go to any shard now."""
+        if self.is_ready and not self.in_flight:  # nothing was asked, so the shard's `timeout` has ended
+            self._owner.on_idle_timeout(self)
+            self.drop_link()
+            return
+        self.is_running = False
+        if self.in_flight:  # otherwise an open group is from an earlier link, and must still be resumed
+            self._end_group()
+        self.try_again(STOPPED)
 
     def _on_header_reply(self, wire: bytes) -> None:
         """Handle the reply to IRONKV SESSION-RUN, which the client never sees."""
@@ -460,7 +537,7 @@ class Backend(LinkOwner):
             # After any other refusal, the node runs nothing of the group and closes the connection.
             self.is_running = False
             if wire.startswith(b"-NOSESSION"):
-                self._shard.session.expired(group.session)
+                self.shard.session.expired(group.session)
             self._end_group()
             self.try_again(wire)
 
@@ -479,10 +556,10 @@ class Backend(LinkOwner):
         return replies.is_not_served(error)
 
     def takes_parts(self) -> bool:
-        return bool(self.in_flight) and self._owner.takes_parts()
+        return bool(self.in_flight) and self._receiver.takes_parts()
 
     def on_part(self, data: bytes, *, is_last: bool) -> None:
-        self._owner.on_part(data, is_last=is_last)
+        self._receiver.on_part(data, is_last=is_last)
 
     def on_chunk_end(self, size: int) -> None:
         self._owner.on_chunk_end(size)
@@ -509,9 +586,9 @@ class Backend(LinkOwner):
             self.drop_link()
 
     def on_lost(self, error: Exception | None) -> None:
-        leader = self._shard.tracker.leader
+        leader = self.shard.tracker.leader
         was_closed_by_peer = error is None or isinstance(error, ConnectionResetError | BrokenPipeError)
-        was_restored = self._is_restored
+        was_restored = self.is_restored
         self.drop_link()
         if not was_restored:
             # Treat this as a refusal whose text was lost, as can happen with `maxclients`. Without the pause,
@@ -531,8 +608,8 @@ class Backend(LinkOwner):
                 self._count_attempt(self.in_flight)
         self._abort_link()
         self._closed_by = None
-        self._needed_poll = self._shard.tracker.request_poll()
-        self._owner.on_link_end(in_flight_s)
+        self._needed_poll = self.shard.tracker.request_poll()
+        self._owner.on_link_end(self, in_flight_s)
         if self._group is not None and not self._group.session:
             self.abandon_group()
 
@@ -540,6 +617,7 @@ class Backend(LinkOwner):
         """End the link and the open group, because the client is gone."""
         self._abort_link()
         self._end_group()
+        self.shard.users.pop(self, None)
 
     def _abort_link(self) -> None:
         """Close the link, and reset everything that was true only of this link."""
@@ -547,8 +625,8 @@ class Backend(LinkOwner):
             self.link.abort()
         self.link = None
         self.is_ready = False
-        self._is_restored = False
+        self.is_restored = False
         self.in_flight = 0
         self._awaits_header = False
         self._is_final = False
-        self._shard.session.abandon_opening(self)
+        self.shard.session.abandon_opening(self)

@@ -3,6 +3,9 @@
 The client divides its queue into request groups, hands them to its backend one at a time, and passes the
 replies on. `ProxyClient.advance` decides what happens next, and is the place to start reading.
 
+The client has a backend at each shard that it uses, and `router` chooses one for each group. A cluster
+without shards is one shard. Requests that span shards become a `Wave`, which sends a group to each of them.
+
 A request stays in the queue until its reply is passed on. So when a link is lost, the queue holds exactly the
 requests that are still open. Those that have taken effect get the replies that the cluster has kept, and the
 others are sent again, as far as `attempts` allows. Only a write whose outcome no node knows gets UNKNOWN.
@@ -18,8 +21,9 @@ from itertools import islice
 from typing import Final
 
 from ironkv.proxy import replies
-from ironkv.proxy.attempts import RequestAttempts, is_read
+from ironkv.proxy.attempts import is_read
 from ironkv.proxy.backend import Backend
+from ironkv.proxy.backends import ClientBackends
 from ironkv.proxy.client_socket import ClientSocket, SocketOwner
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore, ServedClient
@@ -39,8 +43,10 @@ from ironkv.proxy.requests import (
     with_less_time,
 )
 from ironkv.proxy.restoring import NODE_IS_FULL
+from ironkv.proxy.router import GroupPlan, WavePlan, route, shard_for_read
 from ironkv.proxy.subscriptions import ClientSubscriptions
-from ironkv.repetition import NOT_READ, NOT_REPEATED, log_refusal
+from ironkv.proxy.wave import Wave
+from ironkv.repetition import NOT_REPEATED, log_refusal
 from ironkv.resp.parser import SINGLE
 from ironkv.state.commands.table import Args, Command
 
@@ -59,14 +65,15 @@ _is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
 class ProxyClient:
     """One client of the proxy.
 
-    It implements three protocols, which document their methods: `ServedClient` for the proxy and for other
-    clients, `SocketOwner` for its socket, and `BackendOwner` for its backend.
+    It implements five protocols, which document their methods: `ServedClient` for the proxy and for other
+    clients, `SocketOwner` for its socket, `BackendOwner` and `GroupReceiver` for its backends, and
+    `WaveOwner` for a wave.
     """
 
     __slots__ = (
-        "_backend", "_blocked_at", "_can_send_at_once", "_held_at", "_id", "_is_target", "_opened_at",
-        "_own_reply", "_proxy", "_request_bytes", "_requests", "_stuck_at", "_subscriptions", "_token",
-        "_wire", "socket", "state",
+        "_backend", "_backends", "_blocked_at", "_can_send_at_once", "_followed", "_held_at", "_id",
+        "_is_target", "_opened_at", "_own_reply", "_proxy", "_request_bytes", "_requests", "_stuck_at",
+        "_subscriptions", "_token", "_wave", "_wire", "socket", "state",
     )  # fmt: skip
 
     def __init__(
@@ -77,7 +84,13 @@ class ProxyClient:
         """The asyncio protocol for the application's connection."""
         self.state = ConnectionState()
         self._subscriptions = ClientSubscriptions(self.socket, self.state)
-        self._backend = Backend(proxy, proxy.shard, self)
+        self._backends = ClientBackends(proxy, owner=self, receiver=self)
+        self._backend = self._backends.at(proxy.shards.first)
+        """Backend of the present request group, or of the last one."""
+        self._wave: Wave | None = None
+        """The first requests of the queue, while they are in flight at several shards."""
+        self._followed = 0
+        """`KnownShards.generation` for which the client has all the links that it needs, or else 0."""
         self._token = secrets.token_hex(16).encode()
         """Secret by which every node recognizes this client (`features.attachment`)."""
         self._id = 0
@@ -123,9 +136,9 @@ class ProxyClient:
             held += self.state.transaction.memory
         if self._requests:
             held += self._request_bytes
-        if self._backend.link is not None:
-            held += self._backend.link.memory
-        return held
+        if self._wave is not None:
+            held += self._wave.memory
+        return held + self._backends.memory
 
     # -- opening and closing
 
@@ -153,7 +166,8 @@ class ProxyClient:
         self.socket.evict()
 
     def on_close(self) -> None:
-        self._backend.close()
+        self._backends.close()
+        self._wave = None
         self._subscriptions.clear()
         self._proxy.forget(self, self._id)
         self._requests.clear()
@@ -167,11 +181,14 @@ class ProxyClient:
         if self._can_send_at_once and len(data) < SINGLE:
             args = self.socket.parser.single(data)
             if args is not None and args[0] in READS:
-                self._requests.append(args)
-                self._can_send_at_once = False
-                proxy.statistics.requests += 1
-                self._backend.send(data, 1, is_plain=True)
-                return True
+                backend = self._backends.ready_at(shard_for_read(args, proxy.shards.table))
+                if backend is not None:
+                    self._backend = backend
+                    self._requests.append(args)
+                    self._can_send_at_once = False
+                    proxy.statistics.requests += 1
+                    backend.send(data, 1, is_plain=True)
+                    return True
         # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
         # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).
         if _has_subscribe(data, 0, SEARCHED) and self.state.is_logged_in and not self.socket.closing:
@@ -192,21 +209,28 @@ class ProxyClient:
         present state and never on the event, so a call too many does no harm.
         """
         socket = self.socket
-        backend = self._backend
+        shards = self._proxy.shards
         self._can_send_at_once = False
         while not socket.closing:
+            if self._followed != shards.generation and not self._follow_shards():
+                return
+
             # 1. Wait for the application to read its replies. That wait is not the leader's fault.
-            link = backend.link
             if socket.is_slow:
                 self._stuck_at = None
-                if link is not None and backend.is_ready:
-                    link.pause()
+                if self._wave is not None:
+                    self._wave.restart_deadline()
+                self._backends.pause()
                 return
-            if link is not None:
-                link.resume()
 
-            # 2. Wait for the replies to the previous group.
-            if backend.in_flight:
+            # 2. Wait for the replies to the previous wave or group.
+            if self._wave is not None:
+                if not self._continue_wave(self._wave):
+                    return
+                continue
+            if self._backends.are_paused:
+                self._backends.resume()
+            if self._backend.in_flight:
                 if socket.ending and self.is_blocked:
                     self._leave_blocked()
                 return
@@ -219,26 +243,57 @@ class ProxyClient:
             if not self._requests and (socket.has_input or not parser.idle) and self._id:
                 self._take_requests()
 
-            # 4. Close the connection, get a link, or send the next group.
-            if not self._requests and parser.error:
-                self.close(parser.error.wire)
-            elif not self._requests and socket.ending and not socket.has_input:
-                self.close()
-            elif link is not None and link.is_ended:
-                backend.drop_link()  # `_leave_blocked` has half-closed it, so it takes no further request
-            elif not backend.is_ready:
-                if not self._is_out_of_time():
-                    self._wait_for_link()
+            # 4. Send the first requests. Without any, close the connection, get a link, or rest.
+            if self._requests:
+                if not self._dispatch():
                     return
-                self._fail_all()
-            elif not self._requests:
+            elif parser.error:
+                self.close(parser.error.wire)
+            elif socket.ending and not socket.has_input:
+                self.close()
+            elif not self._backend.is_ready:
+                self._choose_idle_backend()
+                if not self._get_link():
+                    return
+            else:
                 if self._proxy.subscribing:
                     self._proxy.end_subscribing(self)
                 self._can_send_at_once = self._passes_unseen()
                 return
-            elif not self._send_group():
-                return
             socket.flush()
+
+    def _dispatch(self) -> bool:
+        """Send the first requests, or get a link for them. Return True if `advance` has more to do now."""
+        backend = self._backend
+        if backend.link is not None and backend.link.is_ended:
+            backend.drop_link()  # `_leave_blocked` has half-closed it, so it takes no further request
+            return True
+        if not backend.is_ready and backend.is_busy:
+            # Only this shard can tell what the open group has done, whoever owns its slots now.
+            return self._get_link()
+        plan = self._route()
+        if isinstance(plan, WavePlan):
+            return self._begin_wave(plan)
+        if self._backends.bound is not None:
+            self._backends.follow_bound_slot(plan.shard)
+        if plan.shard is not backend.shard:
+            backend.forget_attempts()
+            self._backend = self._backends.at(plan.shard)
+        if not self._backend.is_ready:
+            return self._get_link()
+        return self._send_group(plan)
+
+    def _route(self) -> GroupPlan | WavePlan:
+        proxy = self._proxy
+        return route(
+            self._requests,
+            proxy.shards.table,
+            self.state,
+            self._backends.bound,
+            # A wave would forget the attempts, and could take a harmful request to further leaders.
+            is_ordered=proxy.options.is_ordered or self._backend.attempts is not None,
+            takes_any_command=self._takes_any_command(),
+        )
 
     def _take_requests(self) -> None:
         """Parse the next chunk of input into the empty queue."""
@@ -260,14 +315,99 @@ class ProxyClient:
             return False
         return state.reply_mode == b"ON" and self.socket.partial is None
 
+    # -- shards
+
+    def _choose_idle_backend(self) -> None:
+        """Choose where a client without requests connects. A lost shard must not keep new clients out."""
+        self._backends.follow_bound_slot()
+        backend = self._backend
+        if backend.link is None and backend.shard.tracker.leader is None:
+            self._backend = self._backends.at(self._proxy.shards.table.any_available())
+
+    def _begin_wave(self, plan: WavePlan) -> bool:
+        """Hand the first requests to a wave. Return False if they must wait for a subscriber."""
+        if self._proxy.subscribing:
+            _, recorded, _ = plan_group(islice(self._requests, plan.size))
+            if recorded and self._waits_for_subscribers():
+                return False
+        self._held_at = None
+        self._wire = b""
+        self._backend.forget_attempts()
+        self._wave = Wave(self._proxy, self, self._backends, plan, self._stuck_at)
+        return True
+
+    def _continue_wave(self, wave: Wave) -> bool:
+        """Let a wave do what it can. Return whether it is over."""
+        if self.socket.ending and wave.is_for_all and _may_block(self._requests[0]):
+            self.close()  # as `_leave_blocked`, for WAIT
+            return False
+        is_over = wave.advance()
+        if is_over:
+            self._wave = None
+            self._stuck_at = wave.stuck_at
+            self._backend = self._backends.at(wave.last_shard)
+        self.socket.flush()
+        return is_over
+
+    def pass_on(self, wires: list[bytes]) -> None:
+        assert self._wave is not None
+        if self._wave.is_for_all or not self._passes_unseen():
+            for wire in wires:
+                if not self.socket.closing:
+                    self._answer(wire)
+        else:
+            self._remove(len(wires))
+            self.socket.write(b"".join(wires))
+
+    def _follow_shards(self) -> bool:
+        """Bring the links in line with the map and the connection state. Return False after a close.
+
+        What cannot be done yet is tried again at the next tick, and requests go on meanwhile.
+        """
+        shards = self._proxy.shards
+        backends = self._backends
+        is_done = self._subscriptions.follow_shards()
+        backends.drop_outdated(self._backend)
+        for backend in backends:
+            if backend.shard in shards.all:
+                continue
+            if backend.is_busy or (self._wave is not None and self._wave.uses(backend)):
+                is_done = False
+                continue
+            backends.remove(backend)
+            if backend is self._backend:
+                self._backend = backends.at(shards.first)
+        if self._id and self._listens():  # an invalidation may come from any shard
+            for backend in map(backends.at, shards.all):
+                if not backend.is_restored:
+                    backend.connect()
+                    is_done = False
+        if is_done:
+            self._followed = shards.generation
+        else:
+            self._followed = 0
+            self.wait_for_tick()
+        return not self.socket.closing
+
+    def on_idle_timeout(self, backend: Backend) -> None:
+        """Close the client only if its last request went to this shard, so that it has been idle at all."""
+        if backend is self._backend and not self._requests:
+            self.close()
+
     # -- sending requests
 
-    def _send_group(self) -> bool:
+    def _send_group(self, plan: GroupPlan) -> bool:
         """Send the next request group if it may go now. Return True if `advance` has more to do at once."""
+        if plan.refusal:
+            self._wire = b""
+            self._send(encode([self._refuse_through_leader(plan.refusal)]), 1, 0, is_plain=False)
+            return False
         candidates: Iterable[Args] = self._requests
+        if plan.size < len(self._requests):
+            candidates = [*islice(self._requests, plan.size)]
         attempts = self._backend.attempts
         if attempts is not None:
-            if self._withhold_requests(attempts):
+            if self._withhold_requests():
                 return True
             if self.socket.is_half_closed:
                 # End the group before the next read, so that `_withhold_requests` gets to see that read.
@@ -288,32 +428,27 @@ class ProxyClient:
         self._send(wire, size, recorded, is_plain=handling is PLAIN and self._passes_unseen())
         return False
 
-    def _withhold_requests(self, attempts: RequestAttempts) -> bool:
-        """Refuse the first requests if they must not be sent again. Return whether there were any.
-
-        A request is refused if two leaders were lost while they ran it. A read is already refused after one,
-        if the client has ended its input: such a client has usually left, and nobody would get the reply.
-
-        The error says that nothing was done, and that is true. Either resuming has shown that the request has
-        not taken effect, or a leader has refused it, or it only reads.
-        """
+    def _withhold_requests(self) -> bool:
+        """Refuse the first requests if they must not be sent again. Return whether there were any."""
         transaction = self.state.transaction
-        count = attempts.exhausted(self._backend.term, self._proxy.shard.tracker.transferred_terms())
-        if count:
+        is_abandoned = self.socket.is_half_closed and is_read(self._requests[0], transaction)
+        count, error = self._backend.withheld(is_abandoned_read=is_abandoned)
+        if not count:
+            return False
+        if error is NOT_REPEATED:
             suspects = [*islice(self._requests, count)]
             if transaction is not None:
                 suspects += transaction.requests
-            self._log_refusal(map(_name_for_log, suspects))
-            self._refuse(count, NOT_REPEATED.wire)
-        elif self.socket.is_half_closed and is_read(self._requests[0], transaction):
-            self._refuse(1, NOT_READ.wire)
-        else:
-            return False
-        if count or transaction is not None:
+            self.log_withheld(suspects)
+        self._refuse(count, error.wire)
+        if error is NOT_REPEATED or transaction is not None:
             # The refusal may have opened, failed or ended a transaction or a watch, and the leader has seen
             # nothing of that. A new link brings the leader's view in line with the client's.
             self._backend.drop_link()
         return True
+
+    def log_withheld(self, requests: list[Args]) -> None:
+        self._log_refusal(map(_name_for_log, requests))
 
     def _log_refusal(self, commands: Iterable[str]) -> None:
         log_refusal(commands, f"id={self._id} addr={self.address}")
@@ -426,18 +561,26 @@ class ProxyClient:
             return not self._subscriptions.is_confirmation(wire)
         return self.state.is_monitor and _is_monitor_line(wire) is not None
 
-    def take_message(self, wire: bytes) -> bool:
-        if self._subscriptions.is_message(wire):
-            is_last_confirmation = self._subscriptions.on_message(wire)
+    def take_message(self, backend: Backend, wire: bytes) -> bool:
+        subscriptions = self._subscriptions
+        if subscriptions.is_message(wire) and subscriptions.is_confirmation(wire):
+            is_last_confirmation = subscriptions.on_confirmation(wire)
             if is_last_confirmation and not self.socket.closing:
                 self.state.wants_reply()  # confirmations are always sent, but use up a CLIENT REPLY SKIP
                 self._remove(1)
+                self._followed = 0
             return True
         if not self.is_push(wire):
             return False
         if not wire.startswith(_MOVING):  # the client would leave the proxy and connect to a node
-            self.socket.push(wire)
+            self._push(wire, backend)
         return True
+
+    def _push(self, wire: bytes, source: Backend | None) -> None:
+        if self._wave is None:
+            self.socket.push(wire)
+        else:
+            self._wave.push(wire, source)
 
     def on_plain_replies(self, data: bytes, count: int) -> None:
         self._remove(count)
@@ -482,7 +625,11 @@ class ProxyClient:
 
     def _observe(self, command: Command | None, args: Args, wire: bytes) -> None:
         """Update the connection state, and all that depends on it, from a request and its reply."""
+        changes = self.state.changes
         self.state.observe(command, args, wire)
+        self._backends.note_transaction(self._backend.shard)
+        if self.state.changes != changes:
+            self._followed = 0
         self.socket.set_trusted(self.state.is_logged_in)
         target = self._target()
         if target is not None and target is not self:
@@ -505,7 +652,8 @@ class ProxyClient:
         self._blocked_at = None
         self._held_at = None
         self._stuck_at = None
-        self._backend.answered(count)
+        if self._wave is None:
+            self._backend.answered(count)
 
     def takes_parts(self) -> bool:
         """Return False if the proxy may have to read, change or drop the next reply, and needs it whole."""
@@ -531,11 +679,17 @@ class ProxyClient:
 
     # -- the loss of a link
 
-    def on_term(self, term: int) -> None:
-        self._backend.on_term(term)
-
-    def on_link_end(self, in_flight_s: float) -> None:
+    def on_link_end(self, backend: Backend, in_flight_s: float) -> None:
         self.wait_for_tick()
+        self._followed = 0
+        if self._wave is not None and in_flight_s > SETTLED_S:
+            self._wave.restart_deadline(backend)
+        if self._wave is not None or backend is not self._backend:
+            # No group of this client's own was open there. Connect again even without a request, because
+            # only that reveals a CLIENT KILL.
+            self._proxy.reconnect_later(self)
+            self._invalidate_caches()
+            return
         if in_flight_s > SETTLED_S:
             # A BLPOP may wait through several failovers without a reply in between. Each of them deserves
             # the whole timeout. But links that fail at once must not extend the deadline for ever.
@@ -570,13 +724,20 @@ class ProxyClient:
                 self.give_up("the outcome of its transaction's commands for the connection is unknown")
         self.socket.flush()
 
-    def _wait_for_link(self) -> None:
-        """Get a new link: at once if the client needs one, and otherwise after the clients that do."""
+    def _get_link(self) -> bool:
+        """Get a new link: at once if the client needs one, and otherwise after the clients that do.
+
+        After the failover timeout, fail the first requests instead, and return True.
+        """
+        if self._is_out_of_time():
+            self._fail_first_requests()
+            return True
         if self._requests or self._listens() or not self._id:
             self.wait_for_tick()
             self._backend.connect()
         elif self._backend.link is None:
             self._proxy.reconnect_later(self)
+        return False
 
     def _listens(self) -> bool:
         """Return whether the client expects invalidations or MONITOR lines, which need a request link."""
@@ -588,9 +749,13 @@ class ProxyClient:
         )
 
     def reconnect(self) -> None:
-        if not self.socket.closing:
-            self._backend.connect()
-            self.advance()
+        if not self._requests:
+            self._backends.follow_bound_slot()
+        for backend in self._backends:
+            backend.connect()
+            if backend.link is None and not self.socket.closing:
+                self._proxy.reconnect_later(self)
+        self.advance()
 
     # -- the failover timeout
 
@@ -600,41 +765,38 @@ class ProxyClient:
         A request's deadline begins when that request first has to wait. If it began when the client connected
         or lost its link, a pooled connection that was idle for an hour would fail at once. A new client also
         has a deadline for being accepted, which is separate, because its first request may come much later.
-
-        Once the whole proxy has been without a leader for the timeout, requests fail at once. Otherwise each
-        request of a pipeline, and each new client, would wait for the whole timeout again.
         """
         proxy = self._proxy
+        shard = self._backend.shard
         if self._stuck_at is None and (self._requests or (self.socket.has_input and not self._id)):
             self._stuck_at = proxy.now
         if not self._id:
-            if proxy.shard.tracker.has_old_leader:  # waiting would not help
+            if shard.tracker.has_old_leader:  # waiting would not help
                 return True
             waited_s = proxy.now - self._opened_at
         elif self._stuck_at is not None:
             waited_s = proxy.now - self._stuck_at
         else:
             return False
-        return max(waited_s, proxy.shard.silent_s) >= proxy.options.failover_timeout_s
+        return shard.is_overdue(waited_s)
 
-    def _reason_for_timeout(self) -> bytes:
-        """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
-        tracker = self._proxy.shard.tracker
-        if tracker.has_old_leader:
-            return replies.OLD_LEADER
-        if tracker.leader is not None and self._backend.refusal:
-            return replies.refused_by_leader(self._backend.refusal)
-        return replies.NO_LEADER
+    def _fail_first_requests(self) -> None:
+        """Fail the first requests, as far as they need the present shard. Without shards, these are all.
 
-    def _fail_all(self) -> None:
-        """Empty the queue: requests that may have taken effect get UNKNOWN, and the others CLUSTERDOWN."""
-        error = self._reason_for_timeout()
-        self._backend.drop_link()
+        Requests that may have taken effect get UNKNOWN, and the others CLUSTERDOWN.
+        """
+        backend = self._backend
+        error = backend.reason_for_timeout()
+        backend.drop_link()
         self._wire = b""
         if not self._id:
             self._reject(error)
-        self._backend.abandon_group()
-        self._refuse(len(self._requests), error)
+        backend.abandon_group()
+        if self._requests:
+            plan = self._route()
+            if isinstance(plan, GroupPlan) and plan.shard is backend.shard:
+                self._backends.follow_bound_slot(plan.shard)  # a live link must not keep what fails here
+                self._refuse(plan.size, error)
 
     def _refuse(self, count: int, error: bytes) -> None:
         """Answer the first `count` requests with an error which says that they have not happened."""
@@ -660,16 +822,20 @@ class ProxyClient:
 
     # -- restoring the connection state on a new link
 
-    def restoring_requests(self) -> list[Args]:
+    def restoring_requests(self, backend: Backend) -> list[Args]:
         state = self.state
         attach = [b"IRONKV", b"ATTACH", self._token, b"NOTICES"]
         if self._id:
             attach.append(b"RESUMED")
-        if state.has_lost_watch:
+        is_bound = backend.shard is self._backends.bound
+        if is_bound and state.has_lost_watch:
             attach.append(b"WATCHING")
-        return [*state.logins(), attach, *state.requests(self._subscriptions.restoring_requests())]
+        if backend.map_label:
+            attach += [b"MAP", backend.map_label]
+        subscriptions = self._subscriptions.restoring_requests()
+        return [*state.logins(), attach, *state.requests(subscriptions, is_bound=is_bound)]
 
-    def on_restored(self, wire: bytes) -> None:
+    def on_restored(self, backend: Backend, wire: bytes) -> None:
         if wire[0] != ERROR:
             _, id_, is_open = wire.split()
             self._on_accepted(int(id_), is_open=is_open == b"1")
@@ -677,7 +843,7 @@ class ProxyClient:
             self._reject(wire)
         elif wire.startswith(_NO_TARGET) and self._target() is not None:
             # The client that receives this one's invalidations has not reached the new leader yet.
-            self._backend.try_again(wire)
+            backend.try_again(wire)
         elif wire == NOT_REPEATED.wire:
             self._log_refusal(["ironkv|restore"])
             self.socket.give_up("two leaders were lost while restoring it", wire * len(self._requests))
@@ -723,7 +889,10 @@ class ProxyClient:
         return self
 
     def become_target(self) -> None:
-        self._is_target = True
+        if not self._is_target:
+            self._is_target = True
+            self._followed = 0
+            self.wait_for_tick()
 
     def _invalidate_caches(self) -> None:
         """Empty each cache that relies on this client's link.
@@ -741,8 +910,16 @@ class ProxyClient:
 
     def invalidate(self) -> None:
         if self.state.proto == 3 or self._subscriptions.is_for_invalidations:
-            self.socket.push(replies.invalidate_all(self.state.proto))
+            wire = replies.invalidate_all(self.state.proto)
+            self.socket.push(wire)
+            if self._wave is not None:  # again behind the replies that wait, which the client may cache
+                self._wave.push(wire, None)
             self.socket.flush()
+
+
+def _may_block(args: Args) -> bool:
+    command = command_of(args)
+    return command is not None and "blocking" in command.flags
 
 
 def _name_for_log(args: Args) -> str:

@@ -120,12 +120,15 @@ class ConnectionState:
 
     __slots__ = (
         "_credentials", "_former_users", "_has_set_up", "_is_open", "_name", "_settings", "_watch",
-        "is_logged_in", "is_monitor", "proto", "reply_mode", "tracking", "transaction",
+        "bound_slot", "changes", "is_logged_in", "is_monitor", "proto", "reply_mode", "tracking",
+        "transaction",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self._is_open = False
         """Whether the default user needs no password."""
+        self.changes = 0
+        """Number of changes that links to other shards lack. A watch or a transaction is no such change."""
         self._reset()
 
     def _reset(self) -> None:
@@ -138,6 +141,8 @@ class ConnectionState:
         self.tracking: TrackingOptions | None = None
         self.transaction: OpenTransaction | None = None
         self._watch: SavedWatch | None = None
+        self.bound_slot: int | None = None
+        """Slot of the first key that the client has watched or queued."""
         self._credentials: Args = []
         """[user, password] of the last login; empty if the client has never logged in."""
         self._has_set_up = False
@@ -163,6 +168,8 @@ class ConnectionState:
                     self.observe(command_of(queued), queued, result)
         elif reply == QUEUED:
             transaction.add(command, args)
+            if self.bound_slot is None and command is not None:
+                self.bound_slot = command.slot_of(args)
         elif reply[0] == ERROR:
             if not reply.startswith(_HARMLESS_IN_MULTI):
                 transaction.fail()
@@ -182,7 +189,17 @@ class ConnectionState:
             case "WATCH":
                 if self._watch is None:
                     self._watch = SavedWatch()
+                    self.bound_slot = command.slot_of(args)
                 self._watch.add(args, reply)
+            case "CLIENT|REPLY":
+                self._set_reply_mode(args[2].upper())
+            case _ if command.changes_connection:
+                self.changes += 1
+                self._apply_to_all_links(command, args)
+
+    def _apply_to_all_links(self, command: Command, args: Args) -> None:
+        """Update the part of the state that the client's link to each shard must have."""
+        match command.name:
             case "RESET":
                 self._reset()
             case "AUTH":
@@ -199,11 +216,9 @@ class ConnectionState:
                     self.tracking = TrackingOptions(args, self.tracking)
                 else:
                     self.tracking = None
-            case "CLIENT|REPLY":
-                self._set_reply_mode(args[2].upper())
             case "READONLY" | "READWRITE":
                 self._settings[b"READONLY"] = args
-            case _ if command.changes_connection:
+            case _:
                 if command.name == "SELECT" and self._watch is not None:
                     self._watch.lose()  # restoring would watch the keys in the wrong database
                 # The last argument is the value, and the others name the setting.
@@ -212,6 +227,17 @@ class ConnectionState:
     def _end_transaction(self) -> None:
         self.transaction = None
         self._watch = None
+        self.bound_slot = None
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether the client has a watch or an open transaction, which exist at only one shard."""
+        return self.transaction is not None or self._watch is not None
+
+    def lose_watch(self) -> None:
+        """Make the next EXEC return null if keys are watched."""
+        if self._watch is not None:
+            self._watch.lose()
 
     def _log_in(self, user: bytes, password: bytes) -> None:
         """Record a login, and keep the previous one if restoring may need its permissions.
@@ -263,6 +289,7 @@ class ConnectionState:
     def note_subscription(self) -> None:
         """Record that the present user has changed the subscriptions, so that restoring may need it."""
         self._has_set_up = True
+        self.changes += 1
 
     def note_default_user(self, *, is_open: bool) -> None:
         """Record whether the default user needs no password. If so, a new connection is logged in at once."""
@@ -299,18 +326,18 @@ class ConnectionState:
         """Whether the client has a watch that cannot be restored, so that its EXEC must return null."""
         return self._watch is not None and self._watch.is_lost
 
-    def requests(self, subscriptions: list[Args]) -> list[Args]:
+    def requests(self, subscriptions: list[Args], *, is_bound: bool) -> list[Args]:
         """Return the requests that set the state up again after the logins.
 
         Their order matters. SELECT precedes WATCH, which applies to the selected database. The
         `subscriptions` come late, because a RESP2 subscriber may send little else. MULTI comes last, because
-        all requests behind it are queued.
+        all requests behind it are queued. Only a link that `is_bound` gets the watch and the transaction.
         """
         requests: list[Args] = []
         if self.proto == 3 or self._name:  # every user may send HELLO, but not CLIENT SETNAME
             requests.append([b"HELLO", b"%d" % self.proto, b"SETNAME", self._name])
         requests += self._settings.values()
-        if self._watch is not None and not self._watch.is_lost:
+        if is_bound and self._watch is not None and not self._watch.is_lost:
             requests.append([b"WATCH", *self._watch.keys])
             requests.append([b"IRONKV", b"WATCHED-SINCE", *self._watch.position])
         if self.tracking is not None:
@@ -322,13 +349,17 @@ class ConnectionState:
             # The client may have sent this just before the failover, and would then cache its next read.
             # Tracking one read too many does no harm, but missing one would leave a stale value.
             requests.append([b"CLIENT", b"CACHING", b"YES"])
-        if self.transaction is not None:
-            requests.append([b"MULTI"])
-            if self.transaction.is_flawed:
-                requests.append(INVALID)
-            else:
-                requests += self.transaction.requests
+        if is_bound:
+            requests += self.transaction_requests()
         return requests
+
+    def transaction_requests(self) -> list[Args]:
+        """Return the requests that open the transaction again; none without one."""
+        if self.transaction is None:
+            return []
+        if self.transaction.is_flawed:
+            return [[b"MULTI"], INVALID]
+        return [[b"MULTI"], *self.transaction.requests]
 
     # -- answering without a node
 

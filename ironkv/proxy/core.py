@@ -1,4 +1,4 @@
-"""Core: what all clients of a proxy share, namely the options, the shard, the clock and the bound on memory.
+"""Core: what all clients of a proxy share, namely the options, shards, the clock and the bound on memory.
 
 Clients have no timers for their deadlines and retries. A client that has to wait asks for the next *tick*,
 and then looks again at what it can do. So nothing has to be cancelled when a wait ends for another reason.
@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, Protocol
 
-from ironkv.errors import NO_PROXY
+from ironkv.proxy.known_shards import KnownShards
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
-from ironkv.proxy.shard import ProxyShard
 from ironkv.version import full_version
 
 log = logging.getLogger(__name__)
@@ -47,6 +45,8 @@ class ProxyOptions:
     protected_mode: bool = True
     name: str = "proxy"
     """Name under which the nodes show this proxy: letters, digits and `._:/-`. A restart must keep it."""
+    is_ordered: bool = False
+    """Whether a request for one shard waits until the client's earlier requests for others are answered."""
 
 
 @dataclass(slots=True)
@@ -78,9 +78,6 @@ class ServedClient(Protocol):
     def on_tick(self) -> None:
         """Check whether the client can continue (`ProxyCore.wait_for_tick`)."""
 
-    def on_term(self, term: int) -> None:
-        """Handle a change of leader. The term is 0 if there has been none for the whole failover timeout."""
-
     def reconnect(self) -> None:
         """Open a link to the leader, although no request is waiting (`ProxyCore.reconnect_later`)."""
 
@@ -103,14 +100,20 @@ class ServedClient(Protocol):
 class ProxyCore:
     """Proxy without its ports. It works from `start` until `stop`."""
 
-    def __init__(
-        self, options: ProxyOptions, network: ProxyNetwork, on_shards: Callable[[], None] = lambda: None
-    ) -> None:
-        """Call `on_shards` at each tick once the cluster has shards, which the proxy cannot serve."""
+    def __init__(self, options: ProxyOptions, network: ProxyNetwork) -> None:
         self.options = options
         self.network = network
         self.statistics = ProxyStatistics()
-        self.shard = ProxyShard(network, options.nodes, options.failover_timeout_s, self._on_term, self.wake)
+        self.shards = KnownShards(
+            network,
+            options.nodes,
+            options.failover_timeout_s,
+            self._on_leader_change,
+            self.wake,
+            self._on_shards_change,
+        )
+        self._leader_changed_at = 0.0
+        """Time at which any shard last got a new leader."""
         self.now = 0.0
         """Seconds from the start to the last tick, without the pauses of the proxy (`STEP_MAX_S`)."""
         self.grown = 0
@@ -122,7 +125,6 @@ class ProxyCore:
         self._by_id: dict[int, ServedClient] = {}
         self._waiting: dict[ServedClient, None] = {}
         self._idle: dict[ServedClient, None] = {}
-        self._on_shards = on_shards
         self._ticked_at = network.now()
         self._identity = f"id={secrets.token_hex(8)},name={options.name},version={full_version()}"
         self.is_draining = False
@@ -141,20 +143,21 @@ class ProxyCore:
     def stop(self) -> None:
         """Stop ticking, and close all connections."""
         self._is_stopped = True
-        self.shard.tracker.close()
+        self.shards.close()
         for client in [*self.clients]:
             client.close()
 
     @property
     def is_ready(self) -> bool:
         """Whether a load balancer should send new clients to this proxy."""
-        return self.shard.is_ready and not self.is_draining
+        return any(shard.is_ready for shard in self.shards.all) and not self.is_draining
 
     def _describe(self) -> bytes:
         """Return the report for the nodes, in the form that `features.health.proxies` accepts."""
+        silent_s = max(shard.silent_s for shard in self.shards.all)
         return (
             f"{self._identity},clients={len(self.clients)},maxclients={self.options.maxclients},"
-            f"uptime={int(self.now)},leaderless={int(self.shard.silent_s)},stopping={int(self.is_draining)}"
+            f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)}"
         ).encode()
 
     # -- the clients
@@ -200,24 +203,22 @@ class ProxyCore:
         before = self._ticked_at
         self._ticked_at = self.network.now()
         self.now += min(self._ticked_at - before, STEP_MAX_S)
-        self.shard.tick(self.now, self._describe)
-        tracker = self.shard.tracker
-        if tracker.leader is None and tracker.has_shards:
-            for client in [*self.clients]:
-                client.close(NO_PROXY.wire)
-            self._on_shards()
+        self.shards.tick(self.now, self._describe)
         self.grew(0)
         self.wake()
-        if tracker.leader is not None and self.now >= self.shard.term_began_at + IDLE_DELAY_S:
+        has_leader = self.shards.table.any_available().tracker.leader is not None
+        if has_leader and self.now >= self._leader_changed_at + IDLE_DELAY_S:
             for client in [*islice(self._idle, IDLE_PER_TICK)]:
                 self._idle.pop(client, None)
                 client.reconnect()
 
-    def _on_term(self, term: int) -> None:
-        if term:
-            self.statistics.leader_changes += 1
-        for client in [*self.clients]:
-            client.on_term(term)
+    def _on_leader_change(self) -> None:
+        self.statistics.leader_changes += 1
+        self._leader_changed_at = self.now
+
+    def _on_shards_change(self) -> None:
+        """Let all clients follow: idle ones may hold links to a removed shard, or need some to a new one."""
+        self._waiting.update(self.clients)
 
     def wake(self) -> None:
         """Let each waiting client check whether it can continue. One that cannot must ask to wait again."""
@@ -254,7 +255,7 @@ class ProxyCore:
         could hold back all writes.
         """
         for arrived_at in self.subscribing.values():
-            delayed_s = self.now - max(arrived_at, self.shard.term_began_at)
+            delayed_s = self.now - max(arrived_at, self._leader_changed_at)
             if arrived_at <= since and delayed_s < SUBSCRIBING_MAX_S:
                 return True
         return False

@@ -38,14 +38,18 @@ class _ProxyMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         proxy = self._proxy
-        leader = proxy.shard.tracker.leader
+        trackers = [shard.tracker for shard in proxy.shards.all]
         for name, text in COUNTERS.items():
             yield CounterMetricFamily(f"ironkv_proxy_{name}", text, value=getattr(proxy.statistics, name))
         for name, text, value in (
             ("connected_clients", "Open connections of clients.", len(proxy.clients)),
             ("client_memory_bytes", "Bytes in the buffers of all clients.", proxy.memory),
-            ("has_leader", "1 if the proxy knows the leader.", leader is not None),
-            ("reachable_nodes", "Nodes that answer the proxy.", len(proxy.shard.tracker.nodes())),
+            (
+                "has_leader",
+                "1 if the proxy knows the leader of each shard.",
+                all(each.leader for each in trackers),
+            ),
+            ("reachable_nodes", "Nodes that answer the proxy.", sum(len(each.nodes()) for each in trackers)),
         ):
             yield GaugeMetricFamily(f"ironkv_proxy_{name}", text, value=float(value))
 

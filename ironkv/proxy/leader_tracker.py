@@ -8,6 +8,9 @@ The tracker starts with the addresses on the command line, the *seeds*, and lear
 answers. But these are the addresses by which the members know each other. From the proxy's machine, one of
 them may lead to a different server, as 127.0.0.1 does. So an answer from a member's address counts only if it
 has that member's id and the id of the cluster. Otherwise the proxy could write to a stranger's database.
+
+With shards, each shard has a tracker. The seeds serve the first shard. The other trackers get their addresses
+from the map, and accept only nodes that name their shard.
 """
 
 from __future__ import annotations
@@ -41,6 +44,21 @@ class KnownLeader:
     term: int
 
 
+class MapReport(NamedTuple):
+    """What a node says about shards (`features.sessions.map_report`)."""
+
+    cluster: int
+    """Id of the node's own cluster, which is one shard."""
+    applied: int = 0
+    """Index of the node's last applied entry; 0 if the node says nothing about shards."""
+    shard: bytes = b""
+    """Fingerprint of the node's shard; empty in a cluster without shards."""
+    encoded_map: bytes = b""
+    """Empty unless the node's map is news to the proxy."""
+    is_first: bool = True
+    """Whether the node belongs to the first shard, or to a cluster without shards."""
+
+
 class _PollAnswer(NamedTuple):
     """Reply of one node to IRONKV LEADER."""
 
@@ -58,6 +76,7 @@ class _PollAnswer(NamedTuple):
     """Recent terms that ended with a leadership transfer."""
     is_old: bool
     """Whether the node runs a version before 0.4.0, which lacks IRONKV RESTORE."""
+    map_report: MapReport
 
 
 def _parse(wire: bytes) -> _PollAnswer | None:
@@ -68,6 +87,10 @@ def _parse(wire: bytes) -> _PollAnswer | None:
         transferred = []
         if newer_fields:
             transferred = [int(each) for each in newer_fields[0]]
+        map_report = MapReport(int(cluster, 16))
+        if len(newer_fields) > 1:
+            applied, shard, encoded_map, is_first, *_ = newer_fields[1]
+            map_report = MapReport(map_report.cluster, int(applied), shard, encoded_map, bool(is_first))
         return _PollAnswer(
             int(term),
             leader.decode(),
@@ -77,6 +100,7 @@ def _parse(wire: bytes) -> _PollAnswer | None:
             int(cluster, 16),
             transferred,
             is_old=not newer_fields,
+            map_report=map_report,
         )
     except (TypeError, ValueError, AttributeError):
         return None
@@ -94,8 +118,8 @@ class _PolledNode(LinkOwner):
         """Number of the last poll that has got a valid answer; 0 if none ever has."""
         self.problem = ""
         """Why the last poll has failed; empty if it has not."""
-        self.is_shard = False
-        """Whether the last reply said that the cluster has shards."""
+        self._is_shard = bool(tracker.shard_key)
+        """Whether the node is known to belong to a shard, and so answers only polls that ask for the map."""
         self._cluster = 0
         """Id of the cluster that must answer at this address; 0 if that is not known."""
         self._link: NodeLink | None = None
@@ -112,7 +136,7 @@ class _PolledNode(LinkOwner):
         if cluster:
             self._cluster = cluster
 
-    def poll(self, number: int, session: bytes, report: bytes) -> None:
+    def poll(self, number: int, session: bytes, report: bytes, map_label: bytes) -> None:
         """Send a poll, unless the previous one is still open or it is too early to connect again."""
         now = self._tracker.now
         waited_s = now - self._polled_at
@@ -127,28 +151,35 @@ class _PolledNode(LinkOwner):
         self._awaits_answer = True
         self._polled_at = now
         request = [b"IRONKV", b"LEADER"]
-        if self.answer is not None and not self.answer.is_old:  # an old node would refuse the report
-            request += [session, report]
+        is_new = self.answer is not None and not self.answer.is_old
+        if is_new or self._is_shard:  # an old node would refuse the further arguments
+            request += [session, report, map_label]
         elif session:
             request.append(session)
         self._link.ask(request, lambda wire: self._on_reply_to_poll(number, wire))
 
     def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
         self._awaits_answer = False
-        self.is_shard = wire == NO_PROXY.wire
+        if wire == NO_PROXY.wire:
+            self._is_shard = True
+            return
         answer = _parse(wire)
-        if answer is None and not self.is_shard:
+        if answer is None:
             # An error, such as a rate limit, says nothing about the node's role. Keep the last answer.
             self.problem = text_of(wire)
+            if self._is_shard and wire.startswith(b"-ERR syntax"):
+                self.problem = NEEDS_UPGRADE
             self._tracker.note_alive(self.address)
             return
-        if answer is None:
-            self.answer = None
-            self.problem = text_of(wire)
-        elif self._is_stranger(answer):
+        if self._is_stranger(answer):
             self.answer = None
             self.problem = f"this is not the cluster's {self.address.node}"
+        elif not (answer.map_report.is_first or self._tracker.shard_key):
+            self._tracker.on_map_report(answer.map_report)  # the map leads to the first shard
+            self.answer = None
+            self.problem = "this is not the first shard"
         else:
+            self._tracker.on_map_report(answer.map_report)
             self.answer = answer
             self.answered_poll = number
             self.problem = ""
@@ -158,6 +189,8 @@ class _PolledNode(LinkOwner):
         """Return whether a member's address has led to another server than that member."""
         if self.is_seed:
             return False
+        if self._tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint
+            return answer.node != self.address.node or answer.map_report.shard != self._tracker.shard_key
         return answer.node != self.address.node or self._cluster not in (0, answer.cluster)
 
     def describe(self) -> str:
@@ -190,10 +223,18 @@ class LeaderTracker:
     """Search for the leader among the seeds and all members that they name."""
 
     def __init__(
-        self, network: ProxyNetwork, seeds: Iterable[NodeAddress], on_confirmed: Callable[[], None]
+        self,
+        network: ProxyNetwork,
+        seeds: Iterable[NodeAddress],
+        shard_key: bytes,
+        on_confirmed: Callable[[], None],
+        on_map_report: Callable[[MapReport], None],
     ) -> None:
         """Call `on_confirmed` after each answer of the leader. Polling begins with the first `tick`."""
         self.network = network
+        self.shard_key = shard_key
+        """Fingerprint of the shard whose leader is wanted; empty for the first shard."""
+        self.on_map_report = on_map_report
         self.now = 0.0
         """Time of the last tick."""
         self.leader: KnownLeader | None = None
@@ -245,27 +286,27 @@ class LeaderTracker:
         """Return whether a node is no longer a member. It may still answer, but the log does not reach it."""
         return bool(self._member_ids) and node not in self._member_ids
 
-    @property
-    def has_shards(self) -> bool:
-        """Whether a node of this cluster says that it has shards, and no node answers normally.
+    def begin_at(self, now: float) -> None:
+        """Count the silence of a shard from the time at which the proxy has learned of it."""
+        self.now = now
+        self.heard_at = now
 
-        This ends the proxy, so a stranger must not be able to cause it. A member's address counts only if it
-        has answered as that member before.
-        """
-        if self._answers():
-            return False
-        return any(each.is_shard and (each.is_seed or each.answered_poll) for each in self._polled.values())
+    def suggest(self, members: Iterable[NodeAddress]) -> None:
+        """Begin to poll the members that the map lists."""
+        for address in members:
+            if address.host and address.port and address not in self._polled:
+                self._polled[address] = _PolledNode(self, address)
 
     def problems(self) -> str:
         """Return what each node says, for the log line about a missing leader."""
         texts = {str(polled.address): polled.describe() for polled in self._polled.values()}
         return "; ".join(f"{address}: {text}" for address, text in texts.items())
 
-    def tick(self, now: float, session: bytes, describe: Callable[[], bytes]) -> None:
+    def tick(self, now: float, session: bytes, describe: Callable[[], bytes], map_label: bytes) -> None:
         """Poll all nodes if it is time.
 
         The poll also keeps the `session` of an idle proxy from expiring, and carries the report that
-        `describe` returns.
+        `describe` returns. `map_label` names the map that the proxy has.
         """
         self.now = now
         is_sure = self.leader is not None and self.confirmed_poll >= self._requested_poll
@@ -275,7 +316,7 @@ class LeaderTracker:
         self._polled_at = now
         report = describe()
         for polled in [*self._polled.values()]:
-            polled.poll(self._last_poll, session, report)
+            polled.poll(self._last_poll, session, report, map_label)
 
     def close(self) -> None:
         for polled in self._polled.values():

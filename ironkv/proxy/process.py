@@ -74,10 +74,6 @@ class ProxyPorts:
         return f"{self.bind} {port}" if port else os.path.realpath(self.unixsocket)
 
 
-class HasShards(Exception):
-    """Error for a cluster with shards, which the proxy cannot serve. A running proxy may meet it, too."""
-
-
 class _SocketNetwork:
     """`ProxyNetwork` of real sockets and the clock of the event loop."""
 
@@ -207,7 +203,7 @@ async def serve(options: ProxyOptions, ports: ProxyPorts) -> None:
     """Run a proxy until SIGTERM or SIGINT, or until another one replaces it. SIGHUP reloads the certificates.
 
     Raises OSError if a port cannot be opened or taken over, TlsError if a certificate cannot be loaded at the
-    start, and HasShards if the cluster has shards.
+    start.
     """
     async with contextlib.AsyncExitStack() as stack:
         await _ProxyProcess(options, ports, stack).run()
@@ -222,7 +218,7 @@ class _ProxyProcess:
         self._stopping = asyncio.Event()
         self._of_clients, of_nodes = ports.contexts()
         self._network = _SocketNetwork(of_nodes, ports.sni)
-        self._proxy = proxy = ProxyCore(options, self._network, on_shards=self._stopping.set)
+        self._proxy = proxy = ProxyCore(options, self._network)
         self._connections = _ClientConnections()
         limits = tls.PortLimits(
             CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
@@ -249,8 +245,6 @@ class _ProxyProcess:
             self._encrypted.close()
             sockets.close(remove_files=not (self._has_successor or self._has_predecessor))
         systemd.sd_notify("STOPPING=1")
-        if self._proxy.shard.tracker.has_shards:
-            raise HasShards
         log.info("stopping")
         await self._drain()
 
@@ -305,7 +299,7 @@ class _ProxyProcess:
         proxy = self._proxy
         timeout_s = proxy.options.failover_timeout_s
         if not await self._wait(lambda: proxy.is_ready or self._stopping.is_set(), timeout_s):
-            problems = proxy.shard.tracker.problems()
+            problems = proxy.shards.first.tracker.problems()
             raise OSError(f"no leader answers, so the running proxy is not replaced ({problems})")
 
     async def _begin_accepting(self, opened: _OpenedPorts) -> None:
@@ -350,7 +344,6 @@ class _ProxyProcess:
         Without a successor, the HTTP port stays open meanwhile, so that /readyz can say that the proxy stops.
         """
         proxy = self._proxy
-        tracker = proxy.shard.tracker
         transports = self._connections.transports
         limit_s = DRAIN_S
         if self._has_successor:
@@ -362,11 +355,16 @@ class _ProxyProcess:
                 lambda: not transports, self._connections.accepted_at + GRACE_S - self._network.now()
             )
         proxy.drain()
-        last_poll = tracker.request_poll()  # it tells the nodes that this proxy ends on purpose
+        # These polls tell the nodes that this proxy ends on purpose.
+        last_polls = {shard.tracker: shard.tracker.request_poll() for shard in proxy.shards.all}
         await self._wait(
             lambda: not (proxy.clients or any(each.get_write_buffer_size() for each in transports)), limit_s
         )
-        await self._wait(lambda: not transports and tracker.confirmed_poll >= last_poll, FAREWELL_S)
+
+        def is_done() -> bool:
+            return not transports and all(each.confirmed_poll >= poll for each, poll in last_polls.items())
+
+        await self._wait(is_done, FAREWELL_S)
 
     async def _wait(self, condition: Callable[[], bool], limit_s: float) -> bool:
         """Wait until a condition is true, but at most for `limit_s`. Return whether it is true."""

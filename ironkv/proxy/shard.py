@@ -1,15 +1,15 @@
 """Shard: what the proxy knows about one Raft group, namely its leader and the proxy's session there.
 
-The proxy does not route requests by hash slot, so it has exactly one shard: the whole cluster.
+A cluster without shards is one such group (`known_shards`).
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Protocol
 
-from ironkv.proxy.leader_tracker import LeaderTracker
+from ironkv.proxy.leader_tracker import LeaderTracker, MapReport
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
 from ironkv.proxy.session import ProxySession
 
@@ -23,6 +23,13 @@ them all, just when they are needed to hold the requests.
 """
 
 
+class ShardUser(Protocol):
+    """Holder of links to a shard. A shard that has left the map is polled as long as it has one."""
+
+    def on_term(self, term: int) -> None:
+        """Handle a change of leader. The term is 0 if there has been none for the whole failover timeout."""
+
+
 class ProxyShard:
     """Leader tracker and session of one Raft group. All times are those of `ProxyCore.now`."""
 
@@ -30,19 +37,22 @@ class ProxyShard:
         self,
         network: ProxyNetwork,
         nodes: Iterable[NodeAddress],
+        key: bytes,
         failover_timeout_s: float,
-        on_term: Callable[[int], None],
+        on_leader_change: Callable[[], None],
         on_confirmed: Callable[[], None],
+        on_map_report: Callable[[MapReport], None],
     ) -> None:
-        """Call `on_term` whenever `term` changes, and `on_confirmed` after each answer of the leader."""
-        self.tracker = LeaderTracker(network, nodes, self._on_leader)
+        """Call `on_confirmed` after each answer of the leader, and `on_map_report` after that of any node."""
+        self.key = key
+        """Fingerprint of the shard's token; empty for the first shard."""
+        self.tracker = LeaderTracker(network, nodes, key, self._on_leader, on_map_report)
+        self.users: dict[ShardUser, None] = {}
         self.session = ProxySession()
         self.term = 0
         """Term of the last known leader; 0 if no leader has answered within the failover timeout."""
-        self.term_began_at = 0.0
-        """Time at which `term` last changed."""
         self._failover_timeout_s = failover_timeout_s
-        self._on_term = on_term
+        self._on_leader_change = on_leader_change
         self._on_confirmed = on_confirmed
         self._has_warned = False
 
@@ -56,9 +66,17 @@ class ProxyShard:
         """Whether a leader has answered recently (`READY_S`)."""
         return bool(self.term) and self.silent_s < READY_S
 
-    def tick(self, now: float, describe: Callable[[], bytes]) -> None:
+    def is_overdue(self, waited_s: float) -> bool:
+        """Return whether a request that has waited so long for this shard must fail.
+
+        Once a shard has been without a leader for the timeout, its requests fail at once. Otherwise each
+        request of a pipeline, and each new client, would wait for the whole timeout again.
+        """
+        return max(waited_s, self.silent_s) >= self._failover_timeout_s
+
+    def tick(self, now: float, describe: Callable[[], bytes], map_label: bytes) -> None:
         """Poll the nodes if it is time, and notice when there has been no leader for too long."""
-        self.tracker.tick(now, self.session.id, describe)
+        self.tracker.tick(now, self.session.id, describe, map_label)
         if self.silent_s >= min(READY_S, self._failover_timeout_s) and not self._has_warned:
             self._has_warned = True
             log.warning("no leader for %.1f s (%s)", self.silent_s, self.tracker.problems())
@@ -78,5 +96,7 @@ class ProxyShard:
 
     def _change_term(self, term: int) -> None:
         self.term = term
-        self.term_began_at = self.tracker.now
-        self._on_term(term)
+        if term:
+            self._on_leader_change()
+        for user in [*self.users]:
+            user.on_term(term)

@@ -21,12 +21,13 @@ ahead, and make `merge` drop messages that the other link still owes.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.merge import LinkMessage, MessageMerge, Name
+from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscription_link import SubscriptionLink
 from ironkv.resp.positions import EVENTS, LOG
 from ironkv.state.commands.table import Args
@@ -59,9 +60,14 @@ _NO_PAUSE: Final = _NodePause(0.0, 0.0)
 
 
 class SubscriptionLinks:
-    """All subscription links of one client. Implements `SubscriptionLinkOwner`."""
+    """All subscription links of one client at one shard. Implements `SubscriptionLinkOwner`."""
 
-    def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
+    def __init__(
+        self, socket: ClientSocket, state: ConnectionState, shard: ProxyShard, on_changed: Callable[[], None]
+    ) -> None:
+        """Call `on_changed` when all links have made a change. The caller must then call `release`."""
+        self._shard = shard
+        self._on_changed = on_changed
         self._socket = socket
         self._state = state
         self._proxy = socket.proxy
@@ -82,8 +88,10 @@ class SubscriptionLinks:
         """Index of the log up to which the client had all messages at that time."""
 
         # The change under way. There is at most one, because the client's next request waits for it.
-        self._confirmations: list[bytes] = []
-        """The leader's confirmations, which the client gets when the change is complete."""
+        self._is_changing = False
+        """Whether the client waits for confirmations, which may also depend on other shards."""
+        self.has_changed = False
+        """Whether all links have made the change."""
         self._changed_at = 0.0
         self._subscribing: list[Name] = []
         """Subscriptions in the first step of subscribing."""
@@ -94,9 +102,8 @@ class SubscriptionLinks:
         self._held_bytes = 0
 
     @property
-    def is_changing(self) -> bool:
-        """Whether the client waits for confirmations."""
-        return bool(self._confirmations)
+    def has_subscriptions(self) -> bool:
+        return bool(self._merge.since)
 
     @property
     def memory(self) -> int:
@@ -111,13 +118,18 @@ class SubscriptionLinks:
         self._merge = MessageMerge()
         self._timer = None
         self._forget_change()
+        self._shard.users.pop(self, None)
+
+    def on_term(self, term: int) -> None:
+        """Do nothing, because the links do not depend on the leader, and `check` finds the new one."""
 
     # -- changes of the subscriptions
 
-    def change(self, names: list[Name], confirmations: list[bytes], *, is_end: bool) -> None:
-        """Subscribe to `names`, or unsubscribe. The client gets `confirmations` once all links are done."""
+    def change(self, names: list[Name], *, is_end: bool) -> None:
+        """Subscribe to `names`, or unsubscribe."""
+        self._shard.users[self] = None
         active = self._merge.since
-        self._confirmations = confirmations
+        self._is_changing = True
         self._changed_at = self._proxy.now
         if is_end:
             self._unsubscribing = [name for name in names if name in active]
@@ -130,7 +142,7 @@ class SubscriptionLinks:
             self._change_all(one_by_one(b"subscribe", self._subscribing))
         elif self._unsubscribing:
             self._change_all([])  # its answer follows all messages that the node already has
-        self._check()
+        self.check()
 
     def _change_all(self, requests: list[Args]) -> None:
         for link in self._links.values():
@@ -152,24 +164,22 @@ class SubscriptionLinks:
                 self._unsubscribing = []
                 self._merge.end(names)
                 self._change_all(one_by_one(b"unsubscribe", names))
-        else:
-            self._complete_change()
+        elif not self.has_changed:
+            self.has_changed = True
+            self._on_changed()
 
-    def _complete_change(self) -> None:
-        """Send the client its confirmations and the messages behind them, and let it continue."""
-        for wire in self._confirmations:
-            self._socket.push(wire)
+    def release(self) -> None:
+        """End a change, and pass on the messages that had to follow its confirmations."""
         held = self._held
         self._forget_change()
         for message in held:
             self._pass_on(message)
-        self._socket.flush()
-        self._proxy.network.call_later(0, self._socket.owner.advance)
 
     def _forget_change(self) -> None:
         self._subscribing = []
         self._unsubscribing = []
-        self._confirmations = []
+        self._is_changing = False
+        self.has_changed = False
         self._held = []
         self._held_bytes = 0
 
@@ -187,7 +197,7 @@ class SubscriptionLinks:
         A client must not get a message before the confirmation of its subscription. So messages wait during a
         change, except in the first step of unsubscribing, whose purpose is to deliver them.
         """
-        if self._confirmations and not self._unsubscribing:
+        if self._is_changing and not self._unsubscribing:
             self._held.append(message)
             self._held_bytes += len(message.items)
         elif self._merge.admit(message):
@@ -199,7 +209,7 @@ class SubscriptionLinks:
         elif not link.is_changing:
             self._ask_trusted()  # whether they have reached the start of this link
         self._trust_covered()
-        if self._confirmations:
+        if self._is_changing:
             self._continue_change()
 
     def on_chunk_end(self, size: int) -> None:
@@ -212,7 +222,7 @@ class SubscriptionLinks:
 
     def on_failed(self, link: SubscriptionLink, reason: str) -> None:
         self._drop(link, reason)
-        self._check()
+        self.check()
 
     # -- trust
 
@@ -242,7 +252,7 @@ class SubscriptionLinks:
 
     # -- replacing links
 
-    def _check(self) -> None:
+    def check(self) -> None:
         """Drop bad links, open missing ones, and schedule the next check."""
         now = self._proxy.now
         is_subscribed = bool(self._merge.since or self._subscribing)
@@ -253,11 +263,11 @@ class SubscriptionLinks:
         if is_subscribed:
             self._open_missing()
         self._trust_covered()
-        if self._confirmations:
+        if self._is_changing:
             self._continue_change()
         if now - self._asked_at >= ASK_EVERY_S:
             # Links without subscriptions stay until now, because many clients soon subscribe again.
-            if not (is_subscribed or self._confirmations):
+            if not (is_subscribed or self._is_changing):
                 self.close()
                 return
             self._drop_lagging()
@@ -273,7 +283,7 @@ class SubscriptionLinks:
         self._timer = None
         if any(link.start and not link.is_trusted for link in self._links.values()):
             self._ask_trusted()
-        self._check()
+        self.check()
         self._socket.flush()
 
     def _drop(self, link: SubscriptionLink, reason: str) -> None:
@@ -314,7 +324,7 @@ class SubscriptionLinks:
         it would close the client.
         """
         now = self._proxy.now
-        tracker = self._proxy.shard.tracker
+        tracker = self._shard.tracker
         timeout_s = self._proxy.options.failover_timeout_s
         if self._subscribing and not self._links and now - self._changed_at > timeout_s:
             self._socket.give_up("no node accepts its subscriptions")
@@ -334,7 +344,7 @@ class SubscriptionLinks:
     def _drop_surplus(self) -> None:
         """Go back to two links after a third was opened at a new leader. Drop the less useful follower."""
         trusted = self._trusted()
-        leader = self._proxy.shard.tracker.leader
+        leader = self._shard.tracker.leader
         if len(trusted) <= 2 or leader is None:
             return
         followers = [link for link in trusted if link.node != leader.id]
@@ -357,7 +367,7 @@ class SubscriptionLinks:
 
     def _open_missing(self) -> None:
         """Open links until there are two, and one is at the leader, which delivers logged messages first."""
-        tracker = self._proxy.shard.tracker
+        tracker = self._shard.tracker
         addresses = tracker.nodes()
         leader = "" if tracker.leader is None else tracker.leader.id
         due_at = {

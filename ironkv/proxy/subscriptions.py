@@ -6,6 +6,10 @@ But the leader sends no published messages on the request link, only invalidatio
 
 Published messages come from `subscription_links`. The client gets the leader's confirmations only once those
 links have made the same change. Otherwise it could miss a message that is published after the confirmation.
+
+With shards, a client subscribes at each of them, because transactions and scripts publish where they run. A
+shard that is added later gets the subscriptions while it has no slots yet. If that comes too late, the client
+may have missed a message, and is closed.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.merge import Name
 from ironkv.proxy.replies import INVALIDATE_CHANNEL, PUSH, decode
+from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscription_links import SubscriptionLinks, one_by_one
 from ironkv.state.commands.table import Args
 
@@ -29,7 +34,9 @@ _MESSAGE: Final = re.compile(
 class ClientSubscriptions:
     """Subscriptions of one client of the proxy."""
 
-    __slots__ = ("_confirmations", "_due", "_links", "_names", "_socket", "_state")
+    __slots__ = (
+        "_changing", "_confirmations", "_due", "_joined", "_links", "_names", "_socket", "_state", "_unsent",
+    )  # fmt: skip
 
     def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
         self._socket = socket
@@ -40,8 +47,13 @@ class ClientSubscriptions:
         """Confirmations that have arrived for the request in flight."""
         self._due = 0
         """Number of confirmations that are still to come for that request."""
-        self._links: SubscriptionLinks | None = None
-        """None until the first confirmation, because most clients never subscribe."""
+        self._links: dict[ProxyShard, SubscriptionLinks] = {}
+        self._changing: list[SubscriptionLinks] = []
+        """The links that take part in the change under way."""
+        self._unsent: list[bytes] = []
+        """Confirmations that the client gets when that change is complete."""
+        self._joined: dict[ProxyShard, int | None] = {}
+        """New shards at which the client may have subscribed too late, each with the poll that will tell."""
 
     @property
     def is_active(self) -> bool:
@@ -51,14 +63,12 @@ class ClientSubscriptions:
     @property
     def is_changing(self) -> bool:
         """Whether confirmations wait for the subscription links. The client's next request must wait, too."""
-        return self._links is not None and self._links.is_changing
+        return bool(self._changing)
 
     @property
     def memory(self) -> int:
         """Approximate bytes of the messages that are being held back."""
-        if self._links is None:
-            return 0
-        return self._links.memory
+        return sum(links.memory for links in self._links.values())
 
     @property
     def is_for_invalidations(self) -> bool:
@@ -100,13 +110,10 @@ class ClientSubscriptions:
         match = _MESSAGE.match(wire)
         return match is not None and match["prefix"] is not None
 
-    def on_message(self, wire: bytes) -> bool:
-        """Handle what `is_message` has accepted. Return whether it completes the request in flight."""
+    def on_confirmation(self, wire: bytes) -> bool:
+        """Handle a confirmation that `is_message` has accepted. Return whether it completes the request."""
         match = _MESSAGE.match(wire)
         assert match is not None
-        if match["prefix"] is None:  # an invalidation
-            self._socket.push(wire)
-            return False
         self._confirmations.append(wire)
         self._due -= 1
         if self._due:
@@ -119,14 +126,90 @@ class ClientSubscriptions:
         confirmations = self._confirmations
         self._confirmations = []
         names = [(prefix, decode(confirmation)[1]) for confirmation in confirmations]
+        if not self._names:
+            self._begin_anew()
         if is_end:
             self._names.difference_update(names)
         else:
             self._names.update(names)
         self._state.note_subscription()
-        if self._links is None:
-            self._links = SubscriptionLinks(self._socket, self._state)
-        self._links.change(names, confirmations, is_end=is_end)
+        self._unsent = confirmations
+        self._change([*self._links.values()], names, is_end=is_end)
+
+    def _begin_anew(self) -> None:
+        """Use the present shards for a client without subscriptions, which cannot have missed anything."""
+        shards = self._socket.proxy.shards.all
+        for shard in [*self._links]:
+            if shard not in shards:
+                self._links.pop(shard).close()
+        for shard in shards:
+            if shard not in self._links:
+                self._add_links(shard)
+
+    def _add_links(self, shard: ProxyShard) -> SubscriptionLinks:
+        links = SubscriptionLinks(self._socket, self._state, shard, self._on_changed)
+        self._links[shard] = links
+        return links
+
+    def _change(self, changing: list[SubscriptionLinks], names: list[Name], *, is_end: bool) -> None:
+        self._changing = changing
+        for links in changing:
+            if not self._socket.closing:
+                links.change(names, is_end=is_end)
+
+    def _on_changed(self) -> None:
+        """Once all shards are done, send the confirmations and the messages behind them, and continue."""
+        changing = self._changing
+        if not all(links.has_changed for links in changing):
+            return
+        for wire in self._unsent:
+            self._socket.push(wire)
+        self._unsent = []
+        self._changing = []
+        for links in changing:
+            links.release()
+        self._socket.flush()
+        self._socket.proxy.network.call_later(0, self._socket.owner.advance)
+
+    # -- shards that come and go
+
+    def follow_shards(self) -> bool:
+        """Take the next step towards subscriptions at exactly the shards of the map. Return True if done."""
+        for links in self._changing:
+            if not self._socket.closing:
+                links.check()  # a new shard may have answered its first poll
+        if self._changing or self._due:
+            return False
+        shards = self._socket.proxy.shards.all
+        names = sorted(self._names)
+        for shard, links in [*self._links.items()]:
+            if shard in shards:
+                continue
+            if links.has_subscriptions:  # its last messages may still be under way
+                self._change([links], names, is_end=True)
+                return False
+            self._links.pop(shard).close()
+        missing = [shard for shard in shards if shard not in self._links]
+        if names and missing:
+            self._joined.update(dict.fromkeys(missing))
+            self._change([*map(self._add_links, missing)], names, is_end=False)
+            return False
+        self._check_joined()
+        return not self._joined
+
+    def _check_joined(self) -> None:
+        """Close the client unless each new shard was still without slots after the client had subscribed."""
+        shards = self._socket.proxy.shards
+        for shard, poll in [*self._joined.items()]:
+            if shard not in shards.all:
+                del self._joined[shard]
+            elif shard in shards.table.owners:
+                self._socket.give_up("it may have missed messages of a new shard")
+                return
+            elif poll is None:
+                self._joined[shard] = shard.tracker.request_poll()
+            elif shard.tracker.confirmed_poll >= poll:
+                del self._joined[shard]
 
     def restoring_requests(self) -> list[Args]:
         """Return the requests that restore the subscriptions on the next request link."""
@@ -135,5 +218,8 @@ class ClientSubscriptions:
     def clear(self) -> None:
         """End all subscriptions without confirmations, after RESET or because the client is gone."""
         self._names.clear()
-        if self._links is not None:
-            self._links.close()
+        for links in self._links.values():
+            links.close()
+        self._changing = []
+        self._unsent = []
+        self._joined = {}

@@ -13,10 +13,11 @@ from ironkv.admin.local.cluster import TIMEOUT, Sections, wait_for
 from ironkv.admin.local.nodes import Node
 from ironkv.state.slots import SLOTS
 from ironkv.testing.cluster import Cluster
+from ironkv.testing.proxy import Proxy
 
 
 class ShardedCluster:
-    """Several clusters that share the slots evenly, for clients of Redis Cluster.
+    """Several clusters that share the slots evenly, for clients of Redis Cluster or, with `proxy`, for any.
 
     `with ShardedCluster(3) as cluster:` starts the shards `shard1` to `shard3`, with `size` nodes each. At
     the end it kills them and deletes their data. The other arguments are those of `Server`, and hold for
@@ -92,6 +93,10 @@ class ShardedCluster:
         """URL of the first node, for `redis.RedisCluster.from_url`."""
         return self.nodes[0].url
 
+    def proxy(self) -> Proxy:
+        """Return the proxy for all shards. The first call starts it, and may raise RuntimeError."""
+        return self.first.proxy()
+
     def status(self) -> shards.ShardingStatus:
         """Return the status that the leader of the first shard has."""
         with self.first.follow_leader() as first:
@@ -152,7 +157,7 @@ class ShardedCluster:
 
     def _join(self, cluster: Cluster) -> str:
         with self.first.follow_leader() as first, cluster.follow_leader() as new:
-            shards.join(first, new)
+            shards.wait_for_proxies_to_join(shards.join(first, new), new.name, first.access)
         return new.name
 
 

@@ -56,7 +56,7 @@ def test_a_cluster_that_cannot_be_a_shard_is_told_all_steps(ctl: Ctl) -> None:
         client.set("key", "through the proxy")
         status, out, err = ctl("shards", "add", other.address, "-p", cluster.nodes[0].port, "--yes")
         assert (status, out) == (1, "")
-        for step in ("cluster.enabled", "database 3", "Stop `ironkv proxy`", '"redirect" on node1'):
+        for step in ("cluster.enabled", "database 3", '"redirect" on node1'):
             assert step in err
         assert ctl("shards", "rebalance", "-p", other.port)[0] == 1
         assert document(ctl("shards", "--json", "-p", other.port))["shards"] == []

@@ -95,6 +95,11 @@ def test_release_becomes_the_first_shard_without_a_restart(found: list[dict[str,
         assert all(each in found for each in of_kind(alone, kind))
 
 
+def test_proxies_are_not_restarted_for_shards() -> None:
+    values = REQUIRED | REDIRECT | {"proxy": {"enabled": True}}
+    assert one(objects(values | {"shards": 3}), "Deployment") == one(objects(values), "Deployment")
+
+
 def test_long_names_stay_valid() -> None:
     found = objects(REQUIRED | REDIRECT | {"shards": 2, "fullnameOverride": "x" * 60})
     assert max(len(each["metadata"]["name"]) for each in of_kind(found, "StatefulSet")) <= 52
@@ -109,7 +114,6 @@ def test_long_names_stay_valid() -> None:
             REDIRECT | {"settings": {"server": {"on_follower_write": "forward"}}},
             "set onFollowerWrite=redirect",
         ),
-        (REDIRECT | {"proxy": {"enabled": True}}, "the proxy does not support shards"),
         (REDIRECT | {"restore": {"from": "s3://b/p"}}, "set founders=1"),
         ({"shards": 0}, "at least 1"),
     ],

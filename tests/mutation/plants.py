@@ -22,6 +22,7 @@ WRITES: Final = (
 CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
 LONG_READS: Final = ("tests/server/test_long_reads.py", WHOLE)
 STATE: Final = ("tests/state/machine/test_state_machine.py", WHOLE, "tests/storage/snapshots/test_capture.py")
+ROUTING: Final = ("tests/proxy/test_shards.py", SHARDS)
 LARGE_VALUES: Final = ("tests/features/shards/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
@@ -1115,6 +1116,63 @@ PLANTS: Final = (
         "for wire in kept:",
         'for wire in kept * (self._requests[0][0] != b"PUBLISH"):',
         ("tests/proxy/test_subscriptions.py", WHOLE),
+    ),
+    # -- the proxy in front of shards
+    Plant(
+        "routing: an open group goes to the new owner of its slot",
+        "proxy/client.py",
+        "if not backend.is_ready and backend.is_busy:",
+        "if False:",
+        ROUTING,
+    ),
+    Plant(
+        "routing: a wave routes the pieces of an open group again",
+        "proxy/wave.py",
+        "if share.backend.is_busy:  #",
+        "if share.backend.in_flight:  #",
+        ROUTING,
+    ),
+    Plant(
+        "routing: an error that reads like MOVED is taken for proof that nothing has happened",
+        "proxy/backend.py",
+        "        if wire == STOP_NOTICE:",
+        '        if wire == STOP_NOTICE or wire.startswith(b"-MOVED "):',
+        ROUTING,
+    ),
+    Plant(
+        "routing: a shard refuses one request of a group, and runs the next",
+        "features/shards/stopped_links.py",
+        "if isinstance(verdict, NotAvailable) and",
+        "if False and",
+        ROUTING,
+    ),
+    Plant(
+        "routing: the proxy adopts an older map",
+        "proxy/known_shards.py",
+        "elif offered.version > known.version:",
+        "elif offered.version != known.version:",
+        ROUTING,
+    ),
+    Plant(
+        "routing: an open transaction stays behind when its slot moves",
+        "proxy/backends.py",
+        "        if target is former:",
+        "        if target is former or state.bound_slot is not None:",
+        ROUTING,
+    ),
+    Plant(
+        "routing: a watch is restored although its slot has left and come back",
+        "replication/item_keys.py",
+        " or args[0] in REDIS_FORMS",
+        "",
+        ROUTING,
+    ),
+    Plant(
+        "routing: SCAN keeps its place within a slot that has moved",
+        "state/commands/keys/scan.py",
+        "if given_mark != mark:",
+        "if False:",
+        ROUTING,
     ),
     # -- writes and their replies
     Plant(

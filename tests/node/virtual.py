@@ -323,6 +323,8 @@ class Cluster:
         self.sharded = sharded
         self.snapshot = dict(snapshot or {})
         self.names = [f"node{n + 1}" for n in range(size)]
+        self.is_shard = False
+        """Whether even a single node has `cluster.enabled`, as a shard must."""
         self.nodes: dict[str, VirtualNode] = {}
         self.wires: defaultdict[tuple[str, str], deque[bytes]] = defaultdict(deque)
         self.cut: set[tuple[str, str]] = set()
@@ -374,7 +376,7 @@ class Cluster:
                     "on_follower_write": self.on_follower_write,
                 },
                 "cluster": {
-                    "enabled": len(self.names) > 1,
+                    "enabled": self.is_shard or len(self.names) > 1,
                     "name": self.name,
                     "port": me["cluster_port"],
                     "nodes": members,

@@ -141,7 +141,7 @@ def test_without_sessions_only_writes_in_flight_are_unknown(
 
 def test_an_expired_session_is_replaced(proxy: VirtualProxy, app: Application) -> None:
     app.ask("INCR n")
-    proxy.proxy.shard.session.id = b"0" * len(proxy.proxy.shard.session.id)
+    proxy.proxy.shards.first.session.id = b"0" * len(proxy.proxy.shards.first.session.id)
     app.send("INCR n")
     proxy.cluster.advance(100)
     assert app.take() == [2]

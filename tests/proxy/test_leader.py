@@ -16,8 +16,8 @@ from tests.proxy.virtual import VirtualProxy
 def test_a_load_balancer_only_names_the_members(cluster: Cluster) -> None:
     nodes = cycle([cluster.nodes[name] for name in ("node2", "node3", "node1")])
     proxy = VirtualProxy(cluster, 6379, {6379: nodes.__next__})
-    assert proxy.proxy.shard.tracker.leader is not None
-    assert proxy.proxy.shard.tracker.leader.address == NodeAddress("10.0.0.1", 7001, "node2")
+    assert proxy.proxy.shards.first.tracker.leader is not None
+    assert proxy.proxy.shards.first.tracker.leader.address == NodeAddress("10.0.0.1", 7001, "node2")
     assert proxy.client().ask("INCR n") == [1]
     assert next(nodes).id == "node3", "the balancer has got only one connection"
 
@@ -34,7 +34,7 @@ def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, fiel
         return reply
 
     handlers["IRONKV|LEADER"] = as_a_stranger
-    leader = VirtualProxy(cluster).proxy.shard.tracker.leader
+    leader = VirtualProxy(cluster).proxy.shards.first.tracker.leader
     assert leader is not None
     assert leader.id == "node2"
 

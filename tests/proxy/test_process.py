@@ -124,15 +124,18 @@ def test_wrong_usage(words: str, complaint: str, capsys: pytest.CaptureFixture[s
     assert complaint in capsys.readouterr().err
 
 
-def test_a_proxy_ends_when_its_cluster_gets_shards() -> None:
+def test_a_proxy_keeps_its_clients_when_its_cluster_gets_shards() -> None:
     [port] = free_ports(1)
     settings: Sections = {"server": {"on_follower_write": "redirect"}, "cluster": {"enabled": True}}
-    with Cluster(1, settings=settings) as cluster, ClusterClient(cluster.nodes[0].access) as leader:
-        with proxy("--port", port, cluster.nodes[0].address) as (child, http):
-            wait_for(lambda: get(f"{http}/readyz"), "the proxy is ready")
-            shards.wait_for_level(leader)
-            shards.found(leader)
-            assert child.wait(TIMEOUT) == exit_status.USAGE
-        with proxy("--port", port, cluster.nodes[0].address) as (child, _):
-            assert "error: this cluster has shards" in child.communicate(timeout=TIMEOUT)[1]
-            assert child.returncode == exit_status.USAGE
+    with (
+        Cluster(1, settings=settings) as cluster,
+        ClusterClient(cluster.nodes[0].access) as leader,
+        proxy("--port", port, cluster.nodes[0].address) as (_, http),
+        redis.Redis(port=port) as client,
+    ):
+        wait_for(lambda: get(f"{http}/readyz"), "the proxy is ready")
+        identity = client.client_id()
+        shards.wait_for_level(leader)
+        shards.found(leader)
+        assert client.mset({"a": 1, "b": 2})
+        assert (client.dbsize(), client.client_id()) == (2, identity)

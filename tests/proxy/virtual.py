@@ -54,13 +54,13 @@ class VirtualProxy:
     def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
         self.post(lambda: self._connect(address.port, protocol))
 
+    def node_at(self, port: int) -> VirtualNode | None:
+        if port in self.routes:
+            return self.routes[port]()
+        return self.cluster.nodes.get(self.cluster.names[port - FIRST_PORT])
+
     def _connect(self, port: int, protocol: asyncio.Protocol) -> None:
-        cluster = self.cluster
-        node = (
-            self.routes[port]()
-            if port in self.routes
-            else cluster.nodes.get(cluster.names[port - FIRST_PORT])
-        )
+        node = self.node_at(port)
         if node is None:
             protocol.connection_lost(OSError("Connection refused"))
             return

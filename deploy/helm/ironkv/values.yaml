@@ -19,7 +19,7 @@ shrinkTo: 0
 # single node, set this and `replicas` to 1. You may raise `replicas` once that node serves.
 founders: 3
 
-# Number of shards, each with `replicas` nodes. More than one needs onFollowerWrite=redirect, and no proxy. If you raise
+# Number of shards, each with `replicas` nodes. More than one needs onFollowerWrite=redirect. If you raise
 # it, a job moves slots to the new shards. Before you lower it, run `ironkv shards remove` (docs/guides/kubernetes.md).
 shards: 1
 

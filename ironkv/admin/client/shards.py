@@ -6,6 +6,7 @@ cluster without shards for `ONLY_SHARD`, so that it needs no second way.
 
 from __future__ import annotations
 
+import re
 import secrets
 import time
 from contextlib import suppress
@@ -25,6 +26,11 @@ ELECTION_S: Final = 15.0
 """Seconds after which a shard without a leader counts as down."""
 SPREAD_S: Final = 5.0
 """Maximum seconds for which `wait_until_known` waits."""
+PROXIES_S: Final = 15.0
+"""Maximum seconds for which a tool waits for proxies. This exceeds their default failover timeout."""
+POLLED_S: Final = 1.0
+"""Seconds after its last poll for which a proxy counts as using a shard. It polls ten times a second."""
+_PROXY_REPORT: Final = re.compile(r"id=(\w+),.*,silent_seconds=([\d.]+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,6 +269,37 @@ def wait_until_known(newest: ShardingStatus, access: Access) -> None:
                 ):
                     break
                 time.sleep(PAUSE_S)
+
+
+def wait_for_proxies_to_join(status: ShardingStatus, name: str, access: Access) -> None:
+    """Wait until the proxies of the first shard poll a new one, and their clients have subscribed there.
+
+    A proxy closes a subscriber that is not at a shard yet when the shard gets its first slot.
+    """
+    new = status.named(name)
+    proxies = _proxies_at(status.shards[0], access)
+    if new is None or not proxies:
+        return
+    deadline = time.monotonic() + SPREAD_S
+    while time.monotonic() < deadline and not proxies <= _proxies_at(new, access):
+        time.sleep(PAUSE_S)
+    time.sleep(POLLED_S)  # subscribing takes a few round trips
+
+
+def wait_for_proxies_to_leave(removed: ShardInfo, access: Access) -> None:
+    """Wait until no proxy polls a removed shard. Until then, only that shard knows the outcome of a write."""
+    deadline = time.monotonic() + PROXIES_S
+    while time.monotonic() < deadline and _proxies_at(removed, access):
+        time.sleep(PAUSE_S)
+
+
+def _proxies_at(shard: ShardInfo, access: Access) -> set[str]:
+    """Return the ids of the proxies that poll the first node of a shard that answers."""
+    for node in shard.members:
+        with suppress(OSError, ErrorReply), access.connect(node.host, node.port, node.id, SPREAD_S) as client:
+            found = map(_PROXY_REPORT.match, info(client.call("INFO", "health")).values())
+            return {each[1] for each in found if each is not None and float(each[2]) < POLLED_S}
+    return set()
 
 
 def _decoded(reply: Reply) -> ShardMap:

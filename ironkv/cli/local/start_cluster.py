@@ -76,7 +76,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     starting.add_argument(
         "--shards", type=arguments.integer(1, 100), metavar="N",
-        help="divide a new cluster into N shards, each of --nodes nodes, for clients of Redis Cluster",
+        help="divide a new cluster into N shards, each of --nodes nodes, for cluster clients or a proxy",
     )  # fmt: skip
     starting.add_argument(
         "--forward", action="store_true",

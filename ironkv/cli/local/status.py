@@ -97,6 +97,7 @@ def show_shards(
                 print(f"✗ {name} is not a shard: add it if it is new, restore it if it has lost its disks")
         elif not (status or has_error):
             print(f"✓ the cluster is up: redis-cli -c{_how(first[0].node)}")
+            print(f"  for clients without cluster support: {_proxy_command([row.node for row in first])}")
     return exit_status.FAILED if has_error and not after_start else status
 
 
@@ -147,6 +148,12 @@ def _slot_count(fields: Mapping[str, str]) -> int | None:
     return int(fields.get("shard_slots", 0))
 
 
+def _proxy_command(nodes: Sequence[Node]) -> str:
+    """Return the command that starts a proxy for these nodes, on a port below their HTTP ports."""
+    addresses = " ".join(node.address for node in nodes)
+    return f"ironkv proxy --port {nodes[0].port + 1000}{_tls_options(nodes[0])} {addresses}"
+
+
 def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
     """Return INFO cluster of a shard's leader; nothing if it does not answer."""
     for row in rows:
@@ -158,9 +165,12 @@ def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
 
 def _how(node: Node) -> str:
     """Return the options of redis-cli for a node."""
+    return f"{_tls_options(node)} -p {node.port}"
+
+
+def _tls_options(node: Node) -> str:
     tls = node.settings.tls or {}
-    how = " --tls" * bool(tls) + (f" --cacert {tls['ca_cert_file']}" if tls.get("ca_cert_file") else "")
-    return f"{how} -p {node.port}"
+    return " --tls" * bool(tls) + (f" --cacert {tls['ca_cert_file']}" if tls.get("ca_cert_file") else "")
 
 
 def _exit_status(rows: Sequence[Row]) -> int:

@@ -52,7 +52,7 @@ NO_SETTING: Final = (
 FOUNDING: Final = """\
 {name} becomes the first shard, and keeps all slots for now. Until `ironkv shards disable`:
   - commands, transactions and scripts with keys of several slots get CROSSSLOT;
-  - applications need a client of Redis Cluster, and `ironkv proxy` refuses the cluster."""
+  - applications need `ironkv proxy` or a client of Redis Cluster."""
 DISABLING: Final = """\
 {name} becomes a cluster without shards, and keeps its keys and connections. From then on:
   - commands, transactions and scripts may use keys of any slots, and search indexes work;

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple
 
-from ironkv.admin.client.access import Access
 from ironkv.admin.client.change_feeds import list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, mapped
@@ -31,8 +30,6 @@ SIZED_KEYS: Final = 50_000
 PARAMETERS: Final = ("cluster.enabled", "cluster.sharded", "tls-cluster")
 PASSWORDS: Final = ("server.requirepass", "server.previous_requirepass")
 TOKENS: Final = ("http.token", "http.previous_token")
-_PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
-"""Line of CLIENT LIST for the connection on which a proxy asks a node for the leader."""
 
 
 def nodes_of(leader: ClusterClient) -> list[NodeStatus]:
@@ -67,12 +64,10 @@ def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterat
                 f"Drop the change feed {output.shown(feed.stream)} of database {feed.db}: with shards, a "
                 "rule must be in database 0, and each prefix must contain the hash tag of the stream."
             )
-    if proxies := sorted({host for node in there for host in _proxies(leader.access, node)}):
-        yield f"Stop `ironkv proxy` on {', '.join(proxies)}: it does not support shards."
     if forwarding := [node.id for node in there if node.info.get("cluster_enabled") != "1"]:
         yield (
             f'Set server.on_follower_write = "redirect" on {", ".join(forwarding)}, and restart one node '
-            "at a time. Then applications must connect with a client of Redis Cluster."
+            "at a time. Then applications must use `ironkv proxy` or a client of Redis Cluster."
         )
     if any(node.config.get("tls-cluster") == "yes" and _secrets(node) == {"none"} for node in there):
         yield "Set cluster.secret_file on every node: shards know each other by a common secret."
@@ -161,13 +156,6 @@ def _reaches_level(leader: ClusterClient) -> bool:
         wait_for_level(impatient)
         return True
     return False
-
-
-def _proxies(access: Access, node: NodeStatus) -> list[str]:
-    """Return the hosts of the proxies that use a node."""
-    with access.connect(node.host, node.port, node.id) as client:
-        listed = client.call("CLIENT", "LIST")
-    return [host.decode() for host in _PROXY.findall(listed)] if isinstance(listed, bytes) else []
 
 
 class FreeMemory(NamedTuple):

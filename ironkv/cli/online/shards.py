@@ -293,6 +293,12 @@ def add(options: argparse.Namespace) -> int:
             return _add_running(options, first, new)
 
 
+def _join(first: ClusterClient, new: ClusterClient) -> None:
+    status = shards.join(first, new)
+    shards.wait_until_known(status, first.access)
+    shards.wait_for_proxies_to_join(status, new.name, first.access)
+
+
 def _add_running(options: argparse.Namespace, first: ClusterClient, new: ClusterClient) -> int:
     status = shards.current_status(first)
     own = shards.current_status(new)
@@ -314,7 +320,7 @@ def _add_running(options: argparse.Namespace, first: ClusterClient, new: Cluster
             say(options, shard_changes.NO_SETTING.format(name=cluster.name, nodes=", ".join(nodes)))
     if not options.dry_run:
         confirm(options, f"Add {new.name}?")
-        shards.wait_until_known(shards.join(first, new), first.access)
+        _join(first, new)
     return _added(options, new.name)
 
 
@@ -330,7 +336,7 @@ def _add_local(options: argparse.Namespace, first: ClusterClient, directory: Clu
             confirm(options, f"Add {name}?")
         with arguments.commentary(options), sharding.started(directory, name) as new:
             shard_changes.check_new(first, new)
-            shards.wait_until_known(shards.join(first, new), first.access)
+            _join(first, new)
     return _added(options, name)
 
 
@@ -398,12 +404,15 @@ def remove(options: argparse.Namespace) -> int:
             return 0
         confirm(options, f"Remove {name}?")
         change.run()
+        removed = shard_changes.current(first).named(name)
         try:
             first.call("SHARDS", "REMOVE", name)
         except ErrorReply:
             if shard_changes.current(first).named(name):  # else the command ran twice
                 raise
         shards.wait_until_known(shard_changes.current(first), first.access)
+        if removed is not None:
+            shards.wait_for_proxies_to_leave(removed, first.access)
     with arguments.commentary(options):
         is_stopped = (directory := _directory(options)) is not None and sharding.retire(directory, name)
     text = f"{name} is removed" if is_stopped else f"{name} is removed. Its nodes can be stopped"

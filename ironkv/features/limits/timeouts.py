@@ -6,7 +6,9 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
+from ironkv.features.attachment import is_routed
 from ironkv.features.pubsub.subscriptions import Subscriptions
+from ironkv.repetition import STOP_NOTICE
 from ironkv.server.client import Client
 from ironkv.server.clients import ListenerLimit
 from ironkv.server.feature import Feature
@@ -37,14 +39,15 @@ class Timeouts(Feature):
         clients = self.server.clients.by_id.values()
         settings = self.settings
         if settings.server.timeout:
-            close_idle(clients, self.group.cron.now_s, settings.server.timeout)
+            is_shard = self.keyspace.sharding is not None
+            close_idle(clients, self.group.cron.now_s, settings.server.timeout, is_shard=is_shard)
         if settings.limits.client_output_buffer_limit:
             close_slow(clients, settings.limits.client_output_buffer_limit)
         for client in [client for client in clients if client.listens]:
             client.enforce_output_limit()
 
 
-def close_idle(clients: Iterable[Client], now_s: float, timeout_s: int) -> None:
+def close_idle(clients: Iterable[Client], now_s: float, timeout_s: int, *, is_shard: bool = False) -> None:
     """Close clients that have neither sent a request nor read any reply for longer than `timeout_s`.
 
     Clients that are owed a reply, subscribers and clients in MONITOR stay connected.
@@ -62,7 +65,11 @@ def close_idle(clients: Iterable[Client], now_s: float, timeout_s: int) -> None:
             client.last_active = now_s
             continue
         log.debug("%s idled for %d s", client.address, timeout_s)
-        client.kill()
+        if is_shard and is_routed(client) and not (client.busy or any(client.buffer_sizes())):
+            # The application may be busy at other shards. Without the notice, this looks like CLIENT KILL.
+            client.close_instead(STOP_NOTICE)
+        else:
+            client.kill()
 
 
 def close_slow(clients: Iterable[Client], maximum: int) -> None:

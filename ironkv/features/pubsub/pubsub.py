@@ -293,6 +293,11 @@ class PubSub(Feature, Observer):
         else:
             self._last_logged = (LOG, index, 0)
         self.deliver(sharded, channel, message, self._last_logged)
+        if self.published.callbacks and not sharded:
+            # Only the leader that has logged the message reports it, or other shards could get it twice.
+            driver = self.group.driver
+            if self.group.leading and driver.applied_term == driver.core.term:
+                self.published(channel, message)
 
     def deliver(
         self,

@@ -15,6 +15,7 @@ from functools import partial
 from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.health.proxies import ProxyReports
+from ironkv.features.sessions.map_report import map_report
 from ironkv.features.sessions.sessions import SessionManager
 from ironkv.resp.replies import OK, Reply, encode
 from ironkv.server.client import Client
@@ -38,20 +39,21 @@ class SessionCommands(Feature):
 
     @serves("IRONKV|LEADER")
     def leader(self, client: Client, args: Args) -> Reply:
-        """Return [term, leader or "", this node, feature level, members, cluster id, transferred terms].
+        """Return [term, leader or "", this node, feature level, members, cluster id, transferred terms, map].
 
         A member is [id, host, port]. A transferred term is a recent one whose leader has handed over.
 
-        IRONKV LEADER [session [report]]: naming the session counts as activity, so an idle proxy keeps its
-        session. The report describes the proxy for operators (`features.health.proxies`).
+        IRONKV LEADER [session [report [label]]]: naming the session counts as activity, so an idle proxy
+        keeps its session. The report describes the proxy for operators (`features.health.proxies`). The label
+        names the map that the proxy has, and may be empty (`map_report`). A proxy without it cannot route.
         """
-        if len(args) > 4:
+        if len(args) > 5:
             raise SyntaxFault
-        if self.keyspace.sharding is not None:
+        if self.keyspace.sharding is not None and len(args) < 5:
             return NO_PROXY
         if len(args) >= 3:
             self._sessions.keep_alive(args[2])
-        if len(args) == 4:
+        if len(args) >= 4:
             self._proxies.add(client, args[3])
         group = self.group
         term = 0
@@ -68,7 +70,9 @@ class SessionCommands(Feature):
         cluster = b"%x" % group.machine.membership[1].cluster_id
         level = self.keyspace.feature_level
         transferred = [*self.server.transferred_terms]
-        reply: Reply = [term, leader.encode(), me.encode(), level, members, cluster, transferred]
+        reply: list[Reply] = [term, leader.encode(), me.encode(), level, members, cluster, transferred]
+        if len(args) == 5:
+            reply.append(map_report(group, args[4], is_tls=client.is_tls))
         # Each proxy polls ten times a second, which would make an idle cluster look busy.
         self.server.statistics.leave_out(len(encode([*args])), len(encode(reply, client.proto)))
         return reply
@@ -103,6 +107,11 @@ class SessionCommands(Feature):
         if not client.authenticated:  # the requests behind the head are refused one by one
             client.answer(CommandError(NOAUTH))
             return True
+        # A new leader may not have applied the freeze of a slot yet. Its slot gate would pass a write that
+        # the slot fence then refuses, and the receipt would keep that refusal as the final reply.
+        is_new_leader = self.group.leading and not self._sessions.has_applied_earlier_terms
+        if is_new_leader and not self.server.reads.is_exact_for(client):
+            return False
         reply = self.server.loop.call(client, command, args)
         if reply is OK:
             client.gather_behind(OK.wire)  # `answer` would record this as the group's first reply

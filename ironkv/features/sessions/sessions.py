@@ -113,7 +113,7 @@ class SessionManager(Feature):
         return None
 
     @property
-    def _has_applied_earlier_terms(self) -> bool:
+    def has_applied_earlier_terms(self) -> bool:
         """Whether a session that the table lacks has really ended. A new leader may yet apply its opening."""
         driver = self.group.driver
         return driver.applied_term == driver.core.term
@@ -265,7 +265,7 @@ class SessionManager(Feature):
             return NotAvailable(f"NOTLEADER the run is for term {term}, and this is {group.driver.core.term}")
         reply_limit = self.keyspace.tables.sessions.reply_limits.get(ticket.session)
         if reply_limit is None:
-            return NO_SESSION if self._has_applied_earlier_terms else group.redirects.no_quorum()
+            return NO_SESSION if self.has_applied_earlier_terms else group.redirects.no_quorum()
         if ticket.session in self._ending:
             return NO_SESSION
         earlier = self._recorded.in_lane(ticket, client.user)
@@ -298,7 +298,7 @@ class SessionManager(Feature):
             fences = self._fences.setdefault(ticket.session, {})
             fences[user] = max(ticket.number, fences.get(user, 0))
             self._note_use(ticket.session, user)
-        elif not self._has_applied_earlier_terms:
+        elif not self.has_applied_earlier_terms:
             done(group.redirects.no_quorum())
             return
         for recorded in self._recorded.in_lane(ticket, user):

@@ -13,6 +13,7 @@ docs/internals/shards.md follows one slot move through the code. Read the files 
     messages        what shards send to each other
     directory       delivers messages, and finds the leader of each shard
     gate            answers MOVED, or holds a request while its slot changes owner
+    stopped_links   what a proxy gets in place of MOVED
 
     export          a move at its source
     importer        a move at its target

@@ -36,8 +36,15 @@ from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import commands_of
 from ironkv.state.machine.shards import parts
-from ironkv.state.machine.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
-from ironkv.state.tables.feature_level import MOVES_IN_PIECES, SHARDS
+from ironkv.state.machine.shards.effects import (
+    Freeze,
+    Part,
+    PartWithPiece,
+    PartWithScripts,
+    attempt_after,
+    size_of_part,
+)
+from ironkv.state.tables.feature_level import MOVED_SCRIPTS, MOVES_IN_PIECES, SHARDS
 from ironkv.state.tables.shard_map import Move, ShardMember, bits_of, slots_in
 from ironkv.state.tables.sharding import Attempt
 from ironkv.system.clock import seconds_to_lose
@@ -83,6 +90,8 @@ PART_MAX: Final = ITEM_MAX // 2
 
 Large values move in pieces, so only a key with a huge name can reach this limit.
 """
+SCRIPT_MAX: Final = 1 << 20
+"""Maximum bytes of a script that a move copies. For a longer one, the target answers NOSCRIPT."""
 
 
 class _SlotTransfer:
@@ -100,6 +109,10 @@ class _SlotTransfer:
         """Part 0, which has no keys. It is also sent as a probe, because the answer describes the target."""
         self.part = self.opening
         """The part that was sent last. The next one is taken only after the target has applied this one."""
+        self.scripts: set[bytes] = set()
+        """SHA-1 of the scripts that this attempt has sent."""
+        self.script_passes: set[bool] = set()
+        """For each complete pass over the scripts, whether the slots were frozen. There is one of each."""
         self.level = SHARDS
         """Feature level that `part` needs."""
         self.is_confirmed = False
@@ -199,7 +212,7 @@ class Export(Observer):
             if transfer.move != move or term != self._group.driver.core.term:
                 self._abandon()
                 transfer = None
-        if self.freezing is not None and (transfer is None or Freeze not in self._own.in_flight):
+        if self.freezing is not None and Freeze not in self._own.in_flight:
             self.freezing = None
             self._on_freezing()
         if self._setback is not None and self._setback.move != move:
@@ -431,14 +444,10 @@ class Export(Observer):
 
     def _copy_next(self, transfer: _SlotTransfer, to: ShardMember | None) -> None:
         """Take the next part from the backlog, and send it."""
-        backlog = transfer.backlog
         number = transfer.part.number + 1
         if number == 1:
             transfer.first_room = transfer.room
-        records, piece, level = backlog.take()
-        is_last = self._own.sharding.is_frozen and backlog.has_copied_all and not backlog.changed
-        fields = transfer.move.id, transfer.attempt, number, records, self._frozen_at_ms(), is_last
-        part = Part(*fields) if piece is None else PartWithPiece(*fields, piece)
+        part, level = self._next_part(transfer, number)
         if level > transfer.target_level:  # a target of version 0.3 does not check the level itself
             self._fail(transfer, needs_level(level, transfer.target_level))
         elif size_of_part(part) > PART_MAX:
@@ -449,6 +458,36 @@ class Export(Observer):
             transfer.level = level
             transfer.is_confirmed = False
             self._send(transfer, part, to)
+
+    def _next_part(self, transfer: _SlotTransfer, number: int) -> tuple[Part, int]:
+        """Return the next part, and the feature level that it needs."""
+        head = transfer.move.id, transfer.attempt, number
+        if scripts := self._take_scripts(transfer):
+            return PartWithScripts(*head, [], self._frozen_at_ms(), False, scripts), MOVED_SCRIPTS
+        backlog = transfer.backlog
+        records, piece, level = backlog.take()
+        is_last = self._own.sharding.is_frozen and backlog.has_copied_all and not backlog.changed
+        if piece is None:
+            return Part(*head, records, self._frozen_at_ms(), is_last), level
+        return PartWithPiece(*head, records, self._frozen_at_ms(), is_last, piece), level
+
+    def _take_scripts(self, transfer: _SlotTransfer) -> tuple[tuple[bytes, bool], ...]:
+        """Return the scripts for the next part: before the first key, and the newer ones after the freeze."""
+        is_frozen = self._own.sharding.is_frozen
+        if transfer.target_level < MOVED_SCRIPTS or is_frozen in transfer.script_passes:
+            return ()
+        cache = self._group.keyspace.tables.scripts
+        scripts: list[tuple[bytes, bool]] = []
+        size = 0
+        for sha, text in cache.texts.items():
+            if sha not in transfer.scripts and len(text) <= SCRIPT_MAX:
+                if size >= parts.PART_BYTES:
+                    return tuple(scripts)
+                transfer.scripts.add(sha)
+                scripts.append((text, sha not in cache.evaluated))
+                size += len(text)
+        transfer.script_passes.add(is_frozen)
+        return tuple(scripts)
 
     def _send(self, transfer: _SlotTransfer, part: Part, to: ShardMember | None) -> None:
         transfer.sent_to = to

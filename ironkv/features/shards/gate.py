@@ -3,6 +3,8 @@
 A request for another shard's slot gets MOVED. A request for a slot that is changing its owner waits, because
 nobody knows yet where to redirect it. The wait normally lasts milliseconds, and clients see no error.
 
+A proxy gets neither MOVED nor TRYAGAIN. The gate stops its link instead (`stopped_links`).
+
 The gate checks a request on arrival, and the slot may be frozen before the request runs. So safety does not
 rest on the gate, but on `state.machine.shards.slot_fence` and `state.commands.slot_checks`.
 
@@ -12,17 +14,19 @@ https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#redir
 from __future__ import annotations
 
 from binascii import crc_hqx
-from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
+from ironkv.features.attachment import Attached, is_routed
 from ironkv.features.shards.directory import Directory
+from ironkv.features.shards.stopped_links import stop_if_routed, stop_link
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.keys.scan import ROUTED_SCAN, slot_of_cursor
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.slot_checks import (
     CROSS_SLOT,
@@ -41,6 +45,7 @@ HOLD_MS: Final = 3_000.0
 
 After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
 """
+OTHER_MAP: Final = NotAvailable("TRYAGAIN this shard has another version of the map than the proxy")
 
 
 class SlotGate(Gate):
@@ -129,14 +134,23 @@ class SlotGate(Gate):
             return None
         if command.changes_subscriptions and not command.subscribes:
             return command  # a subscription ends on the node that has it, whatever its slot
-        if command.name != "EXEC":
-            return self._verdict(command, keys_of(command, args))
+        if command.on_every_shard and command.route is not LOCAL and is_routed(client):
+            return stop_if_routed(client, self._verdict_without_keys(client, command, args))
+        if command.name == "EXEC":
+            return self._verdict_of_exec(client, command)
+        slots = {*map(slot_of, keys_of(command, args))}
+        may_span = command.splits and is_routed(client) and client.state(TransactionQueue) is None
+        return stop_if_routed(client, self._verdict(command, slots, may_span=may_span))
+
+    def _verdict_of_exec(self, client: Client, command: Command) -> Verdict:
         queue = client.state(TransactionQueue)
         if queue is None or queue.flawed:
             return command
         # Each command was checked when it was queued. But together they may name several slots, and their
         # slot may have moved since.
-        verdict = self._verdict(command, (key for each in queue.commands for key in keys_of(*each)))
+        verdict = self._verdict(command, {slot_of(key) for each in queue.commands for key in keys_of(*each)})
+        if isinstance(verdict, NotAvailable) and is_routed(client):
+            return stop_link
         if isinstance(verdict, ReplyError):
             return partial(self._discard, verdict)
         return verdict
@@ -148,15 +162,14 @@ class SlotGate(Gate):
             return error
         return command
 
-    def _verdict(self, command: Command, keys: Iterable[bytes]) -> Command | ReplyError | None:
-        """Return the command if it may run on these keys, an error to refuse it, or None to let it wait."""
-        slots = {*map(slot_of, keys)}
-        if not slots:
-            return command
-        if len(slots) > 1:
+    def _verdict(
+        self, command: Command, slots: set[int], *, may_span: bool = False
+    ) -> Command | ReplyError | None:
+        """Return the command if it may run on these slots, an error to refuse it, or None to let it wait."""
+        if len(slots) > 1 and not may_span:
             return CROSS_SLOT
-        slot = slots.pop()
-        if self.open[slot]:
+        slot = next((each for each in slots if not self.open[each]), None)
+        if slot is None:
             return command
         if self._held is not None and any(first <= slot <= last for first, last in self._held.slots):
             return SLOT_IS_MOVING if self._refuses else None
@@ -174,6 +187,28 @@ class SlotGate(Gate):
         command.usage.rejected += 1
         client.reply(error)
         return True
+
+    # -- the links of proxies
+
+    def _verdict_without_keys(
+        self, client: Client, command: Command, args: Args
+    ) -> Command | ReplyError | None:
+        """Decide about a proxy's SCAN, or about a request such as KEYS that the proxy sends to all shards.
+
+        The replies of all shards cover each slot once only if all have run the request with the same map. So
+        the map must be that of the proxy, and must not be about to change the slots of this shard.
+        """
+        if client.state(TransactionQueue) is not None:
+            return NOT_IN_TRANSACTION
+        if command.name == "SCAN":
+            return self._verdict(ROUTED_SCAN, {slot_of_cursor(args[1])})
+        attached = client.state(Attached)
+        assert attached is not None
+        if attached.map_label != self._sharding.map.label:
+            return OTHER_MAP
+        if self._held is not None:
+            return SLOT_IS_MOVING if self._refuses else None
+        return command
 
 
 def needs_slots(command: Command, args: Args) -> bool:

@@ -17,7 +17,7 @@ from msgspec import Struct
 from ironkv.message_pack import unpacker_of
 from ironkv.replication.address_book import ClientPorts
 from ironkv.replication.presence import Health
-from ironkv.state.machine.shards.effects import Part, PartWithPiece, SharedUpdate
+from ironkv.state.machine.shards.effects import Part, PartWithPiece, PartWithScripts, SharedUpdate
 from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import ShardMap, ShardMember
 from ironkv.state.tables.sharding import ImportState, ShardHistory
@@ -133,7 +133,7 @@ class Objection(Struct, tag=40, array_like=True):
 class PartOffer(Struct, tag=13, array_like=True):
     """A part of a move, from the leader of its source to the leader of its target."""
 
-    part: Part | PartWithPiece
+    part: Part | PartWithPiece | PartWithScripts
     shared: bytes
     """Digest of the source's users, functions and encoding limits."""
     level: int = 0

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.features.attachment import Attached
+from ironkv.features.attachment import Attached, is_routed
 from ironkv.features.shards.contact import Contact
 from ironkv.features.shards.coordinator import Coordinator
 from ironkv.features.shards.directory import Directory
@@ -124,6 +124,8 @@ class Shards(Feature, Observer):
     def _run_shared(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         if self.node is None:
             return run_without_shards(here, client, command, args)
+        if client.in_session and is_routed(client) and self.node.own.sharding.is_first:
+            return self.node.first_shard_commands.run_recorded(here, client, command, args)
         return self.node.shared.run(here, client, command, args)
 
     def _run_founding(self, client: Client, command: Command, args: Args) -> bool:
@@ -171,8 +173,9 @@ class Shards(Feature, Observer):
             return "shards know each other by a common secret: set cluster.secret_file on every node"
         if name != settings.cluster.name.encode():
             return f"the name of this shard must be its cluster.name, {settings.cluster.name}"
-        if any(client.state(Attached) for client in self.server.clients.by_id.values()):
-            return "clients are connected through `ironkv proxy`, which does not support shards"
+        clients = self.server.clients.by_id.values()
+        if any(client.state(Attached) and not is_routed(client) for client in clients):
+            return "clients are connected through an `ironkv proxy` before 0.4.0: upgrade it"
         return None
 
     async def close(self) -> None:

@@ -27,7 +27,7 @@ from ironkv.features.shards.distribution import Distribution
 from ironkv.features.shards.messages import Envelope, SharedRequest, SharedResponse
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.resp.replies import Reply, Status
-from ironkv.server.client import Client
+from ironkv.server.client import HELD, Client
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
 from ironkv.server.states import Step
@@ -242,10 +242,43 @@ class FirstShardCommands:
         self._distribution = distribution
         self._scheduler = server.group.scheduler
         self._unsent: list[_Unsent] = []
+        self._running: list[Client] = []
+        """Clients of proxies whose command has not been answered yet. Their output is held."""
+        self._held: set[Client] = set()
+        """These clients, and those whose reply is in `_unsent`."""
         self._loaded: set[tuple[str, bytes]] = set()
         """(Shard name, library text) of each library that a shard's clients have loaded under this leader."""
         server.group.events.role_changed.subscribe(self._loaded.clear)
         directory.on(SharedRequest, self._on_request)
+
+    def run_recorded(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+        """Run a command of a proxy's request group on the proxy's own connection. This is a `Wrapper`.
+
+        An internal client has no receipt, so the proxy would repeat the command after a failover. The reply
+        still waits until the other shards have the change.
+        """
+        if client.pending or self._is_holding(client) or not here(client, command, args):
+            return False
+        client.pause_reading(HELD)
+        self._held.add(client)
+        self._running.append(client)
+        self._own.wake()
+        return True
+
+    def _is_holding(self, client: Client) -> bool:
+        """Suspend a client whose output is still held for its previous command."""
+        if client not in self._held:
+            return False
+        client.suspend(self)
+        return True
+
+    def _release(self, client: Client) -> None:
+        self._held.discard(client)
+        client.resume_reading(HELD)
+        if client.waits_for is self:
+            client.resume()
+        client.schedule_flush()
+        self._server.group.wake()
 
     def _answer(
         self, envelope: Envelope, request: SharedRequest, reply: bytes | None, *, is_stale: bool = False
@@ -325,6 +358,11 @@ class FirstShardCommands:
 
     def poll(self) -> None:
         """Send the held replies once all reachable shards have the change, or `SPREAD_MS` has passed."""
+        for client in [*self._running]:
+            if client.lost or not (client.pending or client.future):
+                self._running.remove(client)
+                until_ms = self._scheduler.steady_ms() + SPREAD_MS
+                self._unsent.append(_Unsent(partial(self._release, client), until_ms))
         if self._unsent:
             is_spread = not self._distribution.lagging()
             now = self._scheduler.steady_ms()
@@ -334,6 +372,8 @@ class FirstShardCommands:
     def close(self) -> None:
         """Send the held replies, because there is no other shard to wait for."""
         self._server.group.events.role_changed.unsubscribe(self._loaded.clear)
+        while self._running:
+            self._release(self._running.pop())
         while self._unsent:
             self._unsent.pop(0).send()
 

@@ -12,6 +12,7 @@ import logging
 from typing import Final
 
 from ironkv.features.shards.gate import needs_slots
+from ironkv.features.shards.stopped_links import stop_if_routed
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -62,4 +63,6 @@ class Unjoined(Gate):
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if command.shows_topology:  # another member may have sent a map. Without one, the handler refuses
             return command
-        return NO_OWNER if needs_slots(command, args) and self.refuses else command
+        if needs_slots(command, args) and self.refuses:
+            return stop_if_routed(client, NO_OWNER)
+        return command

@@ -90,7 +90,7 @@ class TrackedClient(Gate):
         """
         self._is_transaction_chosen = False
         """Whether CLIENT CACHING concerns the following commands of the current transaction."""
-        self._commands: dict[str, CachedRead] = {}
+        self._commands: dict[Command, CachedRead] = {}
 
     def admit(self, client: Client, command: Command, args: Args) -> Command:
         # CLIENT CACHING concerns the next other command. A proxy may put requests of its own in between.
@@ -128,12 +128,16 @@ class TrackedClient(Gate):
     def _cached(self, command: Command, *, chosen: bool) -> Command:
         mode = self.mode
         if (mode.opt_in and not chosen) or (mode.opt_out and chosen):
-            return command
+            # A proxy may have sent CLIENT CACHING to another shard than the read that it concerns. Tracking
+            # one read too many does no harm, but missing one would leave a stale value.
+            is_routed = self.tracking.keyspace.sharding is not None and self.client.is_proxied
+            if not is_routed:
+                return command
         if command.route is not READ and not command.runs_lua:
             return command
-        cached = self._commands.get(command.name)
+        cached = self._commands.get(command)
         if cached is None:
-            cached = self._commands[command.name] = CachedRead(command, self)
+            cached = self._commands[command] = CachedRead(command, self)
         return cached
 
     def of_exec(self, command: Command, commands: Iterable[tuple[Command, Args]]) -> Command:

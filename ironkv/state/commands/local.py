@@ -143,7 +143,7 @@ declare("CLIENT|LIST", -2, "admin noscript loading stale @connection +text_reply
 declare(
     "CLIENT|KILL", -3, "admin noscript loading stale @connection +not_repeated +audited +audits_arguments"
 )
-declare("CLIENT|UNBLOCK", -3, "admin noscript loading stale @connection")
+declare("CLIENT|UNBLOCK", -3, "admin noscript loading stale @connection +on_every_shard")
 declare(
     "CLIENT|PAUSE", -3, "admin noscript loading stale @connection +not_repeated +audited +audits_arguments"
 )

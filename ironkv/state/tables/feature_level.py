@@ -49,6 +49,8 @@ SHARD_HISTORIES: Final = 4
 """Level from which a shard records histories and past maps, and gives up only slots that it has frozen."""
 MOVES_IN_PIECES: Final = 4
 """Level from which a shard takes a large value in pieces (`state.machine.shards.pieces`)."""
+MOVED_SCRIPTS: Final = 4
+"""Level from which the target of a move takes the cached scripts of its source."""
 CHANGE_FEEDS: Final = 4
 """Level from which entries record changes of keys in streams (`state.tables.change_feeds`)."""
 RESTARTED_MOVES: Final = 4

@@ -99,6 +99,11 @@ def format_slots(bits: int) -> str:
     return format_ranges(ranges_of(bits))
 
 
+def fingerprint(token: bytes) -> bytes:
+    """Return what stands for a shard's token in front of proxies, which ask for the map without a login."""
+    return blake2b(token, digest_size=8).hexdigest().encode()
+
+
 def _divided(bits: int) -> Iterator[Ranges]:
     """Yield a set of slots in ascending portions of at most `MOVE_SLOTS`."""
     if not bits:
@@ -159,6 +164,11 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
     def digest(self) -> bytes:
         """Digest of the whole map. Shards compare it, so all versions of IronKV must encode it the same."""
         return blake2b(pack_fast(self), digest_size=MAP_DIGEST_BYTES).digest()
+
+    @cached_property
+    def label(self) -> bytes:
+        """Name of this version between nodes and proxies: `<fingerprint of the id>:<version>`."""
+        return b"%b:%d" % (fingerprint(self.id), self.version)
 
     @cached_property
     def by_name(self) -> dict[str, Shard]:

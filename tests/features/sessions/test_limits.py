@@ -273,9 +273,9 @@ def test_proxy_opens_its_session_for_a_user_behind_one_who_is_refused(
         open_session(cluster, "greedy")
     proxy = VirtualProxy(cluster)
     assert proxy.client().ask("AUTH greedy any", "INCR n") == [b"OK", 1]
-    assert not proxy.proxy.shard.session.id
+    assert not proxy.proxy.shards.first.session.id
     assert proxy.client().ask("AUTH app any", "INCR n") == [b"OK", 2]
-    assert proxy.proxy.shard.session.id
+    assert proxy.proxy.shards.first.session.id
 
 
 def test_resumed_runs_take_no_memory_and_end_no_session(cluster: Cluster) -> None:

@@ -26,6 +26,7 @@ class Shard(Cluster):
         now = shards.now
         super().__init__(shards.path / str(number), size, on_follower_write="redirect", **more)
         self.path.mkdir()
+        self.is_shard = True
         self.now = now
         self._events = shards.events
         self._order = shards.order

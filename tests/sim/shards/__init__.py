@@ -7,6 +7,7 @@ random times would seldom meet one. Clocks, disks and threads are those of `test
     cluster    the shards, the network between the machines, and the run
     operator   founds, adds and removes shards, and orders moves
     clients    requests that follow MOVED, and their history
+    proxies    a proxy, and plain clients that demand "exactly once"
     faults     what may fail at a step of a move
     checks     the invariants
     disabling  the way back: a run gives up its shards, and grows again

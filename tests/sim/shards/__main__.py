@@ -11,6 +11,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Sequence
+from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
@@ -76,6 +77,7 @@ def main() -> int:
         "--minutes", type=float, default=float("inf"), metavar="M", help="stop after M minutes"
     )
     parser.add_argument("--first", type=int, metavar="SEED", help="where to begin (else anywhere)")
+    parser.add_argument("--proxy", action="store_true", help="run only seeds that have a proxy")
     parser.add_argument("--failed", action="store_true", help="run the seeds that have failed")
     parser.add_argument("--replay", type=int, metavar="SEED", help="one run, with its trace")
     parser.add_argument(
@@ -87,6 +89,8 @@ def main() -> int:
         return replay(asked.replay)
     first = asked.first if asked.first is not None else random.SystemRandom().randrange(1 << 40)
     seeds: Sequence[int] = range(first, first + asked.seeds)
+    if asked.proxy:
+        seeds = [*islice(filter(cluster.has_proxy, count(first)), asked.seeds)]
     if asked.failed:
         seeds = [int(line.split()[0]) for line in FAILED.read_text().splitlines() if line[0] != "#"]
     print(f"from seed {seeds[0]} on", flush=True)

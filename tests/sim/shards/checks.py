@@ -211,6 +211,8 @@ class Checks:
             return f"{self.map.moves[0]} does not end"
         if cluster.operator.busy or cluster.clients.in_flight:
             return "commands do not succeed"
+        if cluster.proxies is not None and cluster.proxies.busy:
+            return "requests through the proxy get no reply"
         shared = set()
         for machine in cluster.by_port.values():
             process = machine.process

@@ -312,13 +312,18 @@ class Clients:
                 yield 10.0
         return False
 
-    def _try(self, op: Op, form: Form, machine: Machine) -> Task[list[str] | None]:
-        """Send an operation once. Return its errors, or None if its outcome is unknown."""
-        chance = self._chance
+    def commands_of(self, op: Op, form: Form) -> list[list[bytes]]:
+        """Give an operation its value, enter it into the history, and return its commands."""
         value = next(self._values)
         op.value = b"%d" % value
         self.history.began(op)
-        commands = [_words(each, op.key.decode(), value) for each in form.commands.split(";")]
+        return [_words(each, op.key.decode(), value) for each in form.commands.split(";")]
+
+    def _try(self, op: Op, form: Form, machine: Machine) -> Task[list[str] | None]:
+        """Send an operation once. Return its errors, or None if its outcome is unknown."""
+        chance = self._chance
+        commands = self.commands_of(op, form)
+        value = int(op.value)
         line = machine.line()
         if line is None or machine.process is None or not _has_been_shard(machine.process.keyspace):
             if line is not None:

@@ -31,6 +31,7 @@ from tests.sim.shards.faults import Faults
 from tests.sim.shards.histories import Histories
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task, Writer
 from tests.sim.shards.operator import Operator
+from tests.sim.shards.proxies import Proxies
 from tests.sim.whole import threads
 from tests.sim.whole.cluster import log_level, place
 from tests.sim.whole.computer import Broken
@@ -58,6 +59,10 @@ OF_SHARDS: Final[Table] = {
     "features.shards.export.SKEW_MAX_MS": (30, 300),
     "features.shards.importer.SWEEP_KEYS": (2, 8),
     "features.shards.gate.HOLD_MS": (0.0, 30.0),
+    "features.shards.stopped_links.CLOSE_AFTER_S": (0.0, 0.05),
+    "proxy.client_socket.OUTPUT_MAX": (1, 100),
+    "proxy.known_shards.ASK_AGAIN_S": (0.0, 0.1),
+    "proxy.leader_tracker.POLL_EVERY_S": (0.02,),
     "features.shards.directory.FANOUT": (1, 3),
     "features.shards.directory.HEARTBEAT_MS": (100.0, 200.0),
     "features.shards.directory.URGENT_MS": (10.0, 40.0),
@@ -89,6 +94,13 @@ LAYOUTS: Final = ((1, 3), (3, 1), (3, 3), (1, 3, 1), (1, 1, 3), (3, 1, 1), (1, 3
 """Numbers of nodes of the shards of a run."""
 MAXMEMORY: Final = 1 << 30
 RUN_MAX_MS: Final = 120_000.0
+WITHOUT_PROXY: Final = (8, 4601382)
+"""Even seeds that had failed before there was a proxy, and so keep their runs."""
+
+
+def has_proxy(seed: int) -> bool:
+    """Return whether the run of a seed has a proxy. Half of all runs do."""
+    return seed % 2 == 0 and seed not in WITHOUT_PROXY
 
 
 class Thresholds(Knobs):
@@ -210,6 +222,9 @@ class Cluster:
         self.disabling = Disabling(self, seed)
         self.operator = Operator(self)
         self.histories = Histories(self)
+        self.proxies: Proxies | None = None
+        """The proxy, in those runs that have one."""
+        self._has_proxy = has_proxy(seed)
         self.tell(f"{[len(each.machines) for each in self.shards]} {self.raft} {self.limits} {self.knobs}")
 
     def make_plain(self, delay_ms: float) -> None:
@@ -353,8 +368,13 @@ class Cluster:
 
     def run(self) -> None:
         with self.applied():
+            if self._has_proxy:
+                self.proxies = Proxies(self)
+                self.proxies.start()
             self.complete(self.operator.found())
             self.complete(self.clients.fill())
+            if self.proxies is not None:
+                self.complete(self.proxies.begin())
             self.histories.copy_volumes(self.shards[0])
             self.unreliability = self.chance.choice((0.0, 0.02, 0.02, 0.1))
             self.complete(self.operator.storm())
@@ -366,6 +386,8 @@ class Cluster:
                 self.complete(self.disabling.run())
                 self.faults.end()
             self.complete(self.checks.wait_for_rest())
+            if self.proxies is not None:
+                self.complete(self.proxies.end())
             if self._ends_with_flood:
                 self.complete(self.operator.move_under_flood())
                 self.complete(self.checks.wait_for_rest())

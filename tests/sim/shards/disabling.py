@@ -83,6 +83,8 @@ class Disabling:
         cluster.tell(f"step: {step}")
         for _ in range(3):
             cluster.clients.meet_step([*SLOTS_IN_USE], self._first.leader())
+        if cluster.proxies is not None:
+            cluster.proxies.meet_step()
         if self._chance.random() < 0.7:
             cluster.spawn(cluster.faults.strike(step, self._chance.choice(FAULTS), self._first, None))
 
@@ -111,7 +113,11 @@ class Disabling:
         yield from self._until(lambda: all(map(_is_plain, first.machines)), "a node remains a shard")
         one, other = (f"{tag_of(slot)}across".encode() for slot in SLOTS_IN_USE[:2])
         while True:
-            replies = yield from first.leader().ask([b"SET", one, b"v"], [b"RENAME", one, other])
+            leader = first.leader()
+            if not _is_plain(leader):  # it has restarted, and has not applied SHARDS DISABLE again yet
+                yield 15.0
+                continue
+            replies = yield from leader.ask([b"SET", one, b"v"], [b"RENAME", one, other])
             must("CROSSSLOT" not in str(replies), "a cluster without shards answers CROSSSLOT")
             must("slot not served" not in str(replies), "a cluster without shards waits to become a shard")
             if replies == [b"OK", b"OK"]:

@@ -138,6 +138,10 @@ class Faults:
         assert move is not None
         cluster.tell(f"step: {step} at {machine.name}, {move}")
         cluster.clients.meet_step(slots_in(move.slots), machine)
+        if (proxies := cluster.proxies) is not None:
+            proxies.meet_step()
+            if cluster.clients.is_active and proxies.chance.random() < 0.05:
+                proxies.hold_replies(machine)
         for aimed in [each for each in self._aimed if each[0] == step]:
             fault = aimed[1]
             concerned = [machine.shard, machine.shard, cluster.shards[0]]

@@ -153,6 +153,8 @@ class Machine:
             self.life = self.life + 1
             for line in [*self.lines]:
                 line.end()
+            if self.cluster.proxies is not None:
+                self.cluster.proxies.lose(self)
             self._tell_peers(up=False)
 
     def _tell_peers(self, *, up: bool) -> None:

@@ -80,13 +80,13 @@ class Proxies:
 
     def note_term(self) -> int:
         """Return the position of the proxy's present term among those that it has followed."""
-        if self._terms[-1] != self.proxy.shard.term:
-            self._terms.append(self.proxy.shard.term)
+        if self._terms[-1] != self.proxy.shards.first.term:
+            self._terms.append(self.proxy.shards.first.term)
         return len(self._terms) - 1
 
     def check_refusal(self, who: str, since: int) -> None:
         """Check that the proxy may refuse a request that was sent when `note_term` returned `since`."""
-        shard = self.proxy.shard
+        shard = self.proxy.shards.first
         check_refusal(who, {*self._terms[since:]} - {0}, shard.term, shard.tracker.transferred_terms())
 
     def start(self) -> None:

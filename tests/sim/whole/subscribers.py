@@ -210,7 +210,7 @@ class Publisher(SequentialClient):
         """Whether nodes also publish. The network loses many of their frames, which closes the listener."""
 
     def next_request(self) -> list[bytes]:
-        session = self.proxies.proxy.shard.session.id
+        session = self.proxies.proxy.shards.first.session.id
         self._series += not session or session != self._session  # only a session's messages are logged
         self._session = session
         self._number = self._number + 1
@@ -233,7 +233,7 @@ class Publisher(SequentialClient):
 
     def take(self, reply: Any) -> None:
         self.is_waiting = False
-        if isinstance(reply, Error) or self.proxies.proxy.shard.session.id != self._session:
+        if isinstance(reply, Error) or self.proxies.proxy.shards.first.session.id != self._session:
             self._session = b""
         else:
             for subscription in self._receivers:

@@ -3,10 +3,7 @@
 {{- $sections := include "ironkv.sections" . | fromJson -}}
 {{- if gt $shards 1 }}
 {{- if ne $sections.server.on_follower_write "redirect" }}
-{{- fail "shards need clients of Redis Cluster: change your applications to those, and set onFollowerWrite=redirect (docs/guides/shards.md)" }}
-{{- end }}
-{{- if (.Values.proxy).enabled }}
-{{- fail "the proxy does not support shards: let clients of Redis Cluster use the service of the nodes, and set proxy.enabled=false" }}
+{{- fail "shards need the proxy or clients of Redis Cluster: change your applications to one of these, and set onFollowerWrite=redirect (docs/guides/shards.md)" }}
 {{- end }}
 {{- end }}
 {{- if and (gt $shards 1) (not (.Values.restore).from) }}

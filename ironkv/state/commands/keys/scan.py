@@ -9,24 +9,39 @@ A slot's dict keeps the order in which keys were added (K4). SCAN walks from the
 When a key is removed, the keys after it move one place towards the start. So SCAN may return some keys twice,
 but it skips none. A new key takes its place at the end, which the walk has already passed. So SCAN returns
 every key that exists from the first call to the last, and the server remembers nothing between calls.
+
+In front of shards, the proxy sends a cursor to the owner of its slot. That node answers with `ROUTED_SCAN`,
+which stops at the first slot that the shard does not serve. A move changes the order within a slot, because
+keys that change meanwhile are stored again at its end. So such a cursor also has a mark of the map's version,
+and the slot begins anew under another version:
+
+    cursor = mark << 40 | remaining << 14 | slot
+
+It has 53 bits, and so is exact as a double. If the cluster loses its map, the mark makes `remaining` exceed
+every slot, which also begins the slot anew.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from itertools import compress, islice
 from typing import Final, NamedTuple
 
-from ironkv.errors import SyntaxFault
+from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import cursor, integer
 from ironkv.state.commands.patterns import matcher
-from ironkv.state.commands.table import Args, Route, command
+from ironkv.state.commands.slot_checks import refusal_of_slot
+from ironkv.state.commands.table import TABLE, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import SLOTS
 from ironkv.state.types.values import type_name
 
 SLOT_BITS: Final = 14
+MARK_SHIFT: Final = 40
+MARKS: Final = 8_191
+"""Number of different marks. They have 13 bits, and none is 0."""
 COUNT_DEFAULT: Final = 10
 
 
@@ -90,6 +105,43 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
     start = cursor(args[1])
     options = parse_scan(args[2:], types=True)
     following, found = walk(db, start, options.maximum)
+    return _scan_reply(db, options, following, found)
+
+
+def routed_scan(db: Database, args: Args, now_ms: int) -> Reply:
+    """Run SCAN for a proxy, on the slots from that of the cursor up to the first one of another shard."""
+    sharding = db.keyspace.sharding
+    if sharding is None:
+        return scan(db, args, now_ms)
+    mark = sharding.map.version % MARKS + 1
+    given_mark, start = divmod(cursor(args[1]), 1 << MARK_SHIFT)
+    options = parse_scan(args[2:], types=True)
+    slot = start % SLOTS
+    if not sharding.served[slot]:
+        return refusal_of_slot(sharding, slot)
+    if given_mark != mark:
+        start = slot
+    end = (sharding.served + b"\0").index(0, slot)
+    following, found = walk(db, start, options.maximum, end)
+    if following >= SLOTS:
+        following |= mark << MARK_SHIFT
+    return _scan_reply(db, options, following, found)
+
+
+ROUTED_SCAN: Final = copy(TABLE[b"SCAN"])
+"""The row of SCAN with `routed_scan` as its handler. The slot gate uses it for the links of proxies."""
+ROUTED_SCAN.handler = routed_scan
+
+
+def slot_of_cursor(word: bytes) -> int:
+    """Return the slot at which a SCAN continues; 0 for an invalid cursor, which any shard can refuse."""
+    try:
+        return cursor(word) % SLOTS
+    except CommandError:
+        return 0
+
+
+def _scan_reply(db: Database, options: ScanOptions, following: int, found: list[bytes]) -> Reply:
     matches = options.matches
     wanted = options.type_name
     if matches is not None:
@@ -101,13 +153,13 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
     return [b"%d" % following, names]
 
 
-def walk(db: Database, start: int, maximum: int) -> tuple[int, list[bytes]]:
-    """Return the next cursor and up to `maximum` keys, expired ones among them."""
+def walk(db: Database, start: int, maximum: int, end: int = SLOTS) -> tuple[int, list[bytes]]:
+    """Return the next cursor and up to `maximum` keys of the slots before `end`, expired ones among them."""
     slot = start & (SLOTS - 1)
     remaining = start >> SLOT_BITS
     found: list[bytes] = []
     owned = db.owned
-    while slot < SLOTS:
+    while slot < end:
         values = db.values[slot]
         size = len(values)
         if size and owned[slot]:

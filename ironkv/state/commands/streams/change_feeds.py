@@ -202,7 +202,7 @@ def changefeed_drop(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-@command("CHANGEFEED|LIST", 2, Route.READ, "readonly noscript no_multi @stream +harmless")
+@command("CHANGEFEED|LIST", 2, Route.READ, "readonly noscript no_multi @stream +harmless +on_every_shard")
 def changefeed_list(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a map for each rule, ordered by database and stream."""
     return [

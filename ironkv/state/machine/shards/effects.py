@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from hashlib import sha1
 from itertools import compress, islice, repeat
 from typing import Any, Final, TypeAlias
 
@@ -81,6 +82,16 @@ class PartWithPiece(Part, tag=9):
     piece: pieces.Piece | None = None
 
 
+class PartWithScripts(Part, tag=11):
+    """A part that adds cached scripts of the source, and no keys. Needs `feature_level.MOVED_SCRIPTS`.
+
+    Many clients load a script only once, and behind a proxy they do not know that a shard is new.
+    """
+
+    scripts: tuple[tuple[bytes, bool], ...] = ()
+    """(Text, whether SCRIPT LOAD has added it) of each script."""
+
+
 class Freeze(Struct, tag=4, array_like=True):
     """At the source of a move: stop serving the slots, so that their keys no longer change.
 
@@ -116,7 +127,16 @@ class Sweep(Struct, tag=6, array_like=True):
 
 
 ShardStep: TypeAlias = (
-    Learn | SharedUpdate | SetMembers | Part | PartWithPiece | Freeze | Finish | RestartMove | Sweep
+    Learn
+    | SharedUpdate
+    | SetMembers
+    | Part
+    | PartWithPiece
+    | PartWithScripts
+    | Freeze
+    | Finish
+    | RestartMove
+    | Sweep
 )
 decode_step: Final = unpacker_of(ShardStep)  # type: ignore[arg-type,var-annotated]
 
@@ -126,6 +146,8 @@ def size_of_part(part: Part) -> int:
     size = parts.size_of(part.records)
     if isinstance(part, PartWithPiece) and (piece := part.piece) is not None:
         size += len(piece.key) + len(piece.items) + len(piece.fragment)
+    if isinstance(part, PartWithScripts):
+        size += sum(len(text) for text, _ in part.scripts)
     return size
 
 
@@ -209,6 +231,9 @@ def _store(db: Database, part: Part) -> bool:
     again after each restart. All replicas find the same fault in it, so they can safely agree to discard the
     attempt instead.
     """
+    if isinstance(part, PartWithScripts):
+        for text, is_loaded in part.scripts:
+            effects.add_script(db, sha1(text).hexdigest().encode(), text, loaded=is_loaded)
     piece = part.piece if isinstance(part, PartWithPiece) else None
     try:
         parts.store(db, part.records)

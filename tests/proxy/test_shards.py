@@ -1,0 +1,406 @@
+"""The proxy in front of shards. The first shard has the key `b`, and the second one the key `a`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from ironkv.admin.client.connection import encode
+from ironkv.features.shards.messages import Envelope, MapNews, PartOffer
+from ironkv.state.slots import slot_of
+from tests.features.shards.conftest import shards  # noqa: F401
+from tests.features.shards.test_disabling import disable
+from tests.features.shards.virtual import Shard, Shards
+from tests.proxy.sharded import RoutingProxy
+from tests.proxy.virtual import Application
+
+A = str(slot_of(b"a"))
+B = str(slot_of(b"b"))
+CROSS_SLOT = "-CROSSSLOT Keys in request don't hash to the same slot"
+OK = b"OK"
+
+
+class Stage:
+    """Two shards with these numbers of nodes, and a proxy."""
+
+    def __init__(self, shards: Shards, sizes: tuple[int, int] = (1, 1), **options: Any) -> None:  # noqa: F811
+        self.shards = shards
+        self.first = shards.add(sizes[0])
+        self.second = shards.add(sizes[1])
+        shards.move(A, self.second)
+        self.proxy = RoutingProxy(shards, **options)
+        self.app = self.proxy.client()
+
+    def ask(self, *commands: str | bytes, app: Application | None = None, ms: float = 300) -> list[Any]:
+        app = app or self.app
+        app.send(*commands)
+        self.shards.advance(ms)
+        return app.take()
+
+    def freeze(self, slot: str, target: Shard) -> None:
+        """Begin a move whose last part never arrives."""
+
+        def passes(envelope: Envelope, to: Shard) -> bool:
+            return not (type(envelope.body) is PartOffer and envelope.body.part.is_last)
+
+        self.shards.passes = passes
+        self.first.ask(f"SHARDS MOVE {target.name} {slot}")
+        self.shards.advance(300)
+        assert any(shard.sharding.is_frozen for shard in self.shards.all)
+
+
+@pytest.fixture
+def stage(shards: Shards) -> Stage:  # noqa: F811
+    return Stage(shards)
+
+
+@pytest.fixture
+def made(shards: Shards) -> Shards:  # noqa: F811
+    return shards
+
+
+def test_requests_reach_their_shards_and_replies_keep_their_order(stage: Stage) -> None:
+    assert stage.ask("SET a 1", "SET b 2", "INCR a", "GET b", "PING", "LPUSH a x", "GET a")[:5] == [
+        OK, OK, 2, b"2", b"PONG",
+    ]  # fmt: skip
+    assert (stage.second.ask("GET a"), stage.first.ask("GET b")) == ([b"2"], [b"2"])
+    assert stage.ask("GET a") + stage.ask("GET b") == [b"2", b"2"]
+    assert stage.ask("MSET a 3 b 4 c 5", "MGET c a x b a", "EXISTS a b a x", "DEL a b x", "MGET a b") == [
+        OK, [b"5", b"3", None, b"4", b"3"], 3, 2, [None, None],
+    ]  # fmt: skip
+
+
+def test_what_cannot_work_is_refused_even_within_one_shard(stage: Stage) -> None:
+    assert stage.ask("RENAME b c", "MSETNX b 1 c 2", "BRPOP b c 0") == [CROSS_SLOT] * 3
+    for request in ("SELECT 1", "MONITOR", "SSUBSCRIBE b", "SPUBLISH b m", "MSET b 1 a"):
+        assert stage.ask(request)[0].startswith("-ERR"), request
+    for queued in ("SET c 1", "MGET b c", "DBSIZE"):
+        assert stage.ask("MULTI", "SET b 1", queued, "EXEC")[3].startswith("-EXECABORT")
+    assert stage.ask("SELECT 0", "EXISTS b c") == [OK, 0]
+
+
+def test_requests_without_keys_ask_all_shards(stage: Stage) -> None:
+    _, size, keys, key, info = stage.ask("MSET a 1 b 2", "DBSIZE", "KEYS *", "RANDOMKEY", "INFO keyspace")
+    assert (size, sorted(keys), key in keys) == (2, [b"a", b"b"], True)
+    assert b"db0:keys=2," in info
+    [sha] = stage.ask("SCRIPT LOAD return(7)")
+    assert stage.ask(b"EVALSHA %b 1 a" % sha, b"SCRIPT EXISTS %b x" % sha, "WAIT 0 0") == [7, [1, 0], 0]
+    assert stage.ask("CHANGEFEED CREATE {a}feed PREFIX {a}k MAXLEN 9") == [OK]
+    assert len(stage.ask("CHANGEFEED LIST", "CHANGEFEED DROP {a}feed")[0]) == 1
+    assert stage.ask("FLUSHALL", "DBSIZE", "RANDOMKEY") == [OK, 0, None]
+    stage.freeze(B, stage.second)
+    assert stage.ask("FLUSHALL")[0].startswith("-TRYAGAIN")
+
+
+def test_a_proxy_with_an_old_map_gets_no_partial_answer(made: Shards) -> None:
+    first = made.start(1)
+    proxy = RoutingProxy(made)
+    app = proxy.client()
+    assert app.ask("MSET a 1 b 2") == [OK]
+    polls = [end for end in proxy.hold(first) if end.peer.protocol.id < 1 << 52]
+    proxy.release([end for end in proxy.ends_at(first) if end not in polls])
+    made.join(first)
+    made.move(A, made.add(1))
+    assert proxy.proxy.shards.table.label == b""
+    assert app.ask("DBSIZE") == []
+    proxy.release(polls)
+    made.advance(300)
+    assert app.take() == [2]
+
+
+def test_a_pipeline_over_all_shards_needs_one_round_of_commits(stage: Stage) -> None:
+    stage.ask("SET a 0", "SET b 0")
+    before = [shard.leader().group.machine.applied for shard in stage.shards.all]
+    held = stage.proxy.hold(stage.first) + stage.proxy.hold(stage.second)
+    stage.app.send(*(f"SET {{{'ab'[number % 2]}}}{number} v" for number in range(100)))
+    after = [shard.leader().group.machine.applied for shard in stage.shards.all]
+    assert after == [index + 1 for index in before]
+    assert stage.first.ask("DBSIZE") == stage.second.ask("DBSIZE") == [51]  # before any reply has arrived
+    stage.proxy.release(held)
+    assert stage.app.take() == [OK] * 100
+
+
+@pytest.mark.parametrize(
+    ("is_ordered", "later"), [(True, "SET b 1"), (False, "EVAL redis.call('set',KEYS[1],1) 1 b")]
+)
+def test_a_later_write_waits_for_another_shard_only_if_ordered(
+    made: Shards, is_ordered: bool, later: str
+) -> None:
+    stage = Stage(made, is_ordered=is_ordered)
+    stage.ask("SET a 0", "SET b 0")
+    held = stage.proxy.hold(stage.second)
+    assert stage.ask("SET a 1", later, "MULTI", "SET {b}t 1", "EXEC") == []
+    assert stage.first.ask("GET b", "EXISTS {b}t") == [b"0" if is_ordered else b"1", 0]
+    stage.proxy.release(held)
+    assert stage.ask()[-1] == [OK]
+
+
+@pytest.mark.parametrize("requests", [["INCR a"], ["INCR a", "INCR b"]])
+def test_a_write_is_resumed_at_its_shard_although_the_slot_has_moved(
+    made: Shards, requests: list[str]
+) -> None:
+    stage = Stage(made, (1, 3))
+    stage.ask("SET a 0", "SET b 0")
+    held = stage.proxy.hold(stage.second)
+    stage.app.send(*requests)
+    made.move(A, stage.first)
+    stage.proxy.crash(stage.second, stage.second.leader().id)
+    stage.proxy.release(held)
+    stage.second.elect()
+    assert stage.ask("GET a", ms=500) == [*[1] * len(requests), b"1"]
+
+
+def test_the_error_of_a_script_is_final_even_if_it_reads_like_moved(stage: Stage) -> None:
+    script = b"redis.call('incr', KEYS[1]) return redis.error_reply('MOVED 1 10.0.0.1:7010')"
+    stage.app.raw(encode([b"EVAL", script, b"1", b"a"]))
+    assert stage.ask("GET a") == ["-MOVED 1 10.0.0.1:7010", b"1"]
+
+
+def test_no_request_overtakes_one_that_a_frozen_slot_has_refused(stage: Stage) -> None:
+    stage.ask("SET b 0")
+    stage.freeze(B, stage.second)
+    stage.shards.advance(3_100)
+    assert stage.ask("SET b 1", "SET c 1", "GET b", "SET b 2") == []
+    assert stage.first.ask("EXISTS c") == [0]
+    stage.first.ask("SHARDS CANCEL")
+    assert stage.ask("GET b", ms=600) == [OK, OK, b"1", OK, b"2"]
+
+
+def test_the_proxy_never_adopts_an_older_map(stage: Stage) -> None:
+    stage.shards.passes = lambda envelope, to: type(envelope.body) is not MapNews
+    third = stage.shards.add(1)
+    known = stage.proxy.proxy.shards
+    for name in [*third.nodes]:  # so the proxy asks all nodes for their maps again
+        stage.proxy.crash(third, name)
+    versions = []
+    for _ in range(100):
+        stage.shards.advance(25)
+        versions.append(int(known.table.label.partition(b":")[2]))
+    assert stage.second.sharding.map.version < stage.first.sharding.map.version
+    assert (versions, versions[-1]) == (sorted(versions), stage.first.sharding.map.version)
+
+
+def test_a_transaction_follows_its_first_key_and_its_slot(stage: Stage) -> None:
+    stage.ask("SET a 0", "SET b 0")
+    connections = len(stage.proxy.ends)
+    assert [stage.ask(each)[0] for each in ("PING", "MULTI", "PING", "INCR a", "EXEC")][-1] == [b"PONG", 1]
+    assert len(stage.proxy.ends) == connections
+    assert stage.ask("GET b", "MULTI", "INCR a") == [b"0", OK, b"QUEUED"]
+    stage.shards.move(A, stage.first)
+    assert stage.first.ask("GET a") == [b"1"]
+    assert stage.ask("INCR a", "EXEC", "GET b") == [b"QUEUED", [2, 3], b"0"]
+
+
+@pytest.mark.parametrize("moves", [False, True])
+def test_a_watch_fails_when_its_slot_moves(stage: Stage, moves: bool) -> None:
+    assert stage.ask("WATCH a", "GET b", "WATCH b", "MULTI", "INCR a") == [
+        OK,
+        None,
+        CROSS_SLOT,
+        OK,
+        b"QUEUED",
+    ]
+    if moves:
+        stage.shards.move(A, stage.first)
+    assert stage.ask("EXEC", "GET a") == ([None, None] if moves else [[1], b"1"])
+
+
+def test_a_watch_fails_if_its_slot_has_left_and_come_back(stage: Stage) -> None:
+    assert stage.ask("WATCH a", "GET a") == [OK, None]
+    held = stage.proxy.hold(stage.first) + stage.proxy.hold(stage.second)
+    stage.shards.move(A, stage.first)
+    stage.first.ask("SET a 1")
+    stage.shards.move(A, stage.second)
+    for end in held:  # the watch is restored on a new link, and the proxy has seen neither move
+        end.reset(TimeoutError())
+    assert stage.ask("MULTI", "SET a 2", "EXEC", "GET a", ms=1_000) == [OK, b"QUEUED", None, b"1"]
+
+
+def test_an_idle_caching_client_keeps_its_connection_when_its_watched_slot_moves(made: Shards) -> None:
+    stage = Stage(made, failover_timeout_s=1.0)
+    stage.ask("HELLO 3", "CLIENT TRACKING ON", "WATCH a")
+    made.move(A, stage.first)
+    for end in stage.proxy.ends_at(stage.second):
+        end.reset(TimeoutError())
+    made.advance(2_000)
+    assert not stage.app.is_closed
+
+
+def test_a_blocked_client_follows_its_slot(stage: Stage) -> None:
+    assert stage.ask("BLPOP a 0") == []
+    stage.shards.move(A, stage.first)
+    assert stage.ask("RPUSH a x", app=stage.proxy.client()) == [1]
+    assert stage.app.take() == [[b"a", b"x"]]
+
+
+def test_a_split_request_gets_the_error_of_a_part(made: Shards) -> None:
+    stage = Stage(made, failover_timeout_s=1.0)
+    assert stage.ask("ACL SETUSER u on nopass ~b +@all", "AUTH u x") == [OK, OK]
+    assert stage.ask("MSET a 1 b 1")[0].startswith("-NOPERM")
+    app = stage.proxy.client()
+    stage.ask("MSET a 1 b 1", app=app)
+    stage.proxy.hold(stage.second)
+    app.send("DEL b a")
+    for name in [*stage.second.nodes]:
+        stage.proxy.crash(stage.second, name)
+    assert stage.ask(app=app, ms=1_500)[0].startswith("-UNKNOWN")
+
+
+def test_only_the_requests_of_a_lost_shard_fail_and_then_at_once(made: Shards) -> None:
+    stage = Stage(made, failover_timeout_s=1.0)
+    stage.ask("MSET a 1 b 2")
+    for name in [*stage.first.nodes]:
+        stage.proxy.crash(stage.first, name)
+    made.advance(1_200)
+    for app in (stage.app, stage.proxy.client()):
+        replies = stage.ask("GET b", "INCR a", "SET b 1", "PING", "GET b", "PING", "DECR a", app=app, ms=50)
+        assert [str(each)[:12] if type(each) is str else each for each in replies] == [
+            "-CLUSTERDOWN", 2, "-CLUSTERDOWN", b"PONG", "-CLUSTERDOWN", b"PONG", 1,
+        ]  # fmt: skip
+
+
+def test_a_subscriber_gets_each_message_once_from_old_and_new_shards(stage: Stage) -> None:
+    subscriber = stage.proxy.client()
+    direct = stage.first.client()
+    direct.ask("SUBSCRIBE c")
+    assert stage.ask("SUBSCRIBE c", app=subscriber) == [[b"subscribe", b"c", 1]]
+    third = stage.shards.add(1)
+    stage.shards.advance(300)
+    stage.shards.move(B, third)
+    publish = "EVAL redis.call('publish','c',KEYS[1]) 1"
+    stage.ask("PUBLISH c 1", "MULTI", "SET a 1", "PUBLISH c 2", "EXEC", "PING", f"{publish} b")
+    assert [each[2] for each in subscriber.take()] == [b"1", b"2", b"b"]
+    assert [each[2] for each in direct.take()] == [b"1", b"2", b"b"]
+    stage.shards.move(B, stage.first)
+    assert stage.first.ask(f"SHARDS REMOVE {third.name}") == [OK]
+    stage.shards.advance(500)
+    assert not stage.proxy.ends_at(third)
+    assert stage.ask("PUBLISH c 3") == [2]
+    assert stage.ask("UNSUBSCRIBE", "GET a", app=subscriber) == [
+        [b"message", b"c", b"3"], [b"unsubscribe", b"c", 0], b"1",
+    ]  # fmt: skip
+
+
+def test_a_subscriber_that_is_late_for_a_new_shard_is_closed(stage: Stage) -> None:
+    stage.ask("SUBSCRIBE c")
+    held = stage.proxy.hold(stage.first) + stage.proxy.hold(stage.second)
+    stage.shards.move(B, stage.shards.add(1))
+    stage.proxy.release(held)
+    stage.shards.advance(300)
+    assert stage.app.is_closed
+
+
+def test_an_invalidation_follows_the_reply_that_waits_for_another_shard(stage: Stage) -> None:
+    stage.ask("MSET a 1 b 1", "HELLO 3", "CLIENT TRACKING ON OPTIN", "CLIENT CACHING YES", "GET a")
+    held = stage.proxy.hold(stage.first)
+    stage.app.send("GET b", "GET a")
+    stage.second.ask("SET a 2")
+    assert stage.ask() == []
+    stage.proxy.release(held)
+    assert stage.app.take() == [b"1", b"1", [b"invalidate", [b"a"]]]
+
+
+def test_the_timeout_of_a_shard_closes_only_an_idle_client(stage: Stage) -> None:
+    assert stage.ask("GET a", "CONFIG SET timeout 1") == [None, OK]
+    for _ in range(10):
+        assert stage.ask("GET b") == [None]
+    assert stage.ask("GET a") == [None]
+    killed = stage.proxy.client()
+    [id_, _] = stage.ask("CLIENT ID", "GET a", app=killed)
+    assert stage.first.ask(f"CLIENT KILL ID {id_}") == [1]
+    stage.shards.advance(300)
+    assert (killed.is_closed, stage.app.is_closed) == (True, False)
+    stage.shards.advance(3_000)
+    assert stage.app.is_closed
+
+
+def test_a_removed_shard_is_polled_until_its_request_groups_are_resumed(stage: Stage) -> None:
+    stage.ask("SET a 0")
+    held = stage.proxy.hold(stage.second)
+    stage.app.send("INCR a")
+    stage.shards.move(A, stage.first)
+    assert stage.first.ask(f"SHARDS REMOVE {stage.second.name}") == [OK]
+    stage.shards.advance(300)
+    for end in held:
+        end.reset(TimeoutError())
+    assert stage.ask("GET a", ms=600) == [1, b"1"]
+    assert not stage.proxy.ends_at(stage.second)
+
+
+def test_a_running_proxy_follows_the_way_back_and_new_growth(stage: Stage) -> None:
+    subscriber = stage.proxy.client()
+    stage.ask("SUBSCRIBE c", app=subscriber)
+    assert stage.ask("MSET a 1 b 2", "RENAME a b") == [OK, CROSS_SLOT]
+    stage.shards.move(A, stage.first)
+    assert stage.first.ask(f"SHARDS REMOVE {stage.second.name}") == [OK]
+    disable(stage.shards, stage.first)
+    stage.shards.advance(200)
+    assert stage.ask("MULTI", "INCR a", "RENAME a b", "EXEC")[-1] == [2, OK]
+    assert stage.ask("SELECT 1", "DBSIZE", "SELECT 0", "DBSIZE", "PUBLISH c 1") == [OK, 0, OK, 1, 1]
+    assert not stage.proxy.ends_at(stage.second)
+    stage.shards.join(stage.first)
+    assert stage.first.ask(b"SHARDS ADD shard2 %b" % stage.second.token) == [OK]
+    stage.shards.advance(2_000)  # the map gets the members with the next heartbeat of that shard
+    stage.shards.move(B, stage.second)
+    assert stage.ask("INCR b", "RENAME b a", "DBSIZE", "PUBLISH c 2") == [3, CROSS_SLOT, 1, 1]
+    assert ([each[2] for each in subscriber.take()], subscriber.is_closed) == ([b"1", b"2"], False)
+
+
+def test_a_script_may_use_only_the_slot_of_its_declared_keys(stage: Stage) -> None:
+    assert stage.ask("EVAL return(redis.call('incr','{b}x')) 1 b") == [1]
+    for script in ("redis.call('get','c') 1 b", "redis.call('get','b') 0", "redis.call('dbsize') 0"):
+        assert stage.ask(f"EVAL {script}")[0].startswith("-ERR"), script
+
+
+def test_a_move_copies_the_scripts(stage: Stage) -> None:
+    [sha] = stage.ask("SCRIPT LOAD return(7)")
+    stage.shards.move(A, stage.shards.add(1))
+    assert stage.ask(b"EVALSHA %b 1 a" % sha) == [7]
+
+
+def test_a_change_for_all_shards_happens_once_and_is_answered_when_they_have_it(made: Shards) -> None:
+    stage = Stage(made, (3, 1))
+    library = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
+    stage.app.raw(encode([b"FUNCTION", b"LOAD", library]))
+    assert stage.ask("FCALL f 1 a") == [b"lib", 1]
+    stage.proxy.hold(stage.first)
+    stage.app.send("FUNCTION DELETE lib")
+    made.advance(100)
+    stage.proxy.crash(stage.first, stage.first.leader().id)
+    stage.first.elect()
+    assert stage.ask(ms=2_500) == [OK]
+
+
+def test_scan_misses_no_key_of_a_large_slot_that_moves_and_changes(stage: Stage) -> None:
+    keys = [b"{a}%d" % number for number in range(10_000)]
+    stage.second.ask(b"MSET " + b" ".join(key + b" v" for key in keys))
+    stage.ask("MSET b 1 d 1 z 1")
+
+    def change_keys(envelope: Envelope, to: Shard) -> bool:
+        if type(envelope.body) is PartOffer and envelope.body.part.number == 20:
+            stage.shards.passes = lambda envelope, to: True
+            changed = b"MSET " + b" ".join(key + b" w" for key in keys[:2_000])
+            stage.second.at(0, lambda: stage.second.ask(changed))
+        return True
+
+    found = set()
+    cursor = b"0"
+    calls = 0
+    while cursor != b"0" or not calls:
+        [(cursor, page)] = stage.ask(b"SCAN %b COUNT 1000" % cursor, ms=100)
+        found.update(page)
+        assert int(cursor) < 1 << 53
+        calls += 1
+        if calls == 4:
+            stage.shards.passes = change_keys
+            stage.shards.move(A, stage.first)
+    assert found == {*keys, b"b", b"d", b"z"}
+
+
+def test_a_seed_of_another_shard_leads_to_the_first(stage: Stage) -> None:
+    proxy = RoutingProxy(stage.shards, seed=stage.second)
+    leader = proxy.proxy.shards.first.tracker.leader
+    assert leader is not None
+    assert proxy.node_at(leader.address.port) is stage.first.leader()
+    assert stage.ask("MSET a 1 b 2", "DBSIZE", app=proxy.client()) == [OK, 2]
