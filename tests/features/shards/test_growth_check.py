@@ -12,6 +12,7 @@ from ironkv.features.shards.request_counts import RequestCounts, RequestKind
 from tests.features.shards.test_disabling import disable
 from tests.features.shards.virtual import Shard, Shards
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.proxy.sharded import RoutingProxy
 from tests.proxy.virtual import VirtualProxy
 
 SET_B = "redis.call('set','b',1)"
@@ -77,6 +78,13 @@ def fields(reply: list[Any]) -> dict[str, Any]:
     return {name.decode(): value for name, value in zip(reply[::2], reply[1::2], strict=True)}
 
 
+def has_error(reply: Any) -> bool:
+    """Return whether a reply is an error, or holds one. The virtual clients give other strings as bytes."""
+    if isinstance(reply, list):
+        return any(map(has_error, reply))
+    return isinstance(reply, str | Exception)
+
+
 def rows(client: Client) -> list[dict[str, Any]]:
     return [*map(fields, fields(client.ask("SHARDS CHECK")[0])["requests"])]
 
@@ -92,7 +100,7 @@ def test_each_request_is_judged_as_the_proxy_or_a_shard_will(cluster: Cluster) -
         for client, error in zip((app, cluster.leader().client()), expected, strict=True):
             operator.ask("SHARDS RESET-CHECK")
             replies = [client.ask(each) for each in requests.split("; ")]
-            assert "'-" not in str(replies), "the check must refuse nothing"
+            assert not has_error(replies), "the check must refuse nothing"
             found = [(row["error"].decode() or SPLIT, row["count"]) for row in rows(operator)]
             assert [(text[: len(error)], count) for text, count in found] == [(error, 1)] * bool(error), (
                 requests
@@ -105,8 +113,24 @@ def test_shards_refuse_nothing_that_the_check_passes(shards: Shards, first: Shar
         clients = [first.client(), second.client()]
         replies = [[client.ask(each) for client in clients] for each in requests.split("; ")]
         # Each request must succeed at one shard. A redirect within MULTI aborts that transaction.
-        is_refused = any(all("'-" in str(reply) or '"-' in str(reply) for reply in both) for both in replies)
+        is_refused = any(all(map(has_error, both)) for both in replies)
         assert error or not is_refused, (requests, replies)
+
+
+def test_proxy_refuses_exactly_what_the_check_reports(shards: Shards, first: Shard, second: Shard) -> None:
+    shards.move("3300", second)
+    app = RoutingProxy(shards).client()
+    for requests, error, _ in CASES:
+        replies = []
+        for request in requests.split("; "):
+            app.send(request)
+            shards.advance(20)
+            replies += app.take()
+        assert len(replies) == requests.count("; ") + 1
+        if error in (FITS, SPLIT):
+            assert not has_error(replies), requests
+        elif "pcall" not in requests:
+            assert error in str(replies), requests
 
 
 def test_other_databases_are_counted(cluster: Cluster) -> None:
