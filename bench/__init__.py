@@ -4,8 +4,10 @@
     servers            the servers that are compared
     driver             sends prepared requests, for loads that redis-benchmark cannot make
     workloads          processor time for the mixed requests of typical applications
+    ways               the same through the proxy and through a follower
     durable            SET beside a replicated Redis with WAITAOF
     data_sets          memory for typical keys
+    pauses             latency over time during a snapshot, mass expiry, UNLINK and FLUSHALL
     commands           processor time of every data command
     throughput         redis-benchmark against all of them, in turns
     cost, floor        processor time of GET and SET, beside the least that these libraries need
@@ -21,7 +23,7 @@
     busy               elections and errors during heavy commands, with all cores busy
     proxy              processor time, memory and failover pause of `ironkv proxy`
     report, targets    targets, tables, JSON
-    plot               the chart of the documentation
+    plot               the charts of the documentation
     summary            the figures in the README and in the documentation
 
 Each section fills a table of the documentation, which names its command, or is used by a check.

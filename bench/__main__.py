@@ -23,11 +23,13 @@ from bench import (
     json_documents,
     large_state,
     overload,
+    pauses,
     restart,
     scripts,
     search,
     summary,
     throughput,
+    ways,
     workloads,
 )
 from bench.machine import IN_MEMORY, describe, disk_directory
@@ -35,8 +37,8 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "workloads", "durable", "memory", "commands", "throughput", "cost", "scripts", "state", "failover",
-    "replay", "connections", "collections", "json", "search", "limits", "busy",
+    "workloads", "ways", "durable", "memory", "pauses", "commands", "throughput", "cost", "scripts", "state",
+    "failover", "replay", "connections", "collections", "json", "search", "limits", "busy",
 )  # fmt: skip
 
 
@@ -46,6 +48,8 @@ def main(arguments: Sequence[str]) -> int:
     unknown = set(options.sections) - {*SECTIONS, "all", "docs"}
     if unknown:
         parser.error(f"no such section: {', '.join(sorted(unknown))}")
+    if "docs" in options.sections and options.only:
+        parser.error("the tables of the documentation need all rows: omit --only")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all servers are stopped
     log = _narrator()
     parent = disk_directory(options.data_dir)
@@ -57,8 +61,8 @@ def main(arguments: Sequence[str]) -> int:
     log(f"{report.machine}")
     log(f"data in {parent} ({report.machine.filesystem})")
     wanted = SECTIONS if "all" in options.sections else options.sections
-    if "docs" in options.sections:
-        wanted = (*wanted, *summary.SECTIONS)
+    if options.sections == ["docs"]:
+        wanted = summary.SECTIONS
     for section in (s for s in SECTIONS if s in wanted):
         log(f"== {section}")
         _measure(section, report, parent, options.only, log)
@@ -81,10 +85,14 @@ def _measure(section: str, report: Report, parent: Path, only: str, log: Callabl
             report.workloads = workloads.measure(
                 parent, report.rounds, 1_600 if quick else 6_400, is_wanted, log
             )
+        case "ways":
+            report.ways = ways.measure(parent, report.rounds, 1_600 if quick else 3_200, is_wanted, log)
         case "durable":
             report.durable = durable.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
         case "memory":
             report.memory = data_sets.measure(parent, 0.1 if quick else 1.0, is_wanted, log)
+        case "pauses":
+            report.pauses = pauses.measure(parent, 20_000 if quick else 1_000_000, 2 if quick else 8, log)
         case "commands":
             report.commands = commands.measure(parent, report.rounds, is_wanted, log)
         case "throughput":
@@ -140,7 +148,8 @@ def _parser() -> argparse.ArgumentParser:
         nargs="*",
         default=["all"],
         metavar="SECTION",
-        help=f"{', '.join(SECTIONS)}, all; docs renews the figures in the documentation",
+        help=f"{', '.join(SECTIONS)}, all. docs renews the figures in the documentation: "
+        "all of them, or those of the sections that are named with it",
     )
     parser.add_argument("--quick", action="store_true", help="rough results in a few minutes")
     parser.add_argument(

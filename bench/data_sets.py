@@ -62,6 +62,9 @@ DATA_SETS: Final = {
     "member of a large sorted set": DataSet(
         5_000, lambda i: ("ZADD", "board", *_pairs(100, lambda f: (i * 100 + f, f"player:{i}-{f}"))), 2.5, 100
     ),
+    "field of a large hash": DataSet(
+        5_000, lambda i: ("HSET", "large", *_pairs(100, lambda f: (f"field:{i}-{f}", i + f))), 5.5, 100
+    ),
     "stream entry of 2 fields": DataSet(
         200_000, lambda i: ("XADD", "events", "*", "type", "click", "user", i), 2.5
     ),

@@ -38,7 +38,7 @@ class Rates:
 
 
 @contextmanager
-def _replicated_redis(parent: Path) -> Iterator[int]:
+def replicated_redis(parent: Path) -> Iterator[int]:
     """Run a primary with two replicas, and yield its port once both have a write on disk."""
     with ExitStack() as running:
         port = running.enter_context(redis(parent, *FSYNC_ALWAYS, "--repl-diskless-sync-delay", "0")).port()
@@ -62,7 +62,7 @@ def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]
     plain = [chunk_of([each]) for each in writes]
     waiting = [chunk_of([each, WAIT]) for each in writes]
     try:
-        with _replicated_redis(parent) as port, ironkv(parent, is_filled=False) as cluster:
+        with replicated_redis(parent) as port, ironkv(parent, is_filled=False) as cluster:
             for clients, rates in found.items():
                 with Driver(cluster.port, clients) as own, Driver(port, clients) as other:
                     own.run(plain)

@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
 
-from bench import busy, commands, cost, data_sets, durable, scripts, workloads
+from bench import busy, commands, cost, data_sets, durable, pauses, scripts, ways, workloads
 from bench.collections import Collections
 from bench.connections import Crowd
 from bench.failover import Pauses
@@ -71,8 +71,10 @@ class Report:
     load: float = field(default_factory=lambda: os.getloadavg()[0])
     """Load average of the machine before the run."""
     workloads: workloads.Results = field(default_factory=dict)
+    ways: ways.Results = field(default_factory=dict)
     durable: dict[int, durable.Rates] = field(default_factory=dict)
     memory: dict[str, data_sets.Sizes] = field(default_factory=dict)
+    pauses: pauses.Latencies | None = None
     commands: list[commands.Result] = field(default_factory=list)
     throughput: list[Cell] = field(default_factory=list)
     cost: dict[Workload, cost.Cost] = field(default_factory=dict)
@@ -90,8 +92,10 @@ class Report:
 
     def stats(self) -> list[tuple[Target, float]]:
         """Return each target that this run has measured, with its value."""
-        found = workloads.stats(self.workloads) + durable.stats(self.durable)
+        found = workloads.stats(self.workloads) + ways.stats(self.ways) + durable.stats(self.durable)
         found += data_sets.stats(self.memory) + commands.stats(self.commands)
+        if self.pauses is not None:
+            found += pauses.stats(self.pauses)
         cells = {cell.workload: cell for cell in self.throughput}
         for target, partner, workload in RATIOS:
             if workload in cells:
@@ -102,11 +106,10 @@ class Report:
         if self.state is not None:
             found += self.state.stats()
         if self.failover is not None:
-            pauses = self.failover
-            found.append((KILLED, median(pauses.killed)))
-            found.append((KILLED_WORST, max(pauses.killed)))
-            found.append((ASKED_TO_GO, median(pauses.asked_to_go)))
-            found.append((HANDED_OVER, median(pauses.handed_over)))
+            found.append((KILLED, median(self.failover.killed)))
+            found.append((KILLED_WORST, max(self.failover.killed)))
+            found.append((ASKED_TO_GO, median(self.failover.asked_to_go)))
+            found.append((HANDED_OVER, median(self.failover.handed_over)))
         if self.growth:
             found.append((JOINED, median(each.dip for each in self.growth if each.steady)))
         if self.replay is not None:
@@ -137,12 +140,15 @@ class Report:
         ]
         for heads, found in (
             workloads.answers(self.workloads),
+            *ways.answers(self.ways),
             durable.answers(self.durable),
             data_sets.answers(self.memory),
             commands.answers(self.commands),
         ):
             if found:
                 parts += ["", *table(heads, found)]
+        if self.pauses is not None:
+            parts += ["", *table(*pauses.answers(self.pauses))]
         if self.throughput:
             parts += ["", *_throughput_table(self.throughput)]
             spoiled = sum(len(cell.spoiled) for cell in self.throughput)
@@ -189,8 +195,13 @@ class Report:
                 name: {style: asdict(times) for style, times in styles.items()}
                 for name, styles in self.workloads.items()
             },
+            "ways": {
+                name: {style: ways.plain(costs) for style, costs in styles.items()}
+                for name, styles in self.ways.items()
+            },
             "durable": {clients: asdict(rates) for clients, rates in self.durable.items()},
             "memory_bytes": {name: sizes._asdict() for name, sizes in self.memory.items()},
+            "pauses_ms": pauses.plain(self.pauses) if self.pauses else None,
             "commands_us": {each.case.request: each.us for each in self.commands},
             "throughput": [
                 {

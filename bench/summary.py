@@ -7,18 +7,20 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from bench import data_sets, plot
+from bench import data_sets, pauses, plot, ways
 from bench.machine import ROOT
 from bench.report import Report
 from bench.servers import redis_version
 from bench.workloads import STYLES
 
-SECTIONS: Final = ("workloads", "durable", "memory")
-"""Sections whose results it needs."""
+SECTIONS: Final = ("workloads", "ways", "durable", "memory", "pauses")
+"""Sections whose results the documentation shows."""
 PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/get-started/comparison.md")
+PLOT: Final = "docs/images/workloads.svg"
+LATENCY_PLOT: Final = "docs/images/latency.svg"
 RECOMMENDED: Final = {
     "job queues": "queue",
     "locks": "locks",
@@ -27,62 +29,110 @@ RECOMMENDED: Final = {
     "streams": "events",
 }
 """Uses for which comparison.md recommends IronKV, and the workload that measures each."""
-PLOT: Final = "docs/images/workloads.svg"
 OVERLOADED: Final = "The machine was overloaded by other work, which raises all times and lowers all rates."
 BLOCK: Final = re.compile(r"(<!-- measured: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
 def renew(report: Report) -> Sequence[str]:
-    """Write the figures of a report into the pages and the plot, and return the names of these files."""
+    """Write the figures of a report into the pages and the plots, and return the names of these files.
+
+    The blocks and plots of sections that the report lacks stay as they are.
+    """
     texts = blocks(report)
-    for page in PAGES:
-        text = (ROOT / page).read_text()
-        (ROOT / page).write_text(BLOCK.sub(lambda old: f"{old[1]}\n{texts[old[2]]}\n\n{old[3]}", text))
+
+    def renewed(old: re.Match[str]) -> str:
+        return f"{old[1]}\n{texts[old[2]]}\n\n{old[3]}" if old[2] in texts else old[0]
+
+    files = {page: BLOCK.sub(renewed, (ROOT / page).read_text()) for page in PAGES}
+    if report.workloads:
+        files[PLOT] = _speed_plot(report)
+    if report.pauses is not None:
+        files[LATENCY_PLOT] = _latency_plot(report.pauses)
+    changed = [name for name, text in files.items() if name not in PAGES or text != (ROOT / name).read_text()]
+    for name in changed:
+        (ROOT / name).write_text(files[name])
+    return changed
+
+
+def _speed_plot(report: Report) -> str:
     speeds = {
         name: {style: times.speeds for style, times in styles.items()}
         for name, styles in report.workloads.items()
     }
     caption = f"By processor time, beside Redis {redis_version()} with appendfsync always. Median and range."
-    (ROOT / PLOT).write_text(plot.speeds(speeds, caption))
-    return (*PAGES, PLOT)
+    return plot.speeds(speeds, caption)
+
+
+def _latency_plot(found: pauses.Latencies) -> str:
+    timelines = {
+        server: {name: phase.timeline for name, phase in phases.items()}
+        for server, phases in found.phases.items()
+    }
+    seconds = pauses.STEP_S * len(timelines[pauses.OWN][pauses.EXPIRY])
+    caption = (
+        f"The worst latency in each {pauses.STEP_S:g} s, with {found.keys:,} keys. "
+        f"Each phase lasts {seconds:g} s, and the dashed line marks its event."
+    )
+    return plot.latencies(timelines, pauses.EVENT_S / seconds, caption)
 
 
 def blocks(report: Report) -> dict[str, str]:
-    """Return the text of each block, by its name."""
-    if not report.durable:
-        raise SystemExit("the figures of the documentation need Redis 7.2 or newer")
-    workloads = [
+    """Return the text of each block for which the report has the figures, by its name.
+
+    Each section can be renewed alone. So its tables are followed by the conditions of their own run.
+    """
+    once = _conditions(report, has_ranges=False)
+    with_ranges = _conditions(report, has_ranges=True)
+    machine = f"The machine: {report.machine}.\nAll servers and the load generator shared its cores."
+    texts = {"machine": machine}
+    if report.workloads:
+        texts["workloads"] = f"{_workloads(report)}\n\n{with_ranges}"
+        texts["recommended"] = _recommended("speed", lambda name, style: report.workloads[name][style].speeds)
+    if report.ways:
+        for name, table in (("ways", ways.time_table), ("rates", ways.rate_table)):
+            tables = [_table(*table(report.ways, style, _range)) for style in STYLES]
+            texts[name] = "\n\n".join([*tables, with_ranges])
+        texts["recommended_rates"] = _recommended(
+            "rate", lambda name, style: report.ways[name][style].to_redis(ways.PROXY)
+        )
+    if report.durable:
+        texts["durable"] = f"{_durable(report)}\n\n{with_ranges}"
+    if report.memory:
+        texts["memory"] = f"{_table(*data_sets.answers(report.memory))}\n\n{once}"
+    if report.pauses is not None:
+        texts["pauses"] = f"{_table(*pauses.answers(report.pauses))}\n\n{once}"
+    if report.workloads and report.durable and report.memory:
+        texts["overview"] = _table(["", f"IronKV beside Redis {redis_version()}"], _overview(report))
+    if report.load > report.machine.cores:
+        for name in texts.keys() - {"machine", "memory"}:
+            texts[name] += f"\n\n{OVERLOADED}"
+    return texts
+
+
+def _workloads(report: Report) -> str:
+    heads = ["workload", *(f"{style}: {what}" for style in STYLES for what in ("µs", "speed"))]
+    rows = [
         [
             name,
             *(cell for times in styles.values() for cell in (_range(times.leader, 0), _range(times.speeds))),
         ]
         for name, styles in report.workloads.items()
     ]
-    durable = [
+    return _table(heads, rows)
+
+
+def _durable(report: Report) -> str:
+    rows = [
         [str(clients), _range(rates.ironkv, -2), _range(rates.redis, -2), _range(rates.ratios)]
         for clients, rates in report.durable.items()
     ]
-    texts = {
-        "overview": _table(["", f"IronKV beside Redis {redis_version()}"], _overview(report)),
-        "conditions": _conditions(report),
-        "workloads": _table(
-            ["workload", *(f"{style}: {what}" for style in STYLES for what in ("µs", "speed"))], workloads
-        ),
-        "durable": _table(["connections", "IronKV, SET/s", "Redis with WAITAOF, SET/s", "ratio"], durable),
-        "memory": _table(*data_sets.answers(report.memory)),
-    }
-    texts["recommended"] = recommended(workloads)
-    if report.load > report.machine.cores:
-        for name in ("overview", "conditions"):
-            texts[name] += f"\n\n{OVERLOADED}"
-    return texts
+    return _table(["connections", "IronKV, SET/s", "Redis with WAITAOF, SET/s", "ratio"], rows)
 
 
-def recommended(workloads: Iterable[Sequence[str]]) -> str:
-    """Return the table of comparison.md, from the rows of the table `workloads`."""
-    speeds = {name: cells[1::2] for name, *cells in workloads}
-    rows = [[use, *speeds[name]] for use, name in RECOMMENDED.items()]
-    return _table(["use", *(f"speed, {style} clients" for style in STYLES)], rows)
+def _recommended(what: str, ratios: Callable[[str, str], Sequence[float]]) -> str:
+    """Return a table of comparison.md. `ratios` gives a value for each round, by workload and style."""
+    rows = [[use, *(_range(ratios(name, style)) for style in STYLES)] for use, name in RECOMMENDED.items()]
+    return _table(["use", *(f"{what}, {style} clients" for style in STYLES)], rows)
 
 
 def _overview(report: Report) -> list[list[str]]:
@@ -104,13 +154,12 @@ def _overview(report: Report) -> list[list[str]]:
     ]
 
 
-def _conditions(report: Report) -> str:
-    return (
+def _conditions(report: Report, *, has_ranges: bool) -> str:
+    text = (
         f"Measured on {time.strftime('%Y-%m-%d')} beside Redis {redis_version()}. "
-        f"Each range covers {report.rounds} rounds.\nThe machine: {report.machine}.\n"
-        f"All servers and the load generator shared its cores. "
-        f"Its load average before the run was {report.load:.1f}."
+        f"The load average before the run was {report.load:.1f}."
     )
+    return f"{text} Each range covers {report.rounds} rounds." if has_ranges else text
 
 
 def _range(values: Iterable[float], digits: int = 2) -> str:

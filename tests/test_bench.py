@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 import pytest
 
 import bench.__main__
-from bench import commands, data_sets, durable, summary, workloads
+from bench import commands, data_sets, durable, pauses, summary, ways, workloads
 from bench.machine import ROOT, Machine
 from bench.report import Report
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
@@ -50,19 +50,34 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     report.workloads = {name: dict.fromkeys(workloads.STYLES, times) for name in workloads.WORKLOADS}
     report.durable = {50: durable.Rates([900, 1_200], [1_000, 1_000])}
     report.memory = {name: data_sets.Sizes(150, 100) for name in data_sets.DATA_SETS}
+    phase = pauses.Phase(1.0, 2.0, 30.0, [0.0, 1.0, 30.0])
+    phases = {server: dict.fromkeys(pauses.EVENTS, phase) for server in (pauses.OWN, "Redis")}
+    report.pauses = pauses.Latencies(1_000, phases)
+    alone = Report(report.machine, 2, quick=False, pauses=report.pauses)
+    assert summary.renew(alone) == [summary.PAGES[1], summary.LATENCY_PLOT]
+    samples = [ways.Sample(10, 5, 900, 50), ways.Sample(20, 5, 1_200, 50)]
+    costs = ways.Costs(dict.fromkeys(ways.NAMES, samples), [1_000, 1_000])
+    report.ways = {name: dict.fromkeys(workloads.STYLES, costs) for name in workloads.APPLICATIONS}
     summary.renew(report)
+    assert "| follower, multiplexed queue: operations in an entry " in report.text()
+    report.write_json(tmp_path / "bench.json")
     pages = [(tmp_path / name).read_text() for name in summary.PAGES]
     assert "| GET | 0.12 to 0.50 times the speed |" in pages[0]
+    assert "| job queues | 0.90 to 1.20 | 0.90 to 1.20 |" in pages[2]
     assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
     for name, page in zip(summary.PAGES, pages, strict=True):
         assert summary.BLOCK.sub("", page) == summary.BLOCK.sub("", (ROOT / name).read_text())
     ElementTree.parse(tmp_path / summary.PLOT)
+    ElementTree.parse(tmp_path / summary.LATENCY_PLOT)
 
 
 @pytest.mark.nightly
 def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> None:
     programs.REDIS.require()
-    sections = ["workloads", "durable", "memory", "commands"]
+    sections = ["workloads", "ways", "durable", "memory", "pauses", "commands"]
     bench.__main__.main([*sections, "--quick", "--only", "^locks|^set of|^xadd", "--out", str(tmp_path)])
     found = json.loads((tmp_path / "bench.json").read_text())
-    assert all(found[part] for part in ("workloads_us", "durable", "memory_bytes", "commands_us"))
+    assert all(
+        found[part]
+        for part in ("workloads_us", "ways", "durable", "memory_bytes", "pauses_ms", "commands_us")
+    )

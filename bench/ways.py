@@ -1,0 +1,249 @@
+"""Ways to the leader: the applications of `workloads` through the proxy and through a follower.
+
+The leader limits a cluster, so each way is judged by the leader's processor time, as a multiple of that for a
+direct client. The rates are compared with a Redis that makes the same promise (`durable`). Its clients send
+`WAITAOF 1 1 0` behind each chunk that writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+from statistics import geometric_mean, median
+from typing import Final, NamedTuple, TypeAlias
+from urllib.parse import urlsplit
+
+import ironkv.state.commands.registry  # noqa: F401  (fills the table)
+from bench.cost import Server
+from bench.driver import Chunk, Driver, Request, chunk_of
+from bench.durable import WAIT, replicated_redis
+from bench.targets import Target
+from bench.workloads import APPLICATIONS, LOGIN, STYLES, Operation, Style, prepared
+from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.state.commands.table import TABLE, WRITE
+from ironkv.testing import Cluster
+
+DIRECT: Final = "direct"
+FOLLOWER: Final = "follower"
+PROXY: Final = "proxy"
+NAMES: Final = {DIRECT: "direct", PROXY: "through the proxy", FOLLOWER: "through a follower"}
+"""The ways as the tables name them."""
+MEANS_MAX: Final = {
+    (PROXY, "plain"): 1.5,
+    (PROXY, "multiplexed"): 1.61,
+    (FOLLOWER, "plain"): 1.26,
+    (FOLLOWER, "multiplexed"): 1.7,
+}
+"""Limits of the mean of `Costs.to_direct`, by way and style."""
+WITH_TRANSACTIONS: Final = ("rate limiter", "queue")
+TRANSACTIONS_MAX: Final = 2.2
+"""Limit of `Costs.to_direct` for these applications, if they are multiplexed through a follower."""
+PER_ENTRY_MIN: Final = 40
+"""Minimum of their operations in an entry."""
+
+
+class Sample(NamedTuple):
+    """One run of a load on one way."""
+
+    leader_us: float
+    """Processor time of the leader for an operation."""
+    proxy_us: float
+    """The same of the proxy, which also polls the nodes while it has no clients."""
+    per_second: float
+    per_entry: float
+    """Operations for each entry of the log."""
+
+
+@dataclass(slots=True)
+class Costs:
+    """Results of one application in one style. Each list has a value for each round."""
+
+    samples: dict[str, list[Sample]] = field(default_factory=dict)
+    """Samples by way."""
+    redis_per_second: list[float] = field(default_factory=list)
+
+    def to_direct(self, way: str) -> list[float]:
+        """Return the leader's time on a way, divided by its time for direct clients."""
+        pairs = zip(self.samples[way], self.samples[DIRECT], strict=True)
+        return [sample.leader_us / direct.leader_us for sample, direct in pairs]
+
+    def to_redis(self, way: str) -> list[float]:
+        """Return the rate on a way, divided by that of the replicated Redis."""
+        pairs = zip(self.samples[way], self.redis_per_second, strict=True)
+        return [sample.per_second / its for sample, its in pairs]
+
+
+Results: TypeAlias = dict[str, dict[str, Costs]]
+"""Costs by application and style."""
+
+
+class Entrances:
+    """The ways into a running cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        leader = cluster.wait_for_leader()
+        follower = next(node for node in cluster.nodes if node.port != leader.port)
+        process = leader.process()
+        assert process is not None
+        self._leader = Server(leader.port, [process.pid])
+        self._proxy = Server(urlsplit(cluster.url).port or 0, [cluster.proxy().child.pid])
+        self.ports = {DIRECT: leader.port, FOLLOWER: follower.port, PROXY: self._proxy.port}
+
+    def sample(self, way: str, load: list[Chunk], style: Style) -> Sample:
+        """Run a load on a way."""
+        operations = len(load) * style.depth
+        with Driver(self.ports[way], style.connections, LOGIN) as driver:
+            first_index = self._last_index()
+            leader_us = self._leader.processor_us()
+            proxy_us = self._proxy.processor_us()
+            seconds = driver.run(load)
+            leader_us = self._leader.processor_us() - leader_us
+            proxy_us = self._proxy.processor_us() - proxy_us
+        entries = max(self._last_index() - first_index, 1)
+        return Sample(
+            leader_us / operations, proxy_us / operations, operations / seconds, operations / entries
+        )
+
+    def _last_index(self) -> int:
+        with Client("127.0.0.1", self._leader.port, timeout=60) as client:
+            fields = info(client.call("INFO", "replication", "raft"))
+        if fields["role"] != "master":
+            raise SystemExit("the leader has changed during the measurement: repeat it")
+        return int(fields["raft_last_index"])
+
+
+@contextmanager
+def entrances(parent: Path) -> Iterator[Entrances]:
+    """Run a prepared cluster and its proxy."""
+    with Cluster(3, parent=parent) as cluster:
+        found = Entrances(cluster)
+        with prepared(found.ports[DIRECT]):
+            yield found
+
+
+def loads(operation: Operation, rng: Random, depth: int, operations: int) -> tuple[list[Chunk], list[Chunk]]:
+    """Return the chunks of about so many new operations: for IronKV, and with WAITAOF for Redis."""
+    own = []
+    waiting = []
+    for _ in range(operations // depth):
+        requests = [request for _ in range(depth) for request in operation(rng)]
+        own.append(chunk_of(requests))
+        waiting.append(chunk_of([*requests, WAIT]) if _has_write(requests) else own[-1])
+    return own, waiting
+
+
+def _has_write(requests: Sequence[Request]) -> bool:
+    return any(TABLE[str(request[0]).encode()].route is WRITE for request in requests)
+
+
+def measure(
+    parent: Path, rounds: int, operations: int, is_wanted: Callable[[str], bool], log: Callable[[str], None]
+) -> Results:
+    """Run each application on all ways in turns. Return nothing if this redis-server lacks WAITAOF."""
+    found: Results = {}
+    try:
+        with replicated_redis(parent) as port, prepared(port), entrances(parent) as own:
+            for name in filter(is_wanted, APPLICATIONS):
+                found[name] = _measure_application(own, port, name, rounds, operations)
+                for title, costs in found[name].items():
+                    ratios = (f"{way} {median(costs.to_direct(way)):.2f}" for way in (FOLLOWER, PROXY))
+                    log(f"{name + ', ' + title:<26} {', '.join(ratios)} times the leader's direct time")
+    except ErrorReply as error:
+        log(f"! not measured, because WAITAOF needs Redis 7.2 or newer: {error}")
+        return {}
+    return found
+
+
+def _measure_application(
+    own: Entrances, redis_port: int, name: str, rounds: int, operations: int
+) -> dict[str, Costs]:
+    """Return the costs by style, after twice as many operations that create the application's data."""
+    operation = APPLICATIONS[name]
+    rng = Random(name)
+    filling, _ = loads(operation, rng, 32, 2 * operations)
+    for port in (own.ports[DIRECT], redis_port):
+        with Driver(port, 8, LOGIN) as driver:
+            driver.run(filling)
+    found = {title: Costs() for title in STYLES}
+    for title, style in STYLES.items():
+        costs = found[title]
+        for _ in range(rounds):
+            # Each way gets new operations. Repeated ones would often change nothing, and need no entry.
+            for way in own.ports:
+                load, _ = loads(operation, rng, style.depth, operations)
+                costs.samples.setdefault(way, []).append(own.sample(way, load, style))
+            _, load = loads(operation, rng, style.depth, operations)
+            with Driver(redis_port, style.connections, LOGIN) as driver:
+                costs.redis_per_second.append(len(load) * style.depth / driver.run(load))
+    return found
+
+
+def plain(costs: Costs) -> dict[str, object]:
+    """Return the results of one application in one style as JSON can hold them."""
+    samples = {way: [sample._asdict() for sample in rounds] for way, rounds in costs.samples.items()}
+    return {**samples, "redis_per_second": costs.redis_per_second}
+
+
+def stats(found: Results) -> list[tuple[Target, float]]:
+    """Return the targets with their values; none unless all applications were measured."""
+    if found.keys() != APPLICATIONS.keys():
+        return []
+    targets = []
+    for (way, title), limit in MEANS_MAX.items():
+        name = f"{way}, {title}: leader's time to that for direct clients, geometric mean"
+        ratio = geometric_mean(median(styles[title].to_direct(way)) for styles in found.values())
+        targets.append((Target(name, limit, limit, smaller_is_better=True), ratio))
+    for application in WITH_TRANSACTIONS:
+        costs = found[application]["multiplexed"]
+        name = f"follower, multiplexed {application}"
+        time = Target(f"{name}: the same", TRANSACTIONS_MAX, TRANSACTIONS_MAX, smaller_is_better=True)
+        targets.append((time, median(costs.to_direct(FOLLOWER))))
+        per_entry = median(sample.per_entry for sample in costs.samples[FOLLOWER])
+        targets.append((Target(f"{name}: operations in an entry", PER_ENTRY_MIN, PER_ENTRY_MIN), per_entry))
+    return targets
+
+
+Shown: TypeAlias = Callable[[Sequence[float], int], str]
+"""(a value for each round, digits after the point) -> the text of a table's cell."""
+
+
+def as_median(values: Sequence[float], digits: int) -> str:
+    return f"{median(values):.{digits}f}"
+
+
+def _means(values: Iterable[Sequence[float]]) -> list[float]:
+    """Return the geometric mean of several applications in each round."""
+    return [*map(geometric_mean, zip(*values, strict=True))]
+
+
+def time_table(found: Results, title: str, shown: Shown) -> tuple[list[str], list[list[str]]]:
+    """Return the heads and the rows of the processor times in one style."""
+    heads = [f"{title}: µs", *(f"leader, {name}" for name in NAMES.values()), "the proxy itself"]
+    rows = []
+    for name, styles in found.items():
+        samples = styles[title].samples
+        times = [[sample.leader_us for sample in samples[way]] for way in NAMES]
+        times.append([sample.proxy_us for sample in samples[PROXY]])
+        rows.append([name, *(shown(each, 0) for each in times)])
+    if rows:
+        means = (_means(styles[title].to_direct(way) for styles in found.values()) for way in NAMES)
+        rows.append(["mean ratio to direct", *(shown(each, 2) for each in means), ""])
+    return heads, rows
+
+
+def rate_table(found: Results, title: str, shown: Shown) -> tuple[list[str], list[list[str]]]:
+    """Return the heads and the rows of the rates in one style, as multiples of the replicated Redis's."""
+    ratios = {name: [styles[title].to_redis(way) for way in NAMES] for name, styles in found.items()}
+    rows = [[name, *(shown(each, 2) for each in row)] for name, row in ratios.items()]
+    if rows:
+        means = map(_means, zip(*ratios.values(), strict=True))
+        rows.append(["geometric mean", *(shown(each, 2) for each in means)])
+    return [f"{title}: rate to Redis with WAITAOF", *NAMES.values()], rows
+
+
+def answers(found: Results) -> list[tuple[list[str], list[list[str]]]]:
+    """Return the heads and the rows of all tables, with medians."""
+    return [table(found, title, as_median) for table in (time_table, rate_table) for title in STYLES]
