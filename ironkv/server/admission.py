@@ -37,6 +37,7 @@ from ironkv.state.commands.costs.feed_estimates import bound_of_records, needs_r
 from ironkv.state.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import (
     FREE,
+    REPLACED,
     UNCHANGED,
     WORD_BYTES,
     Cost,
@@ -483,7 +484,21 @@ class Admission:
                         _add(growths, item)
             batch.examined = count
             found.append(growths)
+        if self._keyspace.tables.change_feeds.by_stream or self._coming_rules:
+            found.append(self._records_in_flight())
         return found
+
+    def _records_in_flight(self) -> Growths:
+        """Return what the batches may add to the streams of change feeds, which none of their commands names.
+
+        Even an entry without commands may add many megabytes, for the keys that it purges. Each COPY of the
+        stream behind that entry would otherwise be charged with the size that the stream has now.
+        """
+        growths = Growths()
+        if not self._proposals.idle:
+            for feeds in (self._keyspace.tables.change_feeds, *(feeds for _, feeds in self._coming_rules)):
+                growths.by_key |= {feed.rule.stream: REPLACED for feed in feeds}
+        return growths
 
     # -- effects of the leader itself
 

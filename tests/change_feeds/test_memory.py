@@ -80,6 +80,18 @@ def test_trap_9_writes_behind_a_rule_in_flight_are_charged(
     assert LIMIT - MB < records.bytes() <= LIMIT + MARGIN
 
 
+@pytest.mark.parametrize("is_in_flight", [False, True], ids=["rule applied", "rule in flight"])
+def test_copies_of_a_stream_are_charged_with_the_records_in_flight(
+    client: Client, is_in_flight: bool
+) -> None:
+    rule = [RULE] if is_in_flight else []
+    if not is_in_flight:
+        ask(client, RULE)
+    writes = ["SETRANGE k 0 y"] * (LIMIT * 2 // 3 // VALUE_BYTES)
+    ends_entry = "CHANGEFEED DROP none"
+    assert "OOM" in str(ask(client, *rule, *writes, ends_entry, "COPY feed copy")[-1])
+
+
 def test_a_node_without_any_room_deletes_keys_and_serves_groups(client: Client, records: RecordGauge) -> None:
     ask(client, RULE, "XGROUP CREATE kstream g 0 MKSTREAM", "XADD kstream * a b", "SET k1 v", "SET k2 v")
     assert ask(client, *["EXPIRE k 1000"] * WRITES)[-1].startswith("-OOM")
@@ -89,6 +101,7 @@ def test_a_node_without_any_room_deletes_keys_and_serves_groups(client: Client, 
     for line in deletes:
         assert "OOM" not in str(ask(client, line)), line
     assert ask(client, "EXISTS k k1 k2 kjson") == [0]
+    assert ask(client, "CHANGEFEED DROP kfeed") == [0], "the name of a rule's stream may match a rule"
 
 
 @pytest.mark.nightly
