@@ -278,8 +278,11 @@ class Driver:
             log.info("the cluster's time agrees with the machines again")
 
     def _tick(self, now: float) -> None:
-        """Propose a tick if keys may have expired and no write is about to advance the state's time."""
-        if self.leading and self.proposals.idle and self._frees_dead_keys(now):
+        """Propose a tick if keys may have expired and no entry is about to advance the state's time.
+
+        A batch that only waits does not count: its scripts may log nothing, and more may keep coming.
+        """
+        if self.leading and not self.proposals.in_flight.batches and self._frees_dead_keys(now):
             self.proposals.open_batch.ticks = True
             self._tick_at = now + TICK_AGAIN_MS
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.admin.client.connection import encode
 from ironkv.state.tables.feature_level import SLOW_CLOCK
 from ironkv.system.clock import SLOW_RATE
 from tests.node.virtual import STARTED_MS, WALL_MS, Cluster, Maker, VirtualNode
@@ -99,6 +100,24 @@ def test_expiry_is_logged_once_and_deletes_the_key(make_cluster: Maker) -> None:
     assert cluster.leader().core.last_index == before + 1
     for node in cluster.nodes.values():
         assert node.client().ask("DBSIZE", "GET a") == [1, None]
+
+
+def test_keys_are_purged_while_scripts_that_log_nothing_keep_the_leader_busy(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)  # each script moves to a thread
+    cluster = make_cluster(1).boot()
+    leader = cluster.elect()
+    leader.script_ms = 500
+    leader.client().ask("SET a 1 PX 100")
+    script = encode(["EVAL", "for i = 1, 100000 do end", 0])
+    clients = [leader.client().raw(script) for _ in range(3)]
+    for _ in range(50):
+        cluster.advance(100)
+        for client in clients:
+            if client.take():
+                client.raw(script)
+    assert len(leader.keyspace.database(0)) == 0
 
 
 def test_expired_key_stays_expired_under_the_next_leader(make_cluster: Maker) -> None:
