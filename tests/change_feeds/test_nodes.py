@@ -54,6 +54,15 @@ def test_create_needs_the_right_to_read_all_keys_and_writers_need_none(
     assert client.ask("XLEN feed") == [1]
 
 
+def test_the_commands_of_streams_give_no_right_to_rules(cluster: Cluster, client: Client) -> None:
+    client.ask("ACL SETUSER reader on >p +@stream ~*")
+    reader = cluster.leader().client()
+    assert reader.ask("AUTH reader p") == [b"OK"]
+    for line in ("CHANGEFEED CREATE other PREFIX secret MAXLEN 9 VALUES 99", "CHANGEFEED DROP feed"):
+        assert str(reader.ask(line)[0]).startswith("-NOPERM")
+    assert len(reader.ask("CHANGEFEED LIST")[0]) == 1
+
+
 @pytest.mark.parametrize("is_in_flight", [False, True])
 def test_trap_5_watch_notices_a_record(cluster: Cluster, client: Client, is_in_flight: bool) -> None:
     client.ask("WATCH feed", "MULTI", "SET other v")

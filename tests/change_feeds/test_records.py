@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.errors import CommandError
 from ironkv.resp.replies import OK
 from ironkv.state.commands.streams.stream_ids import id_text
@@ -138,7 +139,7 @@ def test_rules_are_created_listed_and_dropped() -> None:
     assert replica.read("CHANGEFEED LIST") == [
         {
             b"stream": b"feed", b"db": 0, b"prefixes": [b"a", b"b"], b"maxlen": 5, b"values": 0,
-            b"events": [b"del", b"set"], b"last-id": b"%d-0" % NOW_MS, b"missed-by-groups": 0,
+            b"events": [b"del", b"set"], b"last-id": b"%d-0" % (NOW_MS + 1), b"missed-by-groups": 0,
         }
     ]  # fmt: skip
     assert replica.entry(1, "CHANGEFEED DROP feed") == [0]
@@ -156,6 +157,12 @@ def test_there_are_at_most_16_rules_and_each_needs_a_stream() -> None:
     assert replies == [*[OK] * 16, "ERR there are 16 change feeds already, which is the maximum"]
 
 
+def test_a_restored_shard_loses_the_rules_of_slots_that_another_shard_gets() -> None:
+    replica = Replica(*(f"CHANGEFEED CREATE {tag}feed PREFIX {tag}k MAXLEN 9" for tag in ("{a}", "{b}")))
+    keep_slots(replica.keyspace, 1 << slot_of(b"a"))
+    assert [each[b"stream"] for each in replica.read("CHANGEFEED LIST")] == [b"{a}feed"]
+
+
 def test_swapdb_and_a_migration_are_refused(replica: Replica) -> None:
     refusal = "ERR SWAPDB is not allowed while database 0 has a change feed"
     assert replica.entry("SWAPDB 0 1", "SWAPDB 1 0", "SWAPDB 1 2") == [refusal, refusal, OK]
@@ -170,14 +177,14 @@ def test_swapdb_and_a_migration_are_refused(replica: Replica) -> None:
 
 def test_a_record_has_the_documented_fields(replica: Replica) -> None:
     replica.entry("SET k1 v PX 5000", "SET other v", "HSET k2 key 1 left 2", after_ms=1)
-    first, second = (b"%d-%d" % (NOW_MS + 1, number) for number in range(2))
+    first, second = (b"%d-%d" % (NOW_MS + 1, number) for number in (1, 2))
     assert replica.read("XRANGE feed - +") == [
         [
             first,
             [
                 b"key", b"k1", b"type", b"string", b"events", b"set expire",
                 b"deadline", b"%d" % (NOW_MS + 5_001), b"value", b"v", b"left", b"0",
-                b"prev", b"%d-0" % NOW_MS,
+                b"prev", b"%d-0" % (NOW_MS + 1),
             ],
         ],
         [
@@ -287,6 +294,14 @@ def test_expired_fields_give_a_record_and_are_not_part_of_the_last_value(replica
     replica.news()
     replica.entry(after_ms=2_000)
     assert replica.news() == ["k1 none expired <b=2> @9 0", "k2 hash hexpired <b=2> 0"]
+
+
+def test_fields_that_are_purged_together_give_one_record(replica: Replica) -> None:
+    fields = [f"f{number}" for number in range(100)]
+    replica.entry(f"HSET k a 1 {' v '.join(fields)} v", f"HPEXPIRE k 5 FIELDS 100 {' '.join(fields)}")
+    replica.news()
+    replica.entry(after_ms=2_000)
+    assert replica.news() == ["k hash hexpired <a=1> 0"]
 
 
 def test_trap_7_a_purge_ends_early_if_its_records_are_costly(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -405,6 +420,13 @@ def test_the_next_record_reveals_any_loss(replica: Replica, damage: list[str]) -
         replica.entry(line)
     (record,) = records_after(replica.keyspace.database(0), b"feed", position)
     assert record.prev != position
+
+
+def test_a_new_rule_and_stream_do_not_continue_the_chain_of_the_same_millisecond(replica: Replica) -> None:
+    replica.entry("SET k1 read", "CHANGEFEED DROP feed", after_ms=10)
+    ((_, read_id),) = replica.chain()
+    replica.entry("SET k2 missed", "DEL feed", RULE)
+    assert replica.last_id != read_id
 
 
 def test_a_feed_recovers_from_ids_that_are_used_up() -> None:

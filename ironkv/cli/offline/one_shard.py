@@ -23,6 +23,7 @@ from ironkv.cli.online import connection_options
 from ironkv.message_pack import unpacker_of
 from ironkv.state.commands.cluster.shards import decode_map
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.change_feeds import ChangeFeeds
 from ironkv.state.tables.feature_level import SHARD_HISTORIES
 from ironkv.state.tables.shard_map import (
     ALL_SLOTS,
@@ -140,7 +141,10 @@ def rejoined(old: Sharding, current: ShardMap) -> Sharding:
 
 
 def keep_slots(keyspace: Keyspace, slots: int) -> None:
-    """Delete the keys of all other slots, and the fragments that wait for them (`shards.pieces`)."""
+    """Delete the keys of all other slots, their change feeds, and their fragments (`shards.pieces`)."""
+    # Nobody could drop such a rule later, because CHANGEFEED DROP goes to the owner of the slot.
+    feeds = keyspace.tables.change_feeds
+    keyspace.tables.change_feeds = ChangeFeeds(feed for feed in feeds if slots >> feed.rule.slot & 1)
     keyspace.applying = True  # as in an entry: expired keys need no tick
     for slot in slots_in(ranges_of(bits_of(ALL_SLOTS) & ~slots)):
         for db in keyspace.used():

@@ -173,18 +173,19 @@ class ChangeRecorder(Observer):
         """Purge up to `maximum` expired keys and fields, and record them.
 
         The records of a thousand large hashes would take seconds, in which no heartbeat is sent. So the purge
-        ends early once its records are costly.
+        ends early once its records are costly. It counts as one item, or a hash would get a record for each
+        step that removes some of its fields.
         """
-        while maximum > 0 and self._expiry_ns < PURGE_WORK_NS:
+        notes_ns = 0
+        while maximum > 0 and self._expiry_ns + notes_ns < PURGE_WORK_NS:
             step = min(maximum, PURGE_STEP)
-            purged = self._keyspace.purge(step)
-            if self.has_notes:  # hashes have lost fields
-                for pending in self._pending:
-                    self._expiry_ns += len(pending.notes) * bound_of_work(pending.rule)
-                self.end_item()
-            if purged < step:
-                return
+            if self._keyspace.purge(step) < step:
+                break
             maximum -= step
+            if self.has_notes:  # hashes have lost fields
+                notes_ns = sum(len(each.notes) * bound_of_work(each.rule) for each in self._pending)
+        if self.has_notes:
+            self.end_item()
 
     def end_item(self) -> None:
         """Turn the notes of an item into records."""

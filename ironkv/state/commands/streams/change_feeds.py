@@ -41,7 +41,8 @@ FLUSH: Final = b"flush"
 """Event of the record that stands for FLUSHDB or FLUSHALL. Every rule records it, whatever its EVENTS are."""
 
 _OPTIONS: Final = (b"PREFIX", b"MAXLEN", b"VALUES", b"EVENTS")
-_CHANGES_RULES: Final = "write admin noscript no_multi @stream +ends_entry +audited +audits_arguments"
+_CHANGES_RULES: Final = "write admin noscript no_multi +ends_entry +audited +audits_arguments"
+"""Flags of CREATE and DROP. With `@stream`, a user who may only use streams could read any string or hash."""
 
 container(
     "CHANGEFEED",
@@ -176,7 +177,8 @@ def _begin_chain(db: Database, rule: FeedRule, now_ms: int) -> int:
     """Use up an id of the rule's stream, and return it as the `prev` of the first record.
 
     If the chain began at the stream's present last id, a reader of an earlier rule for this stream would find
-    it unbroken, and would never learn of the changes between the two rules. Raises CommandError.
+    it unbroken, and would never learn of the changes between the two rules. The stream may also have been
+    deleted between them, so the id is beyond those of the present millisecond. Raises CommandError.
     """
     stream = stream_at(db, rule.stream)
     if stream is None:
@@ -184,13 +186,19 @@ def _begin_chain(db: Database, rule: FeedRule, now_ms: int) -> int:
         db.set(rule.stream, stream)
     elif stream.last_id == ID_MAX:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
-    stream.last_id = max(id_of(now_ms, 0), stream.last_id + 1)
+    stream.last_id = max(id_of(now_ms + 1, 0), stream.last_id + 1)
     db.notify(b"xsetid", rule.stream)
     return stream.last_id
 
 
 @command(
-    "CHANGEFEED|DROP", 3, Route.WRITE, _CHANGES_RULES, keys=SECOND, key_flags="RW update", level=CHANGE_FEEDS
+    "CHANGEFEED|DROP",
+    3,
+    Route.WRITE,
+    f"{_CHANGES_RULES} +deletes",
+    keys=SECOND,
+    key_flags="RW update",
+    level=CHANGE_FEEDS,
 )
 def changefeed_drop(db: Database, args: Args, now_ms: int) -> Reply:
     """End a rule of the selected database: CHANGEFEED DROP stream. Returns 1 if it existed, otherwise 0."""
