@@ -160,7 +160,7 @@ def _split(text: bytes) -> Node:
     """Return the split form of a container, or its text if it is small."""
     if len(text) <= SPLIT_BYTES:
         return text
-    return _joined(text[0], _blocks_of(_OPENERS[text[0]](text)))
+    return _joined(text[0], _blocks_of(_OPENERS[text[0]](text), text))
 
 
 def _joined(kind: int, blocks: list[Block]) -> Node:
@@ -201,8 +201,8 @@ def _as_member(node: Node) -> Raw | SplitContainer:
     return node if isinstance(node, SplitContainer) else Raw(node)
 
 
-def _blocks_of(opened: _Opened) -> list[Block]:
-    """Return blocks that hold these members."""
+def _blocks_of(opened: _Opened, text: bytes | None = None) -> list[Block]:
+    """Return blocks that hold these members. `text` is that of their container, if the caller has it."""
     if not opened:
         return []
     is_object = type(opened) is dict
@@ -218,9 +218,15 @@ def _blocks_of(opened: _Opened) -> list[Block]:
     while start < len(opened):
         fitting = bisect_right(offsets, offsets[start] + maximum, start) - 1 - start
         count = max(fitting, 1)
-        members = dict(islice(items, count)) if is_object else opened[start : start + count]
-        blocks.append(_block_of_small(members) if fitting else _block_of_large(members))
-        start += count
+        stop = start + count
+        if fitting and text is not None and not is_object:
+            # Cutting is faster than encoding. Each element has one byte in front of it: a comma, or `[`.
+            elements = text[offsets[start] + start + 1 : offsets[stop] + stop]
+            blocks.append(Block(b"".join((b"[", elements, b"]")), count, len(elements), ""))
+        else:
+            members = dict(islice(items, count)) if is_object else opened[start:stop]
+            blocks.append(_block_of_small(members) if fitting else _block_of_large(members))
+        start = stop
     return blocks
 
 
