@@ -14,6 +14,7 @@ import pytest
 
 from ironkv.errors import CommandError, Fault
 from ironkv.resp.replies import OK
+from ironkv.state.commands.costs.model import UNKNOWN, Growths, Sizes, cost_of_state
 from ironkv.state.commands.table import find
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -228,6 +229,17 @@ def test_paths(path: str, found: str) -> None:
 )
 def test_a_malformed_path_is_an_error(path: bytes) -> None:
     assert holding("{}").ask([b"JSON.GET", b"k", path]).startswith(b"-ERR ")
+
+
+def test_a_path_has_no_estimate_while_a_write_to_its_document_is_in_flight() -> None:
+    """The present document would show only one match. In a cluster, that mistake lets a node hang."""
+    db = holding("[1]").keyspace.database(0)
+    earlier = [b"JSON.SET", b"k", b"$", b"[[[[1,2],[3,4]]]]"]
+    in_flight = Growths()
+    in_flight.add(find(earlier), earlier)
+    args = b"JSON.DEL k $..*..*".split()
+    assert cost_of_state(find(args), Sizes(db, 10**9), args).work < UNKNOWN
+    assert cost_of_state(find(args), Sizes(db, 10**9, [in_flight]), args).work >= UNKNOWN
 
 
 def test_a_regular_expression_takes_linear_time_and_has_a_size_limit() -> None:
