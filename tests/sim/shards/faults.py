@@ -142,6 +142,9 @@ class Faults:
             proxies.meet_step()
             if cluster.clients.is_active and proxies.chance.random() < 0.05:
                 proxies.hold_replies(machine)
+            elif cluster.clients.is_active and step == "opening" and proxies.chance.random() < 0.4:
+                # The source still runs the next writes, and their slots move before the proxy knows that.
+                proxies.hold_replies(cluster.by_name[move.source].leader())
         for aimed in [each for each in self._aimed if each[0] == step]:
             fault = aimed[1]
             concerned = [machine.shard, machine.shard, cluster.shards[0]]

@@ -23,6 +23,8 @@ from ironkv.proxy.core import ProxyCore, ProxyOptions
 from ironkv.proxy.link import NodeAddress
 from ironkv.repetition import NOT_REPEATED
 from ironkv.server.connection import Connection
+from ironkv.state.commands.keys.scan import slot_of_cursor
+from ironkv.state.slots import slot_of
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
@@ -372,7 +374,8 @@ class Application(asyncio.Protocol):
             cursor = None
             while cursor != b"0":
                 scan = [b"SCAN", cursor or b"0", b"COUNT", b"%d" % chance.choice((3, 10, 30))]
-                _, reply = yield self.ask([b"SET", chance.choice(lasting), b"w"], scan)
+                near = [key for key in lasting if slot_of(key) == slot_of_cursor(scan[1])]
+                _, reply = yield self.ask([b"SET", chance.choice(near or lasting), b"w"], scan)
                 if not _is_refused(reply):
                     cursor = reply[0]
                     found.update(reply[1])
