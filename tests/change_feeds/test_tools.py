@@ -68,6 +68,10 @@ def test_example_of_a_copy_in_sqlite(cluster: Cluster, tmp_path: Path) -> None:
         assert line() == "{'user:2': 'Ada', 'user:3': 'Bo'}"
         cluster.write("HSET", "user:3", "name", "Cy")
         assert line() == "{'user:2': 'Ada', 'user:3': 'Cy'}"
+    cluster.write("HSET", "user:3", "name", "Di")
+    cluster.write("SET", "user:3", "no longer a hash")
+    with example("sqlite_copy.py", cluster, tmp_path) as line:
+        assert [line(), line()] == ["{'user:2': 'Ada', 'user:3': None}", "{'user:2': 'Ada'}"]
 
 
 def test_example_of_a_timer(cluster: Cluster, tmp_path: Path) -> None:
