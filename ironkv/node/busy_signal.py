@@ -2,6 +2,7 @@
 
 `replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
 The node then sends its peers a busy heartbeat, and a leader ends any read that has blocked it for too long.
+Other nodes end only queries and JSON reads.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ class BusySignal:
     def on_blocked(self, frame: FrameType, blocked_s: float, elapsed_s: float) -> None:
         """Handle an event loop that has been blocked for `blocked_s`, for the last `elapsed_s` by `frame`."""
         timer = self._reads.timer
-        if not timer.applies:
-            self._group.links.send_busy_heartbeat()
-            return
         script = self._runner.context
         reader = reader_of(frame)
+        if not timer.applies and not _is_open_ended(reader):
+            self._group.links.send_busy_heartbeat()
+            return
         if reader is not None and (script is None or self._runner.running is not None):
             self._on_read(frame, reader, elapsed_s)
             return
@@ -69,7 +70,13 @@ class BusySignal:
         self._reads.budget.hold()
         # The heartbeats cover the time that a read needs to end and to free its memory. They stop if the
         # reads cannot be ended, so that the followers replace this leader after all.
-        if not timer.is_overrun:
+        if not (timer.is_overrun and timer.applies):
             self._group.links.send_busy_heartbeat()
         if timer.is_up:
             interrupt(frame, ReadInterrupted)
+
+
+def _is_open_ended(reader: FrameType | None) -> bool:
+    """Return whether a frame runs a read that is `open_ended`. A script's call may have no command yet."""
+    command = None if reader is None else reader.f_locals.get("command")
+    return command is not None and command.open_ended

@@ -7,10 +7,14 @@ the signal of the busy heartbeat shows which read is running (`node.busy_signal`
 The time counts from one turn of the Raft timer to the next, for all clients together. Reads that can wait do
 so as soon as the event loop is late (`Budget.hold`), and each of them then has the whole time for itself. The
 reads of one entry or one transaction cannot wait, and so they share the time.
+
+Followers and single nodes rely on estimates instead. But no estimate knows the work of a query, and that of a
+JSON path runs the path. So these nodes measure the `open_ended` reads in the same way, with a longer limit.
 """
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from ironkv.errors import CommandError
@@ -19,6 +23,8 @@ from ironkv.state.commands.table import Command
 
 READ_LIMIT_S: Final = 2.0
 """Seconds of reads after which a leader ends them, unless the election timeout is longer."""
+OPEN_ENDED_FACTOR: Final = 2
+"""Multiple of `limits.max_read_work_ms` after which other nodes end a read. A JSON path runs twice."""
 BLAMED_SHARE: Final = 0.01
 """Share of that time from which a client's calls of one command count as a cause of the delay."""
 
@@ -46,17 +52,29 @@ class ReadTimer:
         """Whether this node leads, and another voter could replace it."""
         return self._group.leading and bool(self._group.driver.core.other_voters)
 
+    def applies_to(self, command: Command) -> bool:
+        """Return whether this node measures the time of a read."""
+        return command.open_ended or self.applies
+
+    @property
+    def _present_limit_s(self) -> float:
+        """Seconds that reads may take, given this node's present role."""
+        if self.applies:
+            return self.limit_s
+        work_s = self._group.settings.limits.max_read_work_ms / 1000 or math.inf
+        return max(self.limit_s, OPEN_ENDED_FACTOR * work_s)
+
     @property
     def is_overrun(self) -> bool:
         """Whether the reads have gone on for twice the limit, although the slow ones were ended."""
-        return self._spent_s >= 2 * self.limit_s
+        return self._spent_s >= 2 * self._present_limit_s
 
     def count(self, client_id: int, command: Command, seconds: float) -> None:
         """Count the time of a running read. A signal handler may call this."""
         key = client_id, command.name
         self._spent_by[key] = self._spent_by.get(key, 0.0) + seconds
         self._spent_s += seconds
-        self.is_up = self._spent_s >= self.limit_s
+        self.is_up = self._spent_s >= self._present_limit_s
 
     def refuses(self, client_id: int, command: Command) -> bool:
         """Return whether a read must not begin once the time `is_up`.
@@ -75,6 +93,11 @@ class ReadTimer:
 
     def error(self) -> CommandError:
         """Return the reply to a read that was ended or refused."""
+        if not self.applies:
+            return CommandError(
+                f"ERR this read was ended because reads may block the node for {self._present_limit_s:g} s "
+                "only: use a narrower query or path, or raise limits.max_read_work_ms"
+            )
         return CommandError(
             f"ERR this read was ended because reads may block the leader for {self.limit_s:g} s only: "
             "ask for less at a time, for example with SCAN or a range, or send the read directly to a "

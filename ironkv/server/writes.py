@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from time import perf_counter_ns
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
@@ -21,6 +21,7 @@ from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.states import Step
+from ironkv.state.commands.costs.meter import TooCostly
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
@@ -28,6 +29,9 @@ from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import NeedsState, Transaction, cost_of_size
 
 DraftItemMaker: TypeAlias = Callable[[Client, Command, Args | Transaction], NeedsState]
+
+PAUSE_AFTER_ESTIMATE_S: Final = 0.1
+"""Seconds for which a pipeline pauses after an estimate that may have taken long, and has refused a write."""
 
 
 class FutureReceiver(ReplyReceiver):
@@ -138,6 +142,18 @@ class Writes:
         else:
             command.usage.rejected += 1
             client.reply(reason)
+            if command.open_ended and type(reason) is TooCostly:
+                self.pause_after_estimate(client)
+
+    def pause_after_estimate(self, client: Client) -> None:
+        """Give other clients a turn after an `open_ended` write was refused for its estimate.
+
+        The estimate has run the write's path up to the limit, and no batch is charged with that work. A
+        pipeline of such writes would hold the leader for hours, while its heartbeats prevent an election.
+        """
+        if client.queued:
+            client.suspend("pause after an estimate")
+            self._group.scheduler.call_later(PAUSE_AFTER_ESTIMATE_S, client.resume)
 
     def submit(self, client: Client, command: Command, requests: list[Args], cost: Cost) -> None:
         """Log admitted requests of one command."""

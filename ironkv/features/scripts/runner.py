@@ -442,7 +442,7 @@ class Runner:
         self, client: Client, command: Command, read: Callable[[], Reply], is_long: bool
     ) -> Reply:
         timer = self._queued_reads
-        if self.running is None or not timer.applies:
+        if self.running is None or not timer.applies_to(command):
             return read()
         if timer.is_up and timer.refuses(client.id, command):
             raise timer.error()

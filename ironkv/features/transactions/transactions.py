@@ -272,6 +272,8 @@ class Transactions(Feature):
         cost = None if is_script else self._admission.estimate(_commands(item.parts, index))
         if isinstance(cost, TooCostly):
             self._abort(client, cost)
+            if any(command.open_ended for command, _ in queue.commands):
+                self.server.writes.pause_after_estimate(client)
             return
         decision: Decision | None = None
         watched: set[bytes] = set()

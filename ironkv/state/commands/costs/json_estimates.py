@@ -19,6 +19,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from ironkv.errors import CommandError
 from ironkv.state.commands.costs.model import FREE, UNCHANGED, UNKNOWN, Cost, Growth, Sizes
 from ironkv.state.commands.json.reads import parse_get
 from ironkv.state.commands.table import Args, cost_of, cost_of_arguments, growth_of
@@ -27,7 +28,7 @@ from ironkv.state.types.json.effort import Effort, TooMuchEffort
 from ironkv.state.types.json.nodes import MEMBER_BYTES, MEMBER_NS, SCAN_BYTE_NS, Node, count_values_in
 from ironkv.state.types.json.path_parser import PARSE_BYTE_NS, compile_path
 from ironkv.state.types.json.paths import JsonPath
-from ironkv.state.types.json.text import DEPTH_MAX, count_values, depth_of
+from ironkv.state.types.json.text import DEPTH_MAX, canonical_size, count_values, depth_of
 
 SMALL_BYTES: Final = 8 << 10
 """Bytes of a document or a value up to which its size alone gives the estimate."""
@@ -65,6 +66,10 @@ class _PathTrial(Struct):
     """Length of the longest location."""
     nodes: Sequence[Node] | None = None
     """The matched values, if the path has run."""
+    repeats: int = 0
+    """Number of pairs of matches with the same location, as from `[0,0]`."""
+    resplitting_ns: int = 0
+    """Further work on a replica that has not split the same containers (`Effort.resplitting_ns`)."""
 
     def count_values(self) -> int:
         """Return an upper bound of the values and names within the matched values."""
@@ -79,7 +84,7 @@ def _document_bytes(sizes: Sizes, key: bytes) -> int:
 
 
 def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
-    """Return the bounds for a path on the document at a key. Raises CommandError if the path would fail."""
+    """Return the bounds for a path on the document at a key."""
     document = sizes.stored(key)
     growth = sizes.growth(key)
     if type(document) is not JsonDocument:
@@ -99,11 +104,21 @@ def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
     except TooMuchEffort:
         # A read would fail in the same way. A write must not be logged, because applying it has no limit.
         return _PathTrial(Cost(max(effort.work_ns, sizes.work_max + 1)))
+    except CommandError:
+        # The handler fails in the same way, but only after it has parsed its values and come this far. So the
+        # error must not leave the estimate, which would make the request free.
+        cost = Cost(PATH_NS + effort.work_ns, 0, effort.held_bytes + effort.splitting_bytes)
+        return _PathTrial(cost, resplitting_ns=effort.resplitting_ns)
     lengths = [len(location) for location, _ in matches]
     nodes = [node for _, node in matches]
     held = effort.held_bytes if path.selectors else 0
     cost = Cost(PATH_NS + effort.work_ns, 0, held + effort.splitting_bytes)
-    return _PathTrial(cost, len(matches), sum(map(len, nodes)), sum(lengths), max(lengths, default=0), nodes)
+    trial = _PathTrial(cost, len(matches), sum(map(len, nodes)), sum(lengths), max(lengths, default=0), nodes)
+    trial.resplitting_ns = effort.resplitting_ns
+    if len(matches) > 1:
+        occurrences = Counter(location for location, _ in matches)
+        trial.repeats = sum(count * (count - 1) // 2 for count in occurrences.values())
+    return trial
 
 
 def _parsing_paths(texts: Sequence[bytes]) -> Cost:
@@ -233,6 +248,9 @@ def _changing(
         + LEVEL_NS * trial.levels // (4 if path.selectors else 1)
         + (PATH_NS + match_ns) * max(1, trial.count)
         + SCAN_BYTE_NS * (trial.depth + 1) * rewritten
+        + trial.resplitting_ns
+        # A value that matches again is opened again, with all that its earlier matches have added to it.
+        + MEMBER_NS // 2 * added * trial.repeats
     )
     return _parsing_paths([text]) + Cost(work, memory, trial.cost.scratch + 3 * rewritten), trial
 
@@ -244,7 +262,7 @@ def _is_estimated_set(args: Args) -> bool:
 def _setting(sizes: Sizes, key: bytes, text: bytes, value: bytes) -> Cost:
     cost = _parsing_values([value])
     if text not in (b"$", b"."):
-        cost += _changing(sizes, key, text, len(value) + 2)[0]
+        cost += _changing(sizes, key, text, canonical_size(value) + 2)[0]
     return cost
 
 
@@ -258,7 +276,10 @@ def _mset(sizes: Sizes, args: Args) -> Cost:
     earlier: dict[bytes, int] = {}
     splitting_ns = 0
     for key, text, value in zip(args[1::3], args[2::3], args[3::3], strict=False):
-        cost = _setting(sizes, key, text, value)
+        try:
+            cost = _setting(sizes, key, text, value)
+        except CommandError:  # the handler meets this malformed path after its work for the earlier values
+            break
         total += cost + Cost(PATH_NS)
         if (added := earlier.get(key, 0)) and text not in (b"$", b"."):
             path = compile_path(text)
@@ -278,8 +299,9 @@ def _merge(sizes: Sizes, args: Args) -> Cost:
     parsing = _parsing_values([patch])
     if parsing.work > sizes.work_max:
         return parsing
-    cost, trial = _changing(sizes, args[1], args[2], len(patch), PATCH_VALUE_NS * count_values(patch))
-    passed = trial.size + trial.count * len(patch)
+    added = canonical_size(patch)
+    cost, trial = _changing(sizes, args[1], args[2], added, PATCH_VALUE_NS * count_values(patch))
+    passed = trial.size + trial.count * added
     count = trial.count_values()
     work = SCAN_BYTE_NS * min(depth_of(patch), DEPTH_MAX) * passed + MEMBER_NS * count
     return parsing + parsing + cost + Cost(work, 0, MEMBER_BYTES * count + 3 * passed)
@@ -289,7 +311,7 @@ def _adds_elements(name: str, first: int) -> None:
     @cost_of(name)
     def estimate(sizes: Sizes, args: Args) -> Cost:
         values = args[first:]
-        added = sum(map(len, values)) + len(values)
+        added = sum(map(canonical_size, values)) + len(values)
         return _parsing_values(values) + _changing_arrays(sizes, args, added, MEMBER_NS * len(values))
 
 

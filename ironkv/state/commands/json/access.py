@@ -44,7 +44,7 @@ def wrong_kind(expected: str) -> CommandError:
 
 def json_read(name: str, arity: int) -> Callable[[F], F]:
     """Add the row of a read whose first argument is its key."""
-    return command(name, arity, Route.READ, "readonly @read @json", keys=ONE_KEY)
+    return command(name, arity, Route.READ, "readonly @read @json +open_ended", keys=ONE_KEY)
 
 
 def json_write(
@@ -55,7 +55,7 @@ def json_write(
     No JSON write has the trait `deletes`, which would exempt it from the limit on work. The cost of JSON.DEL
     lies in its path, and not in what it removes.
     """
-    flags = f"write @write @json +counts_changes {flags}"
+    flags = f"write @write @json +counts_changes +open_ended {flags}"
     return command(name, arity, Route.WRITE, flags, keys=keys, check=check, level=feature_level.JSON)
 
 

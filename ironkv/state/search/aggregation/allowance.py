@@ -1,8 +1,8 @@
 """Allowance: counts the memory and the work of one pipeline, and ends one that needs too much.
 
 The length of a request says little about either. Thirty APPLY steps that each double a string make a
-gigabyte, and a GROUPBY on three lists visits every combination of their elements. A leader ends a read after
-some seconds, but that is too late for memory, and a follower or a single node ends no read at all.
+gigabyte, and a GROUPBY on three lists visits every combination of their elements. A node ends a query after
+some seconds, but that is too late for memory, and a setting may remove that limit.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ class TooMuchEffort(CommandError):
 class Effort:
     """What the paths of one request have needed so far. Without arguments, there is no limit."""
 
-    __slots__ = ("held_bytes", "held_max", "splitting_bytes", "work_max_ns", "work_ns")
+    __slots__ = ("held_bytes", "held_max", "resplitting_ns", "splitting_bytes", "work_max_ns", "work_ns")
 
     def __init__(self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT) -> None:
         self.work_max_ns = work_max_ns
@@ -45,6 +45,12 @@ class Effort:
         """Memory that splitting the largest container on the way takes for a moment.
 
         This includes containers that are already split here, because another replica may have them as text.
+        """
+        self.resplitting_ns = 0
+        """Work to split the containers that selectors have found already split. It counts for no limit here.
+
+        A read may have split them on this node only. Selectors do not keep what they split, so another
+        replica would have this work again for each write.
         """
 
     @classmethod

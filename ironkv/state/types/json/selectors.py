@@ -22,7 +22,9 @@ from ironkv.errors import CommandError
 from ironkv.state.types.json.effort import Effort
 from ironkv.state.types.json.nodes import (
     ARRAY,
+    MEMBER_NS,
     OBJECT,
+    SCAN_BYTE_NS,
     Member,
     Node,
     SplitContainer,
@@ -60,7 +62,8 @@ The last two are None for the value at which the search began.
 _CONTAINER_TYPES: Final = (dict, list, SplitContainer)
 _NUMBER_TYPES: Final = (int, float)
 _MISSING: Final = object()
-_repetitions: Final = re.compile(r"(\)?)\{([0-9]{1,4}),?([0-9]{0,4})\}").findall
+_repetitions: Final = re.compile(r"(\)|\\E|)\{([0-9]{1,4}),?([0-9]{0,4})\}").findall
+"""Finds counted repetitions. Group 1 is set behind a group, or behind a quote, whose end may hide a group."""
 
 
 class PathRun:
@@ -145,8 +148,11 @@ class PathRun:
                 members = {name: self._load_member(member) for name, member in contents.items()}
             yield enumerate(members, first) if container.kind == ARRAY else members.items()
 
-    def _load_member(self, member: Raw | SplitContainer) -> Decoded:
-        return load(member if isinstance(member, SplitContainer) else bytes(member), self.effort)
+    def _load_member(self, member: Raw | Node) -> Decoded:
+        if isinstance(member, SplitContainer):
+            self.effort.resplitting_ns += SCAN_BYTE_NS * member.size + MEMBER_NS * count_members(member)
+            return load(member, self.effort)
+        return load(bytes(member), self.effort)
 
     def member(self, value: Decoded, member: Member) -> tuple[Member, Decoded] | None:
         """Return a member's name or absolute index with its value, or None if there is no such member."""
@@ -157,7 +163,7 @@ class PathRun:
             index = absolute_index(member, len(value))
             return (index, value[index]) if index < len(value) else None
         if kind is SplitContainer and (found := find_member(value, member, self.effort)) is not None:
-            return found[0], load(found[1], self.effort)
+            return found[0], self._load_member(found[1])
         return None
 
     # -- comparisons

@@ -57,6 +57,9 @@ _NO_SEPARATORS: Final = _all_but(b"[{,:")
 _AS_DIGITS: Final = _translation({b"0123456789": b"0", b".": b"."})
 _LONG_INTEGER: Final = b"0" * 19
 """The digits of the shortest integer that may be out of range, after `_AS_DIGITS`."""
+_AS_EXPONENTS: Final = _translation({b"0123456789": b"0", b"eE": b"e"})
+_EXPONENT_BYTES: Final = 14
+"""Maximum bytes by which a number with an exponent grows. `1e15` becomes `1000000000000000.0`."""
 _remove_strings: Final = re.compile(rb'"[^"]*+"?').sub
 _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
 
@@ -64,6 +67,11 @@ _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
 def count_values(text: bytes) -> int:
     """Return an upper bound of the values and names in a text. This takes about a nanosecond a byte."""
     return 1 + len(text.translate(None, _NO_SEPARATORS))
+
+
+def canonical_size(text: bytes) -> int:
+    """Return about the most bytes that the canonical form of a client's text can have, without parsing it."""
+    return len(text) + _EXPONENT_BYTES * text.translate(_AS_EXPONENTS).count(b"0e")
 
 
 def depth_of(text: bytes) -> int:
