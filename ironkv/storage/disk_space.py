@@ -12,6 +12,8 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from ironkv.errors import Fault
+
 FULL_BYTES: Final = 1 << 20
 """Free bytes below which the disk counts as full: a commit that fails then has failed for lack of space."""
 RESERVE_SHARE: Final = 0.1
@@ -28,9 +30,25 @@ Space for it is checked before it is written; the reserve covers smaller ones.
 """
 
 
+def _space(path: Path) -> os.statvfs_result:
+    """Return the figures of the file system that holds `path`. Raises Fault if the path is gone.
+
+    A process keeps working on files that were deleted while it had them open. So this check, which a node
+    makes every second, is the first to notice that its data directory is gone.
+    """
+    try:
+        return os.statvfs(path)
+    except FileNotFoundError:
+        raise Fault(
+            f"{path.absolute()} was deleted or moved while the node ran. If it was moved, move it back. "
+            "Otherwise start this node with an empty data directory, but only while all other nodes are up "
+            "and healthy: it fetches everything from them. A single node needs a backup"
+        ) from None
+
+
 def free_bytes(path: Path) -> int:
-    """Return the bytes that the file system has left for this process."""
-    space = os.statvfs(path)
+    """Return the bytes that the file system has left for this process. Raises Fault if `path` is gone."""
+    space = _space(path)
     return space.f_bavail * space.f_frsize
 
 
@@ -38,7 +56,7 @@ def is_full(path: Path) -> bool:
     """Return whether the disk is full. Checked after a failed write, because LMDB may report EIO instead."""
     try:
         return free_bytes(path) < FULL_BYTES
-    except OSError:
+    except (OSError, Fault):
         return False
 
 
@@ -106,7 +124,7 @@ class DiskSpace:
     @property
     def reserve(self) -> int:
         """Bytes of this file system that are kept free."""
-        space = os.statvfs(self._path)
+        space = _space(self._path)
         return min(self._reserve, int(space.f_blocks * space.f_frsize * RESERVE_SHARE))
 
     def for_snapshot(self, size: int, held: int, written: int) -> bool:

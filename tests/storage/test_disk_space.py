@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.errors import Fault
 from ironkv.storage import disk_space
 from ironkv.storage.disk_space import DiskSpace, preallocated_bytes
 
@@ -72,3 +73,10 @@ def test_preallocated_bytes_of_a_file(tmp_path: Path) -> None:
     with file.open("r+b") as sparse:
         sparse.truncate(1 << 30)
     assert preallocated_bytes(file, MB) < 64 << 10, "a hole is no room"
+
+
+def test_deleted_directory_is_a_fault_that_says_what_to_do(disk: DiskSpace, tmp_path: Path) -> None:
+    tmp_path.rmdir()
+    with pytest.raises(Fault, match="was deleted or moved while the node ran"):
+        disk.shortage(used=0, journal_used=0, journal_free=0, refusing=False)
+    assert not disk_space.is_full(tmp_path)
