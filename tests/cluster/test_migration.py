@@ -118,7 +118,7 @@ def test_the_tool_begins_aborts_and_refuses(
     assert "the cluster is in use: database 0 has keys" in capfd.readouterr().err
     cluster.write("FLUSHALL")
     assert ctl(cluster, address) == 0
-    assert "1 keys are here" in capfd.readouterr().out
+    assert "1 key is here" in capfd.readouterr().out
     assert cluster.write("GET", "a") == b"1"
     with source.connect() as client:
         client.call("SET", "b", 1)

@@ -34,8 +34,9 @@ Without --dir, the directory is ${VARIABLE}, or the working directory if it has 
 ironkv_<id>.log. A new cluster gets a shared secret in data/cluster.secret, and a token for its console in \
 data/console.token.
 
-The nodes inherit the environment, such as IRONKV_LOG=debug. The password comes from IRONKV_PASSWORD or \
-REDISCLI_AUTH, or else from the nodes' files."""
+The nodes inherit the environment, such as IRONKV_LOG=debug. It is not saved, so write lasting settings, \
+such as a password, into their files. This command takes the password from IRONKV_PASSWORD or \
+REDISCLI_AUTH, or else from these files."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -146,7 +146,8 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
             _follow(target, named._replace(server=primary.access), product)
         keys = _show_progress(pairs)
     following = f"all {len(pairs)} shards follow" if len(pairs) > 1 else "the cluster follows"
-    output.line(f"{keys:,} keys are here, and {following} the source.")
+    arrived = "1 key is" if keys == 1 else f"{keys:,} keys are"
+    output.line(f"{arrived} here, and {following} the source.")
     index_copy.explain_followed(cluster)
 
 
