@@ -198,6 +198,10 @@ class Journal:
         if self.loss is not None and self.hard is not None:
             raise Fault(f"{self.loss}. {AFTER_A_LOSS}")
 
+    def has_lost_wal(self) -> bool:
+        """Return whether the write-ahead log in use was deleted or moved. A crash would lose its records."""
+        return self._wal.size > 0 and not self._wal.path.exists()
+
     def _give_up_wal(self) -> None:
         """Stop using the write-ahead log with the next commit. The commit after that creates a new one."""
         if self.hard is not None:

@@ -227,6 +227,36 @@ def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:
     assert "Nothing can be written: only 1 of 3 nodes is up" in found[0].text
 
 
+@pytest.mark.parametrize(
+    ("why", "advice"),
+    [("the server closed the connection", "maxclients"), ("NOAUTH Authentication required.", "requirepass")],
+)
+def test_leader_that_rejects_the_doctor_still_leads(why: str, advice: str) -> None:
+    leader = NodeStatus("node1", "127.0.0.1", 6379, why=why, rejects_login="NOAUTH" in why)
+    (finding,) = wrong([leader, *cluster()[1:]])
+    assert (finding.level, finding.subject) == (Level.TROUBLE, "nodes")
+    assert advice in finding.text
+
+
+def test_two_emptied_nodes_are_a_lost_majority() -> None:
+    nodes = cluster()
+    waiting = {**INFO, "raft_leader": ""}
+    empty = {**waiting, "raft_fresh": "1", "raft_feature_level": "1"}
+    new = [replace(node, info=empty) for node in nodes]
+    assert "majority" not in [each.subject for each in wrong(new)], "a new cluster"
+    found = {each.subject: each.text for each in wrong([*new[:2], replace(nodes[2], info=waiting)])}
+    assert "stop node3, run `ironkv recover" in found["majority"]
+    assert "versions" not in found
+
+
+def test_no_advice_to_empty_a_second_node() -> None:
+    members = [{"id": name, "online": name != "node3"} for name in IDS]
+    first, second, _ = (replace(node, members=members) for node in cluster())
+    second = replace(second, info={**INFO, "raft_fresh": "1"})
+    down = wrong([first, second, NodeStatus("node3", "127.0.0.1", 6383, why="Connection refused")])[0]
+    assert "keep its data directory" in down.text
+
+
 def test_writes_do_not_need_a_learner() -> None:
     members = [{"id": name, "online": 1, "vote": "voter"} for name in IDS]
     members.append({"id": "node4", "online": 0, "vote": "learner", "offline_since": 1_700_000_000})

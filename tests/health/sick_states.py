@@ -105,6 +105,57 @@ def emptied_data_directory(directory: Path) -> Iterator[Node]:
         assert call(victim, "GET", "a") == b"1"
 
 
+@sick("error", "data directory", "were deleted or moved")
+def deleted_write_ahead_log(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        cluster.write("SET", "a", "1")
+        victim, other = cluster.followers()
+        (victim.data_dir / "journal" / "wal").unlink()
+        yield other
+        victim.stop()
+        shutil.rmtree(victim.data_dir)
+        victim.start()
+        wait_until_healthy(other)
+        assert call(victim, "GET", "a") == b"1"
+
+
+@sick("error", "nodes", "is down")
+def deleted_data_directory(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        cluster.write("SET", "a", "1")
+        victim, other = cluster.followers()
+        shutil.rmtree(victim.data_dir.rename(directory / "deleted"))  # the node would add files meanwhile
+        assert victim.exit_status(30) == 70
+        assert "was deleted or moved while the node ran" in victim.log_tail(1)
+        assert "Traceback" not in victim.log_tail(100)
+        yield other
+        victim.start()
+        wait_until_healthy(other)
+        assert call(victim, "GET", "a") == b"1"
+
+
+@sick("error", "majority", "have started without their data")
+def two_emptied_nodes(directory: Path) -> Iterator[Node]:
+    with healthy(directory) as cluster:
+        cluster.write("SET", "a", "1")
+        cluster.wait_until_level()
+        cluster.stop()
+        first, second, survivor = cluster.nodes
+        for node in (first, second):
+            node.data_dir.rename(directory / f"away-{node.id}")
+        for node in cluster.nodes:
+            node.start()
+        wait_for(lambda: survivor.facts(), "the survivor answers")
+        yield survivor
+        assert f"stop {survivor.id}, run `ironkv recover" in str(tool("doctor", first)[1])
+        first.stop()
+        shutil.rmtree(first.data_dir)
+        (directory / f"away-{first.id}").rename(first.data_dir)
+        first.start()
+        wait_until_healthy(survivor)
+        assert call(second, "GET", "a") == b"1"
+
+
 @sick("error", "nodes", "it hangs")
 def hanging_follower(directory: Path) -> Iterator[Node]:
     with healthy(directory) as cluster:
@@ -202,6 +253,8 @@ def group_behind_its_change_feed(directory: Path) -> Iterator[Node]:
         call(node, "XGROUP", "CREATE", "feed", "slow", "$")
         call(node, "MSET", "k1", "a", "k2", "b")
         yield node
+        call(node, "CHANGEFEED", "DROP", "feed")
+        call(node, "CHANGEFEED", "CREATE", "feed", "PREFIX", "k", "MAXLEN", "9")
         call(node, "XGROUP", "DESTROY", "feed", "slow")
         wait_until_healthy(node)
 
@@ -235,7 +288,7 @@ def maxmemory_below_an_empty_cache(directory: Path) -> Iterator[Node]:
         wait_until_healthy(node)
 
 
-@sick("error", "writes", "refuses commands that add data")
+@sick("error", "writes", "raise disk.quota in its settings and restart it")
 def full_disk(directory: Path) -> Iterator[Node]:
     with healthy(directory, 1, disk={"quota": "16mb"}) as cluster:
         with contextlib.suppress(ErrorReply):

@@ -38,7 +38,8 @@ def _judge_feed(info: Mapping[str, str], field: str) -> Finding:
             SUBJECT,
             f"the consumer group {group} has missed records of the change feed {name} {RECENTLY}: they were "
             f"trimmed before it read them. Groups have missed {int(figures['missed']):,} in all. Add "
-            "consumers, or create the rule again with a higher MAXLEN. If the group is no longer used, "
-            "remove it with XGROUP DESTROY",
+            "consumers, or send CHANGEFEED DROP and create the rule again with a higher MAXLEN. Changes "
+            "between these two commands are not recorded. If the group is no longer used, remove it with "
+            "XGROUP DESTROY",
         )
     return fine(SUBJECT, f"{name} holds {int(figures['length']):,} of {int(figures['maxlen']):,} records")

@@ -25,7 +25,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     up = [node for node in there if not node.loading]
     yield from _reach(nodes, up)
     yield from _cluster_ids(up)
-    yield from _leader(up, loading=len(there) > len(up))
+    yield from _leader(nodes, up)
     if len(nodes) > 1:  # a single node is elected at each start, and `node_checks` counts these
         yield from _elections(up)
     yield from _links(up)
@@ -52,7 +52,10 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
     }
     voters = {node.id for node in nodes} - learners
     working = voters & {*(connected - silent), *(node.id for node in up)}
-    has_majority = 2 * len(working) > len(voters)
+    # A node that has started empty lacks writes. Advice to empty another node must not rely on it.
+    emptied = voters & {node.id for node in up if node.is_recovering}
+    intact = [node for node in up if not node.is_recovering]
+    has_majority = 2 * len(working - emptied) > len(voters)
     for node in nodes:
         if not node.why:
             continue
@@ -66,7 +69,7 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
             )
             yield trouble("nodes", text).about(node.id)
         elif node.id in connected:
-            yield trouble("nodes", f"{node.id} runs, but does not answer: {node.why}").about(node.id)
+            yield trouble("nodes", _why_no_answer(node)).about(node.id)
         elif not views[node.id]:
             yield trouble("nodes", f"{node.id} does not answer: {node.why}. {result}").about(node.id)
         else:
@@ -76,7 +79,15 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
             yield trouble("nodes", f"{node.id} is down{when}. {result}. {start}", since).about(node.id)
     # A node that is loading may complete the majority in a moment.
     if up and 2 * len(working | {node.id for node in nodes if node.loading}) <= len(voters):
-        yield trouble("majority", _how_to_recover(up, has_voters=bool(working)))
+        yield trouble("majority", _most_are_down(intact or up, has_voters=bool(working)))
+    # All nodes of a new cluster are recovering until its first leader has reached them.
+    elif intact and 2 * len(voters - emptied) <= len(voters) and emptied and leader_of(up) is None:
+        yield trouble(
+            "majority",
+            f"too many voters have started without their data to elect a leader: {', '.join(sorted(emptied))}. "
+            "If a data directory was only moved or is not mounted, stop that node and put the directory back. If "
+            f"the data is lost for good, {_how_to_recover(intact)}",
+        )
     if len(nodes) == 1:
         yield advice(
             "nodes", "this is the only node: if it fails, nothing is served, and its disk has the only copy"
@@ -100,6 +111,20 @@ def _result(count: int, up: int) -> str:
     )
 
 
+def _why_no_answer(node: NodeStatus) -> str:
+    """Describe a node that does not answer this check, although the other nodes are connected to it."""
+    why = node.why.rstrip(".")
+    if node.rejects_login:
+        return (
+            f"{node.id} runs, but rejects the login that other nodes accept: {why}. Give all nodes the same "
+            "server.requirepass"
+        )
+    return (
+        f"{node.id} runs, but does not answer: {why}. It may hang, have reached maxclients, be held by CLIENT PAUSE, "
+        "or be behind a firewall"
+    )
+
+
 def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus], *, has_majority: bool) -> str:
     """Return how to start a node. The others know the command, because all are started in the same way.
 
@@ -116,19 +141,27 @@ def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus], *, has_majority: b
     return f"{start}. If it exits with status 70 because its journal or snapshot is damaged, {remedy}"
 
 
-def _how_to_recover(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
+def _most_are_down(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
+    state = "most voters are down"
+    if not has_voters:
+        state = f"no voter is up, and {_most_current(up).id} cannot take over by itself"
+    return f"{state}. If they are lost for good, {_how_to_recover(up)}"
+
+
+def _most_current(up: Sequence[NodeStatus]) -> NodeStatus:
+    return max(up, key=lambda node: (node.number("raft_term"), node.number("raft_last_index")))
+
+
+def _how_to_recover(up: Sequence[NodeStatus]) -> str:
     """Return what to do without a majority. No node can be added then, so only a new cluster helps."""
-    best = max(up, key=lambda node: (node.number("raft_term"), node.number("raft_last_index")))
-    state = (
-        "most voters are down" if has_voters else f"no voter is up, and {best.id} cannot take over by itself"
-    )
+    best = _most_current(up)
     if "shard_name" in best.info:
-        return f"{state}. If they are lost for good, see docs/guides/repair.md#with-shards"
+        return "see docs/guides/repair.md#with-shards"
     directory = best.config.get("dir", "DIR")
     return (
-        f"{state}. If they are lost for good, stop {best.id}, run `ironkv recover {directory} --into {directory}-new "
-        "--cluster NEW_NAME`, and start it alone with that directory and name. Writes that only the lost nodes had are "
-        "lost (docs/guides/repair.md#when-a-majority-is-lost-for-good)"
+        f"stop {best.id}, run `ironkv recover {directory} --into {directory}-new --cluster NEW_NAME`, and start it "
+        "alone with that directory and name. Writes that only the lost nodes had are lost "
+        "(docs/guides/repair.md#when-a-majority-is-lost-for-good)"
     )
 
 
@@ -143,18 +176,38 @@ def _cluster_ids(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         )
 
 
-def _leader(there: Sequence[NodeStatus], *, loading: bool) -> Iterator[Finding]:
-    leader = leader_of(there)
-    if leader is None:
-        why = "Nodes are still loading" if loading else "Are enough nodes up, and do they reach each other?"
+def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Finding]:
+    leader = leader_of(up)
+    if leader is None and (name := _leader_without_answer(nodes, up)):
+        yield fine("leader", f"{name}, according to the other nodes")
+    elif leader is None:
+        why = "Are enough nodes up, and do they reach each other?"
+        if any(node.loading for node in nodes):
+            why = "Nodes are still loading"
         yield trouble("leader", f"no node leads, so nothing can be written. {why}")
-    elif astray := [node.id for node in there if node.info.get("raft_leader") != leader.id]:
+    elif astray := [node.id for node in up if node.info.get("raft_leader") != leader.id]:
         yield trouble(
             "leader",
             f"{leader.id} leads, but is not followed by {', '.join(astray)}. If that persists, check the links between the nodes",
         )
     else:
         yield fine("leader", f"{leader.id}, in term {leader.number('raft_term')}")
+
+
+def _leader_without_answer(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> str | None:
+    """Return a node that has not answered this check, but that all others follow and are connected to.
+
+    Such a leader still commits writes, for example when it has reached maxclients. `_reach` reports it.
+    """
+    for node in nodes:
+        is_followed = all(
+            other.info.get("raft_leader") == node.id
+            and any(member["id"] == node.id and member["online"] for member in other.members)
+            for other in up
+        )
+        if node.why and up and is_followed:
+            return node.id
+    return None
 
 
 def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -200,7 +253,8 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         )
     elif there:
         yield fine("versions", f"{next(iter(versions.values()))} on all nodes")
-    levels = {node.id: level for node in there if (level := node.info.get("raft_feature_level"))}
+    intact = [node for node in there if not node.is_recovering]  # an empty node begins at the lowest level
+    levels = {node.id: level for node in intact if (level := node.info.get("raft_feature_level"))}
     if len({*levels.values()}) > 1:
         yield warning(
             "versions",

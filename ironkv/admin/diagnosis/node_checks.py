@@ -67,7 +67,7 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
             f"{node.id} is not a member of the cluster, and serves no keys. Stop it if it was removed. "
             "Otherwise add it with `ironkv members add`",
         )
-    elif node.info.get("raft_fresh") == "1":
+    elif node.is_recovering:
         yield trouble(
             "state", f"{node.id} is recovering: its disk is new or was lost, and it has not caught up yet"
         )
@@ -90,9 +90,14 @@ def _replicas(node: NodeStatus) -> Iterator[Finding]:
 def _writes(node: NodeStatus) -> Iterator[Finding]:
     reason = node.info.get("ironkv_writes_refused", "no")
     if reason != "no":
-        advice = "Free space on its disk, or raise disk.quota"
         if "maxmemory" in reason:
             advice = "Delete keys, or raise maxmemory on all nodes"
+        elif "quota" in reason:
+            advice = "Delete keys, or raise disk.quota in its settings and restart it"
+        elif "map size" in reason:
+            advice = "Raise journal.map_size in its settings, and restart it"
+        else:
+            advice = "Free space on its disk, or delete keys"
         yield trouble("writes", f"{node.id} refuses commands that add data: {reason}. {advice}")
     elif node.info.get("aof_last_write_status") == "err":
         yield trouble("writes", f"{node.id}: a write waits for disk space. Free space on its disk")
@@ -134,9 +139,10 @@ def _storage(node: NodeStatus) -> Iterator[Finding]:
     if node.info.get("host_data_in_place") == "0":
         yield trouble(
             "data directory",
-            f"the files of {node.id} were deleted or moved while it runs, so it loses its data when it "
-            "stops. If they were moved, move them back. Otherwise run `ironkv backup` now, and then restart "
-            "only this node: it copies the data from the other nodes. A single server needs `ironkv restore`",
+            f"files of {node.id} were deleted or moved while it runs, so it may lose its data when it stops. "
+            "If they were moved, move them back. Otherwise run `ironkv backup` now. Then stop only this "
+            "node, empty its data directory, and start it: it copies the data from the other nodes. A "
+            "single server needs `ironkv restore`",
         )
     if node.info.get("rdb_last_bgsave_status") == "err":
         yield trouble(

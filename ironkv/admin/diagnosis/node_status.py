@@ -27,6 +27,8 @@ class NodeStatus:
     """Time of the INFO reply by this machine's clock, in microseconds since the epoch."""
     uncertain_us: int = 0
     """Maximum error of `received_us`: half the round-trip time, in microseconds."""
+    rejects_login: bool = False
+    """Whether the query has failed because of the password or the user's rights."""
 
     @property
     def role(self) -> str:
@@ -42,6 +44,11 @@ class NodeStatus:
     def is_loaded(self) -> bool:
         """Whether the node has answered, and has loaded its state."""
         return not (self.why or self.loading)
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the node has started with an empty directory, and counts for no majority yet."""
+        return self.info.get("raft_fresh") == "1"
 
     @property
     def keys(self) -> int:

@@ -18,6 +18,7 @@ from ironkv.admin.client.connection import (
     mapped,
     maps,
 )
+from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.diagnosis.node_status import NodeStatus
 
 ANSWER_S: Final = 3.0
@@ -55,11 +56,10 @@ def ask_node(
     except StillLoading:
         return _ask_loading(replace(access, password=None), node_id, host, port)
     except Unreachable as error:
-        return NodeStatus(node_id, host, port, why=str(error))
+        return NodeStatus(node_id, host, port, why=str(error), rejects_login=is_rejected_login(error))
     except (OSError, ErrorReply, ProtocolFault) as error:
-        return NodeStatus(
-            node_id, host, port, why=f"{host}:{port}: {getattr(error, 'strerror', None) or error}"
-        )
+        why = f"{host}:{port}: {getattr(error, 'strerror', None) or error}"
+        return NodeStatus(node_id, host, port, why=why, rejects_login=is_rejected_login(error))
     middle = (sent_us + back_us) // 2
     half = (back_us - sent_us) // 2
     return NodeStatus(

@@ -200,10 +200,12 @@ class Info(Feature):
         """Yield what the machine provides to this process; `ironkv doctor` reads it."""
         group = self.group
         settings = self.settings
+        persistence = group.persistence
+        is_in_place = persistence.directory.is_in_place() and not persistence.journal.has_lost_wal()
         facts = {
             **host_info(Path(settings.node.data_dir)),
-            "data_in_place": int(group.persistence.directory.is_in_place()),
-            "disk_reserve": group.persistence.disk.space.reserve,
+            "data_in_place": int(is_in_place),
+            "disk_reserve": persistence.disk.space.reserve,
             "cluster_secret": fingerprint(group.links.secret),
             "http_token": fingerprint(settings.http.token.encode("utf-8", "surrogateescape")),
             "previous_cluster_secret": fingerprint(group.links.previous_secret),
