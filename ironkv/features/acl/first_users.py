@@ -2,8 +2,8 @@
 
 Until that entry is applied, each node with a file checks its clients against the file (`Accounts.defined`).
 So no client is ever served with weaker rules. From then on the log decides, and a file that differs is only
-reported. The entry always holds the default user, which cannot be deleted. So the table is never empty again,
-and a deleted user cannot come back from a file. See docs/decisions/0016-users.md.
+reported. A table that has had users is never empty again, because ACL DELUSER leaves the default user in it.
+So a deleted user cannot come back from a file. See docs/decisions/0016-users.md.
 """
 
 from __future__ import annotations

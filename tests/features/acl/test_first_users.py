@@ -10,7 +10,9 @@ from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load
 from ironkv.errors import CommandError
 from ironkv.features.acl.acl_file import read_users
+from ironkv.state.commands.acl.permissions import permissions_of
 from ironkv.state.commands.acl.rules import changed
+from ironkv.state.commands.table import find
 from ironkv.state.tables.users import User
 from tests.features.migration.source_server import running_source
 from tests.node.virtual import Cluster, Maker, VirtualNode
@@ -81,6 +83,18 @@ def test_then_the_log_decides(make_cluster: Maker, aclfile: Path, caplog: pytest
     assert read_users(leader.server.settings) == leader.keyspace.tables.users
 
 
+def test_deleting_the_last_user_does_not_bring_back_the_file(make_cluster: Maker, aclfile: Path) -> None:
+    """These users have not come from a file, so the default user is not among them."""
+    aclfile.write_text("")
+    cluster = make_cluster(1).boot()
+    assert cluster.elect().client().ask("ACL SETUSER app on >secret ~* +@all", "ACL SAVE") == [b"OK", b"OK"]
+    cluster.crash("node1")
+    leader = cluster.boot().elect()
+    assert leader.client().ask("ACL DELUSER app") == [1]
+    cluster.advance(500)
+    assert leader.client().ask("ACL USERS") == [[b"default"]]
+
+
 def test_the_file_applies_but_is_not_logged_during_an_upgrade(make_cluster: Maker, aclfile: Path) -> None:
     cluster = make_cluster(3)
     cluster.levels = {"node3": 3}
@@ -131,3 +145,31 @@ def test_new_names_need_the_feature_level(rule: str) -> None:
     changed(User(b"app"), [rule.encode()], 4)
     with pytest.raises(CommandError):
         changed(User(b"app"), [rule.encode()], 3)
+
+
+def is_allowed(rules: str, request: str) -> bool:
+    args = request.encode().split()
+    user = changed(User(b"app"), rules.encode().split(), 4)
+    return permissions_of(user).refusal(find(args), args) is None
+
+
+FOLLOW = "IRONKV FOLLOW host 1"
+EVENTS = "IRONKV CONFIG notify-keyspace-events KA"
+LIMITS = "IRONKV THRESHOLDS hash-max-listpack-entries 1"
+
+
+@pytest.mark.parametrize("request_", [FOLLOW, EVENTS, LIMITS, "IRONKV ALLOW-SCRIPT 0"])
+def test_rights_to_data_do_not_allow_administration(request_: str) -> None:
+    assert not is_allowed("+@read +@write +@scripting", request_)
+    assert not is_allowed("+@all -@write", request_)
+    assert is_allowed("+@admin", request_)
+    assert is_allowed(f"+ironkv|{request_.split()[1]}", request_)
+
+
+@pytest.mark.parametrize(
+    ("denial", "request_"),
+    [("-replicaof", FOLLOW), ("-slaveof", FOLLOW), ("-config", EVENTS), ("-config|set", LIMITS)],
+)
+def test_a_denied_command_of_redis_has_no_way_around_it(denial: str, request_: str) -> None:
+    assert not is_allowed(f"+@all {denial}", request_)
+    assert is_allowed(f"+@all {denial} +ironkv", request_)

@@ -35,6 +35,17 @@ AFTER_ALL_CHANNELS: Final = (
     "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any "
     "effect. Try 'resetchannels' to start with an empty list of channels"
 )
+_CATEGORIES_OF_ADMINISTRATION: Final = frozenset({"admin", "dangerous", "slow"})
+"""The categories that allow REPLICAOF and CONFIG SET in Redis. No other one allows administration by IRONKV.
+
+IRONKV FOLLOW is also in `@write`, but it would let any user who may write one key replace all of them.
+"""
+_COUNTERPARTS: Final = {
+    "IRONKV|FOLLOW": ("replicaof", "slaveof"),
+    "IRONKV|CONFIG": ("config", "config|set"),
+    "IRONKV|THRESHOLDS": ("config", "config|set"),
+}
+"""Commands of Redis with the same effect. A rule that denies one of these denies IronKV's command, too."""
 _is_hash = re.compile(rb"[0-9a-f]{64}").fullmatch
 _has_password = re.compile(rb"[<>]").search
 _has_blank = re.compile(rb"[\t-\r \0]").search
@@ -264,9 +275,13 @@ def _check_name(word: bytes) -> None:
 def matches(word: bytes, command: Command, args: list[bytes]) -> bool:
     """Return whether a rule `+…` or `-…` applies to this request."""
     name = decode_text(word[1:])
+    allows = word[:1] == b"+"
     if name[0] == "@":
+        is_administration = command.name.startswith("IRONKV|") and "admin" in command.flags
+        if allows and is_administration and name[1:] not in _CATEGORIES_OF_ADMINISTRATION:
+            return False
         return name[1:] in command.acl_categories
-    if name == command.lower_name:
+    if name == command.lower_name or (not allows and name in _COUNTERPARTS.get(command.name, ())):
         return True
     container, bar, _ = name.partition("|")
     if not bar:
