@@ -14,23 +14,28 @@ A transaction with queries waits for the same at EXEC. Neither condition is need
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 from collections.abc import Iterable
 from time import perf_counter_ns
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.features.memory import machine_memory
 from ironkv.features.search.backlog import IndexBacklog
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import State
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.search.views import DOCUMENT_NS, NotBuilt
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.search.indexer import LocalIndex, import_engine, indexer_of, is_engine_imported
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
+
+log = logging.getLogger(__name__)
 
 SLICE_NS: Final = 5_000_000
 """Time of one slice. A document is never divided, so a large one takes longer."""
@@ -41,7 +46,11 @@ SLICE_STEPS: Final = 1_000
 PAUSE_S: Final = 0.0
 """Seconds between two slices. The event loop serves its sockets and timers even in a pause of 0."""
 RETRY_S: Final = 1.0
-"""Seconds after a slice that has raised an exception. Its index begins again, and may meet the same cause."""
+"""Seconds after a slice that has raised an exception, or has lacked memory."""
+MEMORY_CHECK_NS: Final = 25_000_000
+"""Time of indexing between two looks at the machine's memory. It adds a few megabytes."""
+RESERVE_SHARE: Final = 0.25
+"""Share of the machine's reserve that indexing may take. Writes end earlier, so their keys get indexed."""
 BACKLOG_NS: Final = 50_000_000
 """Work for the dirty keys above which writers and queries wait."""
 BACKLOG_KEYS: Final = 2_000
@@ -116,6 +125,9 @@ class Indexing(Feature, Observer):
         self._step_ns = float(DOCUMENT_NS)
         """Average time of the recent steps."""
         self._spent_ns = 0
+        self._memory_check_ns = 0
+        """Value of `_spent_ns` from which the next slice first looks at the machine's memory."""
+        self._lacks_memory = False
         self._timeouts = 0
         self.keyspace.observers.add(self, tables=[Tables.indexes])
         self.route(self._run_query, lambda command: command.queries_index)
@@ -157,11 +169,35 @@ class Indexing(Feature, Observer):
         self._is_scheduled = False
         if self._may_index and self.indexer.unfinished:
             try:
-                self._index_for_a_while()
+                if self._has_memory():
+                    self._index_for_a_while()
+                else:
+                    self._run_slice_soon(RETRY_S)
             except Exception:
                 self._run_slice_soon(RETRY_S)
                 raise
         self._after_turn()
+
+    def _has_memory(self) -> bool:
+        """Return whether the machine has room for another slice.
+
+        No estimate knows how large an index becomes: different words take ten times their text, and any
+        number of indexes may cover a key. Without this check, the system would kill every node, and again
+        after each start.
+        """
+        if self._spent_ns < self._memory_check_ns:
+            return True
+        available = machine_memory.available_bytes(process_memory.unused) - self.indexer.growth_bytes
+        lacks_memory = available < -RESERVE_SHARE * machine_memory.RESERVE
+        if lacks_memory and not self._lacks_memory:
+            log.warning(
+                "indexing waits, and so do queries, because this machine has too little free memory: "
+                "drop an index with FT.DROPINDEX, delete keys, or give the node more memory"
+            )
+        self._lacks_memory = lacks_memory
+        if not lacks_memory:
+            self._memory_check_ns = self._spent_ns + MEMORY_CHECK_NS
+        return not lacks_memory
 
     def _index_for_a_while(self) -> None:
         indexer = self.indexer
@@ -186,7 +222,8 @@ class Indexing(Feature, Observer):
 
     def _slow_writers(self) -> None:
         """Close or open the gate. It opens only at half the limit, because each change visits all clients."""
-        backlog = self.indexer.backlog if self.group.leading else 0
+        # Without memory the backlog does not shrink, and the gate would also hold the deletes that free some.
+        backlog = self.indexer.backlog if self.group.leading and not self._lacks_memory else 0
         if backlog > self._backlog_max:
             self.server.clients.close_gate(self._gate)
         elif backlog <= self._backlog_max // 2:

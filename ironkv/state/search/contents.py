@@ -149,6 +149,11 @@ class IndexContents:
         return containers + entries + stores + self.lengths.nbytes
 
     @property
+    def growth_bytes(self) -> int:
+        """Memory that one of the next documents may take at once, to enlarge a table of terms."""
+        return sum(store.growth_bytes for store in self.stores.values() if isinstance(store, Postings))
+
+    @property
     def vector_bytes(self) -> int:
         """The part of `size_bytes` that VECTOR fields take."""
         return sum(store.size_bytes for store in self.stores.values() if isinstance(store, VectorRows))

@@ -298,6 +298,12 @@ class Indexer(Observer):
         every = [index.contents for index in self.indexes.values()]
         return sum(contents.size_bytes for contents in every if contents is not None)
 
+    @property
+    def growth_bytes(self) -> int:
+        """Memory that one of the next steps may take at once, apart from that for its own document."""
+        every = [index.contents for index in self.unfinished]
+        return max((contents.growth_bytes for contents in every if contents is not None), default=0)
+
     def bytes_for(self, key: bytes) -> int:
         """Estimate the bytes that the indexes of a key free when the key is deleted."""
         size = 0

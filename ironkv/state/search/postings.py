@@ -21,6 +21,9 @@ from ironkv.state.search.text import STEMMED_BYTES_MIN, stem_of
 VALUE_GAP: Final = 100
 """Positions between two values of a JSON array, so that no phrase spans them (MULTI_TEXT_SLOP in Redis)."""
 
+NEXT_TERMS: Final = 100_000
+"""New terms that the next documents may bring. One document has at most so many."""
+
 _NUMBER_BITS: Final = 32
 _NUMBER_MASK: Final = (1 << _NUMBER_BITS) - 1
 
@@ -74,6 +77,18 @@ class Postings:
     def size_bytes(self) -> int:
         containers = sys.getsizeof(self._by_term) + sys.getsizeof(self._sequences)
         return containers + self._counted_bytes + _RECORD_BYTES * self.record_count
+
+    @property
+    def growth_bytes(self) -> int:
+        """Memory of the next larger table of terms if the present one is nearly full, else 0.
+
+        A dict of CPython has a power of two of places, and doubles when two thirds of them are used.
+        """
+        places_now = 3 * len(self) // 2
+        places_soon = 3 * (len(self) + NEXT_TERMS) // 2
+        if places_soon.bit_length() == places_now.bit_length():
+            return 0
+        return 2 * sys.getsizeof(self._by_term)
 
     # -- reading
 

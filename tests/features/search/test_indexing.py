@@ -12,6 +12,7 @@ from ironkv.features.search import indexing
 from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import find
 from ironkv.state.search.contents import IndexContents
+from ironkv.state.search.postings import Postings
 from tests.features.search.requests import COUNT, CREATE, fill, info, pairs
 from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Client, Cluster, Maker
@@ -161,3 +162,38 @@ def test_the_doctor_reports_documents_that_failed_to_index(client: Client) -> No
     assert "FT.INFO i" in text
     client.ask("HSET d:1 n 1")
     assert not findings()
+
+
+def test_indexing_pauses_while_the_machine_is_full(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(indexing, "BACKLOG_KEYS", 2)
+    monkeypatch.setattr(indexing, "MEMORY_CHECK_NS", 0)
+    client = cluster.leader().client()
+    client.ask(CREATE)
+    fill(client, 10)
+    cluster.advance(200)
+    with monkeypatch.context() as patch:
+        patch.setattr(machine_memory, "available_bytes", lambda *_: -machine_memory.RESERVE // 2)
+        assert client.ask("DEL d:0 d:1 d:2 d:3") == [4]
+        cluster.advance(200)
+        assert info(client)["search_dirty_keys"] == "4"
+        assert "too little free memory" in caplog.text
+        assert client.ask("DEL d:4") == [1]  # the backlog holds back no writer
+        assert client.ask(COUNT) == []
+    cluster.advance(1_200)
+    assert client.take() == [[5]]
+
+
+def test_postings_announce_the_memory_of_their_next_table(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.state.search.postings.NEXT_TERMS", 100)
+    postings = Postings()
+    postings.grow(60)
+    announced = 0
+    for number in range(60):
+        expected = postings.growth_bytes
+        before = postings.size_bytes
+        postings.add(number, [b"%d-%d" % (number, each) for each in range(100)])
+        assert postings.size_bytes - before < expected + 15_000
+        announced += expected > 0
+    assert announced < 10
