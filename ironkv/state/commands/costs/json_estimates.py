@@ -46,6 +46,8 @@ PATCH_VALUE_NS: Final = 1_500
 """Work for each name or value of a merge patch, at each match."""
 EXPANSION: Final = 4
 """Factor by which canonical text may be longer than what the client sent. `1e15` becomes 18 bytes."""
+LEVEL_COPIES: Final = 2
+"""Copies of each large container on the way to a change. All of them stay in use until the change is made."""
 NUMBER_BYTES: Final = 24
 """Maximum bytes of a number in canonical text."""
 POWER_NS: Final = 200_000
@@ -96,7 +98,8 @@ def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
         # At worst, each level has to be split, and every second byte is a member.
         depth = min(len(path.steps), DEPTH_MAX)
         work = PATH_NS + LEVEL_NS * depth + size * (SCAN_BYTE_NS * (depth + 1) + MEMBER_NS // 2)
-        return _PathTrial(Cost(work, 0, size * (2 + MEMBER_BYTES // 2)), 1, size, depth, depth)
+        scratch = size * (2 + MEMBER_BYTES // 2 + LEVEL_COPIES * depth)
+        return _PathTrial(Cost(work, 0, scratch), 1, size, depth, depth)
     effort = Effort.limited(size)
     effort.work_max_ns = min(effort.work_max_ns, sizes.work_max)
     try:
@@ -107,18 +110,24 @@ def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
     except CommandError:
         # The handler fails in the same way, but only after it has parsed its values and come this far. So the
         # error must not leave the estimate, which would make the request free.
-        cost = Cost(PATH_NS + effort.work_ns, 0, effort.held_bytes + effort.splitting_bytes)
+        cost = Cost(PATH_NS + effort.work_ns, 0, effort.held_bytes + _splitting_bytes(path, effort))
         return _PathTrial(cost, resplitting_ns=effort.resplitting_ns)
     lengths = [len(location) for location, _ in matches]
     nodes = [node for _, node in matches]
     held = effort.held_bytes if path.selectors else 0
-    cost = Cost(PATH_NS + effort.work_ns, 0, held + effort.splitting_bytes)
+    cost = Cost(PATH_NS + effort.work_ns, 0, held + _splitting_bytes(path, effort))
     trial = _PathTrial(cost, len(matches), sum(map(len, nodes)), sum(lengths), max(lengths, default=0), nodes)
     trial.resplitting_ns = effort.resplitting_ns
     if len(matches) > 1:
         occurrences = Counter(location for location, _ in matches)
         trial.repeats = sum(count * (count - 1) // 2 for count in occurrences.values())
     return trial
+
+
+def _splitting_bytes(path: JsonPath, effort: Effort) -> int:
+    """Return the memory for the large containers on a path, on a replica that has split none of them."""
+    copies = LEVEL_COPIES if path.selectors else 1  # a change finds a definite path already split
+    return effort.splitting_bytes + copies * effort.passed_bytes
 
 
 def _parsing_paths(texts: Sequence[bytes]) -> Cost:
@@ -274,7 +283,7 @@ def _mset(sizes: Sizes, args: Args) -> Cost:
     """Count each value, and the containers that earlier values of the request may have put on its way."""
     total = FREE
     earlier: dict[bytes, int] = {}
-    splitting_ns = 0
+    deepest = 0
     for key, text, value in zip(args[1::3], args[2::3], args[3::3], strict=False):
         try:
             cost = _setting(sizes, key, text, value)
@@ -285,11 +294,13 @@ def _mset(sizes: Sizes, args: Args) -> Cost:
             path = compile_path(text)
             depth = DEPTH_MAX if path.selectors else min(len(path.steps), DEPTH_MAX)
             total += Cost(depth * (MEMBER_NS // 4 * min(added, SMALL_BYTES) + added // 16))
-            splitting_ns = max(splitting_ns, SCAN_BYTE_NS * depth)
+            deepest = max(deepest, depth)
         earlier[key] = added + len(value) + cost.memory
         if total.work > sizes.work_max:
             break
-    return total + Cost(splitting_ns * sum(earlier.values()))
+    work = SCAN_BYTE_NS * deepest * sum(earlier.values())
+    scratch = total.scratch + LEVEL_COPIES * deepest * max(earlier.values(), default=0)
+    return total + Cost(work, 0, scratch)
 
 
 @cost_of("JSON.MERGE")
@@ -303,8 +314,10 @@ def _merge(sizes: Sizes, args: Args) -> Cost:
     cost, trial = _changing(sizes, args[1], args[2], added, PATCH_VALUE_NS * count_values(patch))
     passed = trial.size + trial.count * added
     count = trial.count_values()
-    work = SCAN_BYTE_NS * min(depth_of(patch), DEPTH_MAX) * passed + MEMBER_NS * count
-    return parsing + parsing + cost + Cost(work, 0, MEMBER_BYTES * count + 3 * passed)
+    levels = min(depth_of(patch), DEPTH_MAX)
+    work = SCAN_BYTE_NS * levels * passed + MEMBER_NS * count
+    scratch = cost.scratch + MEMBER_BYTES * count + (3 + LEVEL_COPIES * levels) * passed
+    return parsing + parsing + cost + Cost(work, 0, scratch)
 
 
 def _adds_elements(name: str, first: int) -> None:

@@ -21,6 +21,8 @@ WORK_PER_BYTE_NS: Final = 2_000
 HELD_FLOOR: Final = 32 << 20
 HELD_PER_BYTE: Final = 4
 """Bytes that the matches and the reply may always take, and what each byte of the documents adds to that."""
+COPIED_FACTOR: Final = 2
+"""Multiple of those bytes that the containers which one path splits may have together."""
 
 
 class TooMuchEffort(CommandError):
@@ -33,7 +35,10 @@ class TooMuchEffort(CommandError):
 class Effort:
     """What the paths of one request have needed so far. Without arguments, there is no limit."""
 
-    __slots__ = ("held_bytes", "held_max", "resplitting_ns", "splitting_bytes", "work_max_ns", "work_ns")
+    __slots__ = (
+        "_copied_bytes", "held_bytes", "held_max", "passed_bytes", "resplitting_ns", "splitting_bytes",
+        "work_max_ns", "work_ns",
+    )  # fmt: skip
 
     def __init__(self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT) -> None:
         self.work_max_ns = work_max_ns
@@ -46,6 +51,10 @@ class Effort:
 
         This includes containers that are already split here, because another replica may have them as text.
         """
+        self.passed_bytes = 0
+        """Bytes of all large containers on the way, including those that are already split here."""
+        self._copied_bytes = 0
+        """Bytes of the containers that the present path has split."""
         self.resplitting_ns = 0
         """Work to split the containers that selectors have found already split. It counts for no limit here.
 
@@ -70,4 +79,18 @@ class Effort:
         """Count bytes that stay in use. Raises TooMuchEffort."""
         self.held_bytes += size
         if self.held_bytes > self.held_max:
+            raise TooMuchEffort("memory")
+
+    def begin_path(self) -> None:
+        """Forget the copies of the previous path. They are freed by now."""
+        self._copied_bytes = 0
+
+    def copy(self, size: int) -> None:
+        """Count the bytes of a container before it is split. Raises TooMuchEffort.
+
+        A split container has a copy of its members, and stays in use while a path is within it. So a hundred
+        levels around one long string take a hundred times the memory of their document.
+        """
+        self._copied_bytes += size
+        if self._copied_bytes > COPIED_FACTOR * self.held_max:
             raise TooMuchEffort("memory")

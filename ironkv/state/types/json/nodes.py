@@ -148,11 +148,13 @@ def split_if_large(node: Node, effort: Effort) -> Node:
         if len(node) <= SPLIT_BYTES or node[0] not in CONTAINERS:
             return node
         effort.spend(SCAN_BYTE_NS * len(node))
+        effort.copy(len(node))
         node = _split(node)
         effort.spend(MEMBER_NS * count_members(node))
     if isinstance(node, SplitContainer):
         needed = MEMBER_BYTES * node.starts[-1] + 2 * node.size
         effort.splitting_bytes = max(effort.splitting_bytes, needed)
+        effort.passed_bytes += node.size
     return node
 
 

@@ -39,6 +39,7 @@ class JsonPath(Struct, frozen=True):
 
         Raises CommandError for a regular expression that is too large, and TooMuchEffort.
         """
+        effort.begin_path()
         start = document.descend(self.steps, effort)
         if start is None:
             return []

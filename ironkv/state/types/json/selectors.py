@@ -33,13 +33,13 @@ from ironkv.state.types.json.nodes import (
     find_member,
     split_if_large,
 )
-from ironkv.state.types.json.text import Decoded, decode
+from ironkv.state.types.json.text import Decoded, count_values, decode, encode
 
 STEP_NS: Final = 500
 """Work to pass one value to a selector, or to compare two values."""
 DECODE_BYTE_NS: Final = 15
 OPERAND_BYTES: Final = 100
-"""Memory for each value of an operand that has many."""
+"""Memory for each value of an operand that has many, and for each value within it."""
 
 PATTERN_SIZE_MAX: Final = 2_000
 """Maximum `_pattern_size` of a regular expression.
@@ -100,7 +100,10 @@ class PathRun:
         if id(selectors) not in self._from_root:
             values = []
             for value, _, _ in self.select(selectors, self._load_root()):
-                self.effort.hold(OPERAND_BYTES)
+                # Each value may be a new copy, if it comes from a split container.
+                text = b"" if type(value) is SplitContainer else encode(value)
+                self.effort.spend(SCAN_BYTE_NS * len(text))
+                self.effort.hold(len(text) + OPERAND_BYTES * count_values(text))
                 values.append(value)
             self._from_root[id(selectors)] = values
         return self._from_root[id(selectors)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from pathlib import Path
 from unittest import mock
 
@@ -9,7 +10,8 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.cli.offline.append_only import AppendOnlyReading
-from ironkv.state.commands.table import WRITE, every
+from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
+from ironkv.state.commands.table import WRITE, every, find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.tables import feature_level
 from ironkv.state.types.json import effort
@@ -183,3 +185,43 @@ def test_a_pipeline_of_refused_paths_gives_other_clients_a_turn(leader: VirtualN
     assert leader.client().ask("INCR other") == [1]
     leader.cluster.advance(300)
     assert len(client.take()) == 2 * len(one)
+
+
+# -- memory for large containers within each other
+
+LEVELS = 100
+AROUND_A_STRING = '{"a":' * LEVELS + f'"{"x" * 100_000}"' + "}" * LEVELS
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        f"JSON.SET k ${'.a' * LEVELS} 1",
+        "JSON.DEL k $..x",
+        "JSON.MERGE k $ " + '{"a":' * LEVELS + "1" + "}" * LEVELS,
+    ],
+    ids=["definite", "descent", "patch"],
+)
+def test_a_write_needs_room_for_a_copy_on_each_level(write: str) -> None:
+    local = Local(1_000)
+    args = write.encode().split()
+    local.do(f"JSON.SET k $ {AROUND_A_STRING}")
+    local.do(f"JSON.STRLEN k ${'.a' * LEVELS}")  # only the leader has split the document
+    cost = cost_of_state(find(args), Sizes(local.db, UNKNOWN), args)
+    local.do(f"JSON.SET k $ {AROUND_A_STRING}")
+    tracemalloc.start()
+    try:
+        local.reply(args)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert 5_000_000 < peak < cost.scratch
+
+
+def test_a_path_cannot_hold_any_number_of_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(effort, "HELD_FLOOR", 1_000_000)
+    local = Local(1_000)
+    local.do(f"JSON.SET k $ {AROUND_A_STRING}")
+    assert "too much memory" in str(local.do("JSON.GET k $..x"))
+    local.do(f'JSON.SET k $ ["{"x" * 100_000}"]')
+    assert "too much memory" in str(local.do(f"JSON.GET k $[?(1==$[{'0,' * 50}0])]"))
