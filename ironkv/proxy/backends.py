@@ -103,6 +103,12 @@ class ClientBackends:
         elif self.bound is None:
             self.bound = shard
 
+    @property
+    def has_bound_slot_left(self) -> bool:
+        """Whether the newest map gives the slot of the watch or transaction to another shard than `bound`."""
+        slot = self._owner.state.bound_slot
+        return slot is not None and self._proxy.shards.table.owners[slot] is not self.bound
+
     def follow_bound_slot(self, planned: ProxyShard | None = None) -> None:
         """Take the watch and the transaction to the shard that they need now. No request group may be open.
 

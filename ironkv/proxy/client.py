@@ -774,7 +774,7 @@ class ProxyClient:
             if shard.tracker.has_old_leader:  # waiting would not help
                 return True
             waited_s = proxy.now - self._opened_at
-        elif self._stuck_at is not None:
+        elif self._requests and self._stuck_at is not None:  # with nothing to fail, `advance` would not end
             waited_s = proxy.now - self._stuck_at
         else:
             return False
@@ -828,6 +828,9 @@ class ProxyClient:
         if self._id:
             attach.append(b"RESUMED")
         is_bound = backend.shard is self._backends.bound
+        if is_bound and self._backends.has_bound_slot_left:
+            # The shard would refuse the watch, and with it a link that a wave may need for other keys.
+            state.lose_watch()
         if is_bound and state.has_lost_watch:
             attach.append(b"WATCHING")
         if backend.map_label:

@@ -167,8 +167,11 @@ def _parts_of(args: Args, owners: list[ProxyShard]) -> dict[ProxyShard, Args]:
     return parts
 
 
-def _asks_all(command: Command) -> bool:
-    """Return whether each shard gets a command outside a transaction. SCAN visits one after the other."""
+def _asks_all(command: Command, args: Args) -> bool:
+    """Return whether each shard gets a request outside a transaction. SCAN visits one after the other."""
+    if command.name == "CONFIG|SET" and {*map(bytes.lower, args[2::2])} == {b"requirepass"}:
+        # This changes the default user for all shards. A further copy would be refused for that very change.
+        return False
     return (command.on_every_shard and command.name != "SCAN") or command.name == "INFO"
 
 
@@ -223,7 +226,7 @@ class _ExpectedConnection:
             if self.bound_slot is None and not _ends_transaction(command):
                 return []
             return [self.shard]
-        if _asks_all(command):
+        if _asks_all(command, args):
             return table.shards
         if command.name == "SCAN":
             return [table.owners[slot_of_cursor(args[1])]]
@@ -260,7 +263,8 @@ def _plan_group(requests: Iterable[Args], connection: _ExpectedConnection) -> Gr
                 break
             return GroupPlan(1, connection.shard, needed)
         # A request for all shards is a wave even if there is only one, because a wave checks the map.
-        if len(needed) > 1 or (command is not None and _asks_all(command) and not connection.in_transaction):
+        is_for_all = command is not None and _asks_all(command, args) and not connection.in_transaction
+        if len(needed) > 1 or is_for_all:
             break
         if needed and shard not in (None, needed[0]):
             size = settled  # so that MULTI goes along with the first key of its transaction

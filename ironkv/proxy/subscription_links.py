@@ -326,9 +326,11 @@ class SubscriptionLinks:
         now = self._proxy.now
         tracker = self._shard.tracker
         timeout_s = self._proxy.options.failover_timeout_s
-        if self._subscribing and not self._links and now - self._changed_at > timeout_s:
-            self._socket.give_up("no node accepts its subscriptions")
         reachable = tracker.nodes()
+        # Do not wait again for a shard that is known to be lost, because other clients' writes wait, too.
+        is_lost = not reachable and self._shard.silent_s >= timeout_s
+        if self._subscribing and not self._links and (is_lost or now - self._changed_at > timeout_s):
+            self._socket.give_up("no node accepts its subscriptions")
         links = [*self._links.values()]
         silent = [link for link in links if link.silent_s > SILENT_S or link.node not in reachable]
         can_spare = not self._merge.since or any(link not in silent for link in self._trusted())

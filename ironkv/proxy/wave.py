@@ -226,11 +226,13 @@ class Wave:
             if share.backend.is_busy:  # only this shard can tell which of the pieces have taken effect
                 continue
             pieces = share.pieces
+            stuck_at = share.stuck_at
             share.pieces = []
+            share.stuck_at = None  # the deadline goes with the pieces, and ends with their replies
             plan = divide(pieces, table.owners)
             if plan.pieces.keys() != {shard}:
                 share.backend.forget_attempts()
-            self._add(plan, share.stuck_at)
+            self._add(plan, stuck_at)
             return True
         return False
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.features.attachment import FIRST_ID
 from ironkv.features.shards.messages import Envelope, MapNews, PartOffer
 from ironkv.state.slots import slot_of
 from tests.features.shards.conftest import shards  # noqa: F401
@@ -98,7 +99,7 @@ def test_a_proxy_with_an_old_map_gets_no_partial_answer(made: Shards) -> None:
     proxy = RoutingProxy(made)
     app = proxy.client()
     assert app.ask("MSET a 1 b 2") == [OK]
-    polls = [end for end in proxy.hold(first) if end.peer.protocol.id < 1 << 52]
+    polls = [end for end in proxy.hold(first) if end.peer.protocol.id < FIRST_ID]
     proxy.release([end for end in proxy.ends_at(first) if end not in polls])
     made.join(first)
     made.move(A, made.add(1))
@@ -167,6 +168,24 @@ def test_no_request_overtakes_one_that_a_frozen_slot_has_refused(stage: Stage) -
     assert stage.ask("GET b", ms=600) == [OK, OK, b"1", OK, b"2"]
 
 
+@pytest.mark.parametrize("loses_links", [False, True])
+def test_a_pipeline_that_was_routed_again_leaves_no_deadline_behind(made: Shards, loses_links: bool) -> None:
+    """With such a deadline, an idle client that lost its link kept the whole proxy in an endless loop."""
+    stage = Stage(made, failover_timeout_s=1.0)
+    stage.ask("MSET a 0 b 0")
+    held = stage.proxy.hold(stage.first) + stage.proxy.hold(stage.second)
+    made.move(A, stage.first)
+    stage.app.send("INCR a", "INCR b")
+    stage.proxy.release([end for end in held if end.peer.protocol.id >= FIRST_ID])  # all but the polls
+    made.advance(50)
+    stage.proxy.release(held)
+    assert stage.ask(ms=1_200) == [1, 1]
+    if loses_links:
+        for end in stage.proxy.ends_at(stage.first) + stage.proxy.ends_at(stage.second):
+            end.reset(TimeoutError())
+    assert stage.ask() + stage.ask("DBSIZE") == [2]  # which needs new links, because the map has changed
+
+
 def test_the_proxy_never_adopts_an_older_map(stage: Stage) -> None:
     stage.shards.passes = lambda envelope, to: type(envelope.body) is not MapNews
     third = stage.shards.add(1)
@@ -204,6 +223,12 @@ def test_a_watch_fails_when_its_slot_moves(stage: Stage, moves: bool) -> None:
     if moves:
         stage.shards.move(A, stage.first)
     assert stage.ask("EXEC", "GET a") == ([None, None] if moves else [[1], b"1"])
+
+
+def test_a_watch_whose_slot_has_left_does_not_keep_other_requests_from_that_shard(stage: Stage) -> None:
+    assert stage.ask("SET a 1", "WATCH a") == [OK, OK]
+    stage.shards.move(A, stage.first)
+    assert stage.ask("DBSIZE", "MULTI", "INCR a", "EXEC") == [1, OK, b"QUEUED", None]
 
 
 def test_a_watch_fails_if_its_slot_has_left_and_come_back(stage: Stage) -> None:
@@ -258,6 +283,16 @@ def test_only_the_requests_of_a_lost_shard_fail_and_then_at_once(made: Shards) -
         assert [str(each)[:12] if type(each) is str else each for each in replies] == [
             "-CLUSTERDOWN", 2, "-CLUSTERDOWN", b"PONG", "-CLUSTERDOWN", b"PONG", 1,
         ]  # fmt: skip
+
+
+def test_a_subscriber_that_needs_a_lost_shard_delays_no_write(made: Shards) -> None:
+    stage = Stage(made, failover_timeout_s=1.0)
+    for name in [*stage.second.nodes]:
+        stage.proxy.crash(stage.second, name)
+    made.advance(1_200)
+    subscriber = stage.proxy.client().send("SUBSCRIBE c")
+    assert stage.ask("INCR b") == [1]
+    assert subscriber.is_closed
 
 
 def test_a_subscriber_gets_each_message_once_from_old_and_new_shards(stage: Stage) -> None:
@@ -370,6 +405,11 @@ def test_a_change_for_all_shards_happens_once_and_is_answered_when_they_have_it(
     stage.proxy.crash(stage.first, stage.first.leader().id)
     stage.first.elect()
     assert stage.ask(ms=2_500) == [OK]
+
+
+def test_the_password_is_set_once_for_all_shards(stage: Stage) -> None:
+    assert stage.ask("CONFIG SET requirepass x", "AUTH x", "GET a", ms=600) == [OK, OK, None]
+    assert stage.second.ask("GET a")[0].startswith("-NOAUTH")
 
 
 def test_scan_misses_no_key_of_a_large_slot_that_moves_and_changes(stage: Stage) -> None:
