@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
 from importlib import import_module
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
@@ -184,16 +185,32 @@ class LocalIndex:
 
 
 class CoveredKeys:
-    """The keys that any index covers, as `ObservedKeys`."""
+    """The keys that any index covers, as `ObservedKeys`.
 
-    __slots__ = ("_prefixes",)
+    Every write asks this, and no estimate counts that work. So it must not grow with the number of prefixes,
+    of which the definitions may hold hundreds of thousands. A key is looked up once for each length instead.
+    """
 
-    def __init__(self, prefixes: tuple[bytes, ...]) -> None:
-        self._prefixes = prefixes
+    __slots__ = ("_by_prefix", "_lengths")
+
+    def __init__(self, indexes: Iterable[LocalIndex]) -> None:
+        self._by_prefix: dict[bytes, list[LocalIndex]] = {}
+        for index in indexes:
+            for prefix in dict.fromkeys(index.definition.prefixes):
+                self._by_prefix.setdefault(prefix, []).append(index)
+        self._lengths = sorted({*map(len, self._by_prefix)})
 
     def __contains__(self, key: Any) -> bool:
-        is_covered: bool = key[0] == INDEXED_DATABASE and key[1].startswith(self._prefixes)
-        return is_covered
+        return key[0] == INDEXED_DATABASE and bool(self.indexes_of(key[1]))
+
+    def indexes_of(self, key: bytes) -> list[LocalIndex]:
+        """Return the indexes that cover a key, each once for every prefix with which it does."""
+        found: list[LocalIndex] = []
+        for length in self._lengths:
+            if length > len(key):
+                break
+            found += self._by_prefix.get(key[:length], ())
+        return found
 
 
 class DraftChanges(Observer):
@@ -223,8 +240,6 @@ class Indexer(Observer):
         """By name: one for each definition in the state."""
         self.unfinished: dict[LocalIndex, None] = {}
         """The indexes that may have work, in the order of their turns."""
-        self._by_prefix: dict[bytes, list[LocalIndex]] = {}
-        self._prefix_lengths: list[int] = []
         self.covered = CoveredKeys(())
         self.table_changed(Tables.indexes)
 
@@ -247,20 +262,14 @@ class Indexer(Observer):
         self._observe_prefixes()
 
     def _observe_prefixes(self) -> None:
-        self._by_prefix = {}
-        for index in self.indexes.values():
-            for prefix in index.definition.prefixes:
-                self._by_prefix.setdefault(prefix, []).append(index)
-        self._prefix_lengths = sorted({*map(len, self._by_prefix)})
-        self.covered = CoveredKeys(tuple(self._by_prefix))
+        self.covered = CoveredKeys(self.indexes.values())
         keys = self.covered if self.indexes else None
         self._keyspace.observers.add(self, keys=keys, tables=[Tables.indexes], drafts=bool(self.indexes))
 
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         if database.index == INDEXED_DATABASE:
-            for length in self._prefix_lengths:
-                for index in self._by_prefix.get(key[:length], ()):
-                    index.note(key, event not in _DEADLINE_EVENTS)
+            for index in self.covered.indexes_of(key):
+                index.note(key, event not in _DEADLINE_EVENTS)
 
     def keys_replaced(self, replacement: Replacement) -> None:
         if _concerns_indexes(replacement):

@@ -12,6 +12,7 @@ from ironkv.features.search import indexing
 from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import find
 from ironkv.state.search.contents import IndexContents
+from ironkv.state.search.indexer import LocalIndex
 from ironkv.state.search.postings import Postings
 from tests.features.search.requests import COUNT, CREATE, fill, info, pairs
 from tests.node.exceptions import PlantedMemoryError
@@ -197,3 +198,15 @@ def test_postings_announce_the_memory_of_their_next_table(monkeypatch: pytest.Mo
         assert postings.size_bytes - before < expected + 15_000
         announced += expected > 0
     assert announced < 10
+
+
+def test_a_write_notes_its_key_once_however_often_a_prefix_is_repeated(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.ask(f"FT.CREATE i PREFIX 1002 {'d: ' * 1000}d:longer e: SCHEMA t TAG", "HSET d: t red")
+    noted = []
+    monkeypatch.setattr(LocalIndex, "note", lambda *call: noted.append(call))
+    client.ask("HSET d: t blue", "HSET d t blue")
+    index = client.node.features.indexing.indexer.indexes[b"i"]
+    assert noted.count((index, b"d:", True)) == 1
+    assert {key for _, key, _ in noted} == {b"d:"}
