@@ -1813,7 +1813,7 @@ PLANTS: Final = (
         GARBAGE,
     ),
     Plant(
-        "garbage: a renamed value counts as freed",
+        "garbage: a value that is in use counts as freed",
         "state/keyspace/garbage.py",
         "heap.size for heap in self.heaps.values() if not heap.is_in_use",
         "heap.size for heap in self.heaps.values()",

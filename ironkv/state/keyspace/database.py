@@ -458,15 +458,18 @@ class Database:
         self._publish_expiry(key, value, deadline)
         return True
 
-    def remove(self, key: bytes) -> bool:
-        """Delete a key and return whether it was live. If it was, the caller must report the deletion."""
+    def remove(self, key: bytes, is_moved: bool = False) -> bool:
+        """Delete a key and return whether it was live. If it was, the caller must report the deletion.
+
+        `is_moved` says that another key has the value now, so that it is no garbage.
+        """
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if key not in self.values[slot]:
             return False
         if not self.write_seen[slot]:
             self.touch(slot)
         value = self.values[slot].pop(key)
-        if type(value) is not bytes:
+        if type(value) is not bytes and not is_moved:
             self.keyspace.garbage.add_value(value)
         was_live = type(value) is not ExpiringHash or not self._has_expired(value)
         if not was_live and value:

@@ -8,11 +8,11 @@ keeps such an object, and empties its lists and dicts a few thousand items at a 
 Invariant
     G1  An object is changed only if the garbage holds the only reference to it.
 
-A deleted value may well be in use. RENAME stores it under another key, a fork shares its lists, a move or a
-reply may still read it, and a JSON document shares most blocks with its next version. A list of all such
-users would be incomplete one day, and the result would be lost data. So the interpreter's reference count
-decides, for the value and again for each object in it. Of a shared object, the garbage only drops its own
-reference, and the last user frees it as usual.
+A deleted value may well be in use. A fork shares its lists, a move or a reply may still read it, and a JSON
+document shares most blocks with its next version. A list of all such users would be incomplete one day, and
+the result would be lost data. So the interpreter's reference count decides, for the value and again for each
+object in it. Of a shared object, the garbage only drops its own reference, and the last user frees it as
+usual.
 
 Nothing here is part of the state. Each node frees at its own pace, or at once.
 """
@@ -94,7 +94,11 @@ class Garbage:
         self.allowance = size
 
     def add_value(self, value: Value, *, is_counted: bool = True) -> None:
-        """Take a value that has left its key, if it is large. `is_counted`: INFO counts it as an object."""
+        """Take a value that has left its key, if it is large. `is_counted`: INFO counts it as an object.
+
+        The time for this may grow with the value, for example with the groups of a stream. No estimate covers
+        that time, so a value that only gets another key must not come here.
+        """
         if self.allowance and type(value) not in _FLAT:
             value_type = type_of(value)
             if value_type.elements_to_free(value) >= LARGE_ELEMENTS:
@@ -117,7 +121,7 @@ class Garbage:
         Without the allowance, an entry that copies and deletes a large value a hundred times would need the
         memory for all hundred copies.
         """
-        earlier = self.heaps.pop(id(discarded), None)  # RENAME has discarded it, and it has lived on
+        earlier = self.heaps.pop(id(discarded), None)  # two heaps would keep each other in use
         if earlier is not None:
             self._bytes -= earlier.size
         if self._bytes + size < self.allowance:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ironkv.state.keyspace import garbage, slot_codec
+from ironkv.state.keyspace import garbage
 from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.types.value_types import STRING, VALUE_TYPES
@@ -94,13 +94,23 @@ def test_each_way_to_lose_a_value_frees_it_in_slices(commands: list[str]) -> Non
 
 
 @pytest.mark.parametrize("name", STRUCTURES)
-def test_a_renamed_value_stays_whole_and_does_not_count(name: bytes) -> None:
+def test_a_value_in_use_stays_whole_and_does_not_count(name: bytes) -> None:
     local = large(name)
-    local.do("RENAME key other")
-    digest = slot_codec.digest_of_keyspace(local.keyspace)
+    value = local.db.look_at(KEY)
+    before = repr([*value.pieces(100)])
+    local.do("UNLINK key")
     assert (local.keyspace.garbage.pending_values, local.keyspace.garbage.pending_bytes) == (0, 0)
     freed_by_each_slice(local.keyspace)
-    assert slot_codec.digest_of_keyspace(local.keyspace) == digest
+    assert repr([*value.pieces(100)]) == before
+
+
+@pytest.mark.parametrize("command", ["RENAME key other", "RENAMENX key other", "MOVE key 1"])
+def test_a_value_that_gets_another_key_is_not_examined(command: str) -> None:
+    """These commands are estimated as constant, but examining a stream takes time for each of its groups."""
+    local = large(b"stream")
+    local.do(command)
+    assert not local.db.look_at(KEY)
+    assert not local.keyspace.garbage.heaps
 
 
 @pytest.mark.parametrize("name", STRUCTURES)

@@ -106,7 +106,7 @@ def rename(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError("ERR no such key")
     if args[1] != args[2]:
         old = _carry(db, args[1], db, args[2])
-        db.remove(args[1])
+        db.remove(args[1], is_moved=True)
         db.publish_event(b"rename_from", args[1])
         db.notify(b"rename_to", args[2])
         db.publish_overwrite(args[2], old, value)
@@ -219,7 +219,7 @@ def move(db: Database, args: Args, now_ms: int) -> Reply:
     if db.find(key) is None or target.find(key) is not None:
         return 0
     _carry(db, key, target, key)
-    db.remove(key)
+    db.remove(key, is_moved=True)
     db.publish_event(b"move_from", key)
     target.notify(b"move_to", key)
     return 1
