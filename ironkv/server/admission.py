@@ -99,6 +99,9 @@ class MemoryGauge(Protocol):
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         """Return the bytes that the keys of a move may add (`RoomForWrites.room_for_import`)."""
 
+    def free_at_once(self) -> bool:
+        """Free deleted data now if `room` has held back bytes for that data. Return whether it has."""
+
     def make_room(self, size: int, spared: set[bytes]) -> int:
         """Evict about `size` bytes, but none of these keys, ahead of a run. Return the bytes, 0 if none."""
 
@@ -552,6 +555,9 @@ class Admission:
         """
         self._measure()
         needs = shortage.cost
+        # A pause is better than an eviction or a refusal for memory that deleted data still holds.
+        if not self.fits(needs) and self.memory.current.free_at_once():
+            self._measure()
         if needs.memory + needs.scratch > self._room.machine:
             return MACHINE_IS_FULL
         room = shortage.promised = max(self._room.data, shortage.promised)

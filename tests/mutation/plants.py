@@ -1834,6 +1834,20 @@ PLANTS: Final = (
         LAZY_FREE,
     ),
     Plant(
+        "writes get the room that deleted data is only estimated to free",
+        "features/memory/room.py",
+        " - used - memory.uncertain",
+        " - used",
+        LAZY_FREE,
+    ),
+    Plant(
+        "a write is refused for memory that garbage holds",
+        "server/admission.py",
+        "if not self.fits(needs) and self.memory.current.free_at_once():",
+        "if False:",
+        LAZY_FREE,
+    ),
+    Plant(
         "keys are evicted for garbage that is larger than its estimate",
         "features/memory/eviction.py",
         "self._correct(max(min(expected, used), used - garbage))",

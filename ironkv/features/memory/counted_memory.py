@@ -52,11 +52,26 @@ class CountedMemory:
         """Value of `KeyspaceCounters.clears` when a measurement was last forced."""
         self._has_guessed = False
         """Whether garbage was subtracted from the last measurement, which is thus only an estimate."""
+        self.uncertain = 0
+        """Bytes by which the last result may be too low, and that `free_at_once` would make certain.
+
+        Garbage counts with its whole estimated size until its last slice, and a flushed database with its
+        share of all keys, however small its values are. So both may be much smaller than what is subtracted.
+        """
 
     def bytes(self, share: float = USUAL) -> int:
         """Return the bytes in use. They are measured again if that takes at most `share` of the time."""
         counted = self.of_few_keys(share)
+        self.uncertain = 0
         return self.of_process(share) if counted is None else counted
+
+    def free_at_once(self) -> bool:
+        """Free what has made the last result uncertain, and return whether there was anything."""
+        if not self.uncertain:
+            return False
+        self._keyspace.free_at_once()
+        process_memory.forget()
+        return True
 
     def notice_clears(self) -> None:
         """Make the next call measure if the last measurement is older than a FLUSHALL or met garbage."""
@@ -70,12 +85,18 @@ class CountedMemory:
     def of_process(self, share: float) -> int:
         """Return the bytes in use by the size of the process. Cleared databases and garbage do not count."""
         before = self.measurements
-        used = self.without_buffers(share)
-        garbage = self._keyspace.garbage
+        keyspace = self._keyspace
+        whole = used = self.without_buffers(share)
+        garbage = keyspace.garbage
         if garbage.heaps:
             used = max(used - garbage.pending_bytes, 0)
             self._has_guessed = self._has_guessed or self.measurements != before
-        return int(used * (1 - self._keyspace.cleared_share())) if self._keyspace.pending_free else used
+        self.uncertain = whole - used
+        if keyspace.pending_free:
+            used = int(used * (1 - keyspace.cleared_share()))
+            if keyspace.before_write is None:  # nothing can free what a snapshot in progress holds
+                self.uncertain = whole - used
+        return used
 
     def without_buffers(self, share: float = USUAL) -> int:
         """Return the bytes of the process without its buffers."""

@@ -119,6 +119,9 @@ class NodeMemory(Feature):
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         return self.for_writes.room_for_import(is_frozen=is_frozen, transient=transient)
 
+    def free_at_once(self) -> bool:
+        return self.counted.free_at_once()
+
     def make_room(self, size: int, spared: set[bytes]) -> int:
         return self.eviction.make_room(size, spared)
 

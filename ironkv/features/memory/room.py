@@ -79,7 +79,8 @@ class RoomForWrites:
             self._base = max(limit, min(used, self._base))
         self._limit = limit
         self._memory_full = used > limit
-        data = self._base + margin - used
+        # If deleted data frees less than estimated, the writes that took its room would exceed the margin.
+        data = self._base + margin - used - memory.uncertain
         if evicts:
             return MemoryRoom(data, machine, data, max(0, used - memory.empty))
         return MemoryRoom(data, machine, max(limit - used, UNNOTICED_MIN), 0)

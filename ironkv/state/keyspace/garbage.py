@@ -154,6 +154,12 @@ class Garbage:
                 self._bytes -= heap.size
                 self._counters.swept += heap.is_counted
 
+    def free_all(self) -> None:
+        """Free everything at once."""
+        self._counters.swept += self.pending_values
+        self.heaps.clear()
+        self._bytes = 0
+
     def _open(self, number: int, heap: _Heap) -> None:
         """Begin with the oldest heap, or drop it if its object is in use."""
         del self.heaps[number]

@@ -335,6 +335,12 @@ class Keyspace:
         self.garbage.free_some()
         return self.is_freeing
 
+    def free_at_once(self) -> None:
+        """Free all that `sweep` could free now, however long that takes."""
+        while self.pending_free and self.before_write is None:
+            self.sweep(SLOTS)
+        self.garbage.free_all()
+
     def cleared_keys(self) -> int:
         """Return the number of keys of flushed databases that `sweep` has not freed yet."""
         return sum(sum(map(len, values)) for values, _ in self.pending_free)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.features.memory import counted_memory
+from ironkv.features.memory import counted_memory, lazy_free, room
 from ironkv.state.keyspace import garbage
-from tests.features.memory.test_eviction import KEYS, Gauge, fill, installed_gauge, keys_of, limit
+from tests.features.memory.test_eviction import KEYS, OOM, Gauge, fill, installed_gauge, keys_of, limit
 from tests.features.search import requests
 from tests.node.virtual import Cluster, VirtualNode
 
@@ -57,6 +57,47 @@ def test_garbage_causes_neither_evictions_nor_refusals(
     assert leader.keyspace.garbage.pending_values == 1
     assert client.ask("SET one more") == [b"OK"]
     assert keys_of(leader) == KEYS - 99
+
+
+@pytest.mark.parametrize(("factor", "keys", "reply"), [(0.0, KEYS - 100, OOM), (1.0, 50, 150_001)])
+def test_a_write_gets_only_the_room_that_the_garbage_really_holds(
+    cluster: Cluster,
+    leader: VirtualNode,
+    monkeypatch: pytest.MonkeyPatch,
+    factor: float,
+    keys: int,
+    reply: object,
+) -> None:
+    """A value counts in full until its last slice, although the process has long got its memory back."""
+    gauge = GaugeWithGarbage(installed_gauge(cluster, monkeypatch), leader, factor)
+    monkeypatch.setattr(counted_memory, "process_memory", gauge)
+    monkeypatch.setattr(garbage, "SLICE_ITEMS", 0)
+    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    cluster.advance(1_100)
+    client = leader.client()
+    fill(client, keys)
+    assert client.ask(SADD + " " + " ".join(map(str, range(1_200))), "UNLINK large") == [2_400, 1]
+    limit(cluster, "noeviction")
+    assert leader.keyspace.garbage.pending_bytes > 150_000
+    assert client.ask("SETRANGE string 150000 x") == [reply]
+
+
+def test_a_flush_of_many_small_keys_makes_only_the_room_that_they_hold(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    installed_gauge(cluster, monkeypatch)  # flushed keys take no memory in it
+    monkeypatch.setattr("ironkv.state.keyspace.keyspace.SWEEP_WORTH", 0)
+    monkeypatch.setattr(lazy_free, "SLICE_SLOTS", 1)
+    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    cluster.advance(1_100)
+    client = leader.client()
+    fill(client, KEYS - 100)
+    small_keys = "MSET " + " ".join(f"k{number} v" for number in range(3_000))
+    assert client.ask("SELECT 1", small_keys, "FLUSHDB") == [b"OK"] * 3
+    limit(cluster, "noeviction")
+    assert leader.keyspace.cleared_share() > 0.8
+    assert client.ask("SETRANGE string 150000 x") == [OOM]
+    assert not leader.keyspace.is_freeing
 
 
 @pytest.mark.parametrize("command", ["FT.DROPINDEX i", "FLUSHALL"])
