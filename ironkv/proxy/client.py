@@ -72,8 +72,8 @@ class ProxyClient:
 
     __slots__ = (
         "_backend", "_backends", "_blocked_at", "_can_send_at_once", "_followed", "_held_at", "_id",
-        "_is_target", "_opened_at", "_own_reply", "_proxy", "_request_bytes", "_requests", "_stuck_at",
-        "_subscriptions", "_token", "_wave", "_wire", "socket", "state",
+        "_is_target", "_is_withdrawn", "_opened_at", "_own_reply", "_proxy", "_request_bytes", "_requests",
+        "_stuck_at", "_subscriptions", "_token", "_wave", "_wire", "socket", "state",
     )  # fmt: skip
 
     def __init__(
@@ -114,6 +114,8 @@ class ProxyClient:
         """The proxy's error for this request, if it has sent `INVALID` to the leader in its place."""
         self._blocked_at: float | None = None
         """Time of `ProxyNetwork.now` at which the request was first sent, if it is a blocking command."""
+        self._is_withdrawn = False
+        """Whether the proxy has ended the link in order to cancel this blocking command."""
         self._held_at: float | None = None
         """Time since which the request has waited for the subscriptions of other clients."""
         self._stuck_at: float | None = None
@@ -271,6 +273,9 @@ class ProxyClient:
         if not backend.is_ready and backend.is_busy:
             # Only this shard can tell what the open group has done, whoever owns its slots now.
             return self._get_link()
+        if self._is_withdrawn:  # and it has taken no element, or it would have got its kept reply
+            self.close()
+            return False
         plan = self._route()
         if isinstance(plan, WavePlan):
             return self._begin_wave(plan)
@@ -549,8 +554,10 @@ class ProxyClient:
         if link is not None and link.end_requests():
             return
         # A link with TLS cannot be half-closed. Until the node says that the command waits, a reply may come.
+        # After that, it may take an element at any moment, so the next link must ask for its outcome.
         if not self._backend.is_running:
-            self.close()
+            self._is_withdrawn = True
+            self._backend.drop_link()
 
     # -- replies
 
@@ -650,6 +657,7 @@ class ProxyClient:
             for _ in range(count):
                 requests.popleft()
         self._blocked_at = None
+        self._is_withdrawn = False
         self._held_at = None
         self._stuck_at = None
         if self._wave is None:
@@ -700,11 +708,9 @@ class ProxyClient:
             self.socket.partial.restart()
         self._invalidate_caches()
         self._subscriptions.abandon()
-        # A half-closed client may still read, and its command may have taken an element. So it stays until
+        # Even if the input has ended, a blocked command may have taken an element. So the client stays until
         # the next link tells what has happened, or until the close turns out to be the node's decision.
-        if self.socket.ending and self.is_blocked and not self.socket.is_half_closed:
-            self.close()
-        elif self.is_blocked and reads_from_end(self._requests[0]):
+        if self.is_blocked and reads_from_end(self._requests[0]):
             self.give_up("its XREAD may miss entries, because the leader has not told the last ones")
         self.socket.flush()
 

@@ -6,6 +6,7 @@ import pytest
 
 from ironkv.errors import UNKNOWN
 from tests.node.virtual import Maker, encode
+from tests.proxy.sockets import End
 from tests.proxy.virtual import Application, VirtualProxy
 
 PIPELINES = [
@@ -51,6 +52,47 @@ def test_an_element_reaches_a_half_closed_client_through_a_failover(
     proxy.cluster.settle()
     proxy.fail_over()
     assert (app.take(), app.is_closed) == ([[b"l", b"a"]], True)
+
+
+def test_an_element_reaches_the_client_of_a_stopping_proxy_through_a_failover(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("RPUSH l a")
+    proxy.mute(proxy.cluster.leader().id)
+    app.send("BLPOP l 0")
+    proxy.cluster.settle()
+    proxy.proxy.drain()
+    proxy.fail_over()
+    assert (app.take(), app.is_closed) == ([[b"l", b"a"]], True)
+
+
+@pytest.mark.parametrize("is_proxy_stopping", [True, False])
+@pytest.mark.parametrize("has_element", [True, False])
+def test_a_link_with_tls_loses_no_element(
+    proxy: VirtualProxy,
+    app: Application,
+    monkeypatch: pytest.MonkeyPatch,
+    is_proxy_stopping: bool,
+    has_element: bool,
+) -> None:
+    """The node has said that the command waits, and its reply is under way when the client's input ends."""
+    monkeypatch.setattr(End, "can_write_eof", lambda end: False)
+    other = proxy.cluster.leader().client()
+    app.send("BLPOP l 0")
+    proxy.cluster.advance(100)
+    if has_element:
+        proxy.mute(proxy.cluster.leader().id)
+        assert other.ask("RPUSH l a") == [1]
+    if is_proxy_stopping:
+        proxy.proxy.drain()
+    else:
+        app.end.write_eof()
+    if has_element:
+        proxy.cluster.settle()
+        proxy.fail_over()
+    proxy.cluster.advance(500)
+    assert (app.take(), app.is_closed) == ([[b"l", b"a"]] if has_element else [], True)
+    assert proxy.cluster.leader().client().ask("RPUSH l b", "LLEN l") == [1, 1]
 
 
 @pytest.mark.parametrize("text", ["CLUSTERDOWN mine", "NOTLEADER mine", "MOVED 1 a:1", UNKNOWN])
