@@ -53,4 +53,6 @@ def _is_for_anybody(command: Command) -> bool:
         return False
     if command.acl_categories & _NOT_BEFORE_USERS:
         return False
+    if command.name == "CLIENT|TRACKING":  # with BCAST, the client would get the names of all keys for good
+        return False
     return "admin" not in command.flags or command.reports_roles

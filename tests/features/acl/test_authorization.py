@@ -304,6 +304,7 @@ def test_loading_nodes_reject_commands_that_need_permissions(leader: VirtualNode
     for line in (
         "MONITOR", "SUBSCRIBE news", "PSUBSCRIBE *", "SSUBSCRIBE a", "PUBLISH news x", "ACL LIST",
         "CONFIG GET *", "CONFIG SET timeout 1", "SLOWLOG GET", "WATCH a", "CLIENT LIST", "CLIENT KILL ID 1",
+        "CLIENT TRACKING ON BCAST",
     ):  # fmt: skip
         assert stranger.ask(line) == ["-LOADING Redis is loading the dataset in memory"], line
     began, queued, ended = stranger.ask("MULTI", "CONFIG SET timeout 1", "EXEC")
