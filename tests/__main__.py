@@ -52,6 +52,7 @@ NIGHT = {
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
     "faults that no client may notice": (sys.executable, "-m", "tests.chaos.unnoticed"),
     "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
+    "applications behind two proxies, with growth": (sys.executable, "-m", "tests.applications.growth"),
     "change feeds in virtual time": ("tools/sim", "--feeds", "--seeds", "1000"),
     "change feeds under kills": (sys.executable, "-m", "tests.change_feeds"),
     "a large migration from Redis": (sys.executable, "-m", "tests.features.migration"),

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import shutil
 import statistics
 import sys
-import tempfile
 import time
 
 from ironkv.testing import Cluster
@@ -31,10 +29,7 @@ def main() -> int:
         verdicts = campaign.run(chosen, cluster, asked.kills, asked.seed, interval_s=asked.interval)
         has_failed = any(each.problems for each in verdicts.values())
         if has_failed:
-            kept = tempfile.mkdtemp(prefix="ironkv-applications-")
-            for log in cluster.directory.glob("*.log"):
-                shutil.copy(log, kept)
-            print(f"the logs are kept in {kept}")
+            campaign.keep_logs([cluster])
     for name, verdict in verdicts.items():
         print(f"{name:16}{verdict}")
     if pauses := [pause for each in verdicts.values() for pause in each.pauses_s]:

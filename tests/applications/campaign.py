@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import shutil
 import statistics
+import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -59,7 +61,7 @@ def run(
             )
             for db, each in enumerate(applications.items())
         ]
-        working = _wait_for_jobs(running)
+        working = wait_for_jobs(running)
         for each in working:
             each.skip_banner()
         for number in range(kills):
@@ -73,16 +75,32 @@ def run(
                 leader_kills.append(time.monotonic())
             victim.kill()
             cluster.wait_for_leader()
-            working = _wait_for_jobs(working)
+            working = wait_for_jobs(working)
             cluster.start()
-        for each in running:
-            each.stop_feeding()
-        with contextlib.suppress(NeverHappened):  # the verdict names the missing jobs
-            wait_for(lambda: all(each.is_finished or each.is_broken for each in running), "", PATIENCE_S)
-        return {each.name: _verdict(each, leader_kills, is_stuck=each not in working) for each in running}
+        return finish(running, working, leader_kills)
 
 
-def _wait_for_jobs(running: Sequence[Running]) -> list[Running]:
+def finish(
+    running: Sequence[Running], working: Sequence[Running], leader_kills: Sequence[float]
+) -> dict[str, Verdict]:
+    """Wait for the last jobs, and judge each application. Those that are not in `working` are stuck."""
+    for each in running:
+        each.stop_feeding()
+    with contextlib.suppress(NeverHappened):  # the verdict names the missing jobs
+        wait_for(lambda: all(each.is_finished or each.is_broken for each in running), "", PATIENCE_S)
+    return {each.name: _verdict(each, leader_kills, is_stuck=each not in working) for each in running}
+
+
+def keep_logs(clusters: Iterable[Cluster]) -> None:
+    """Copy the logs out of the directories of these clusters, which end with them, and print where to."""
+    kept = Path(tempfile.mkdtemp(prefix="ironkv-applications-"))
+    for cluster in clusters:
+        for log in cluster.directory.glob("*.log"):
+            shutil.copy(log, kept / f"{cluster.nodes[0].settings.cluster_name}-{log.name}")
+    print(f"the logs are kept in {kept}")
+
+
+def wait_for_jobs(running: Sequence[Running]) -> list[Running]:
     """Wait until each application has accepted a job and done a job, and return those that have."""
     before = {each: (len(each.submitted), each.newest_done) for each in running}
 

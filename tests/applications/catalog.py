@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -30,6 +31,7 @@ class Application(NamedTuple):
     producer: tuple[str, ...]
     worker: tuple[str, ...] = ()
     """Empty if the producer's process also carries out the jobs."""
+    environment: Mapping[str, str] = {}
 
 
 IN_SUITE: Final = {
@@ -49,6 +51,13 @@ ALL: Final = IN_SUITE | {
     "channels": Application((OWN_PYTHON, "channel_layer.py", "core.RedisChannelLayer")),
     "channels-pubsub": Application((OWN_PYTHON, "channel_layer.py", "pubsub.RedisPubSubChannelLayer")),
 }
+REMEDIES: Final = {"REMEDY": "yes", "RQ_KEY_PREFIX": "{rq}"}
+WITH_SHARDS: Final = {
+    **{name: each._replace(environment=REMEDIES) for name, each in IN_SUITE.items()},
+    "Django": Application((sys.executable, "django_caches.py", "own"), environment=REMEDIES),
+    "django-redis": Application((sys.executable, "django_caches.py", "django-redis"), environment=REMEDIES),
+}
+"""Applications that qualify for shards, with the remedies of docs/guides/shards.md."""
 
 
 def install() -> None:

@@ -41,11 +41,21 @@ class Submission(NamedTuple):
 
 
 class Running:
-    """Application that is given a job, and `interval_s` after its acceptance the next one."""
+    """Application that is given a job, and `interval_s` after its acceptance the next one.
+
+    Its worker connects to `worker_url`, which by default is the producer's `url`.
+    """
 
     def __init__(
-        self, name: str, application: Application, url: str, directory: Path, interval_s: float
+        self,
+        name: str,
+        application: Application,
+        url: str,
+        directory: Path,
+        interval_s: float,
+        worker_url: str = "",
     ) -> None:
+        worker_url = worker_url or url
         self.name = name
         self.submitted: list[Submission] = []
         self._interval_s = interval_s
@@ -55,21 +65,24 @@ class Running:
         self._banner_bytes = 0
         self._has_ended = False
         self._over = threading.Event()
-        environment = {
-            **surroundings(), "URL": url, "REDIS_URL": url, "RQ_REDIS_URL": url, "DONE": str(self._done),
-            "NODE_PATH": NODE_PATH, "PYTHONUNBUFFERED": "1",
-        }  # fmt: skip
         with self._log.open("ab") as log:
 
-            def start(words: Sequence[str], stdin: int, stdout: int) -> subprocess.Popen[bytes]:
+            def start(words: Sequence[str], own_url: str, stdin: int, stdout: int) -> subprocess.Popen[bytes]:
+                environment = {
+                    **surroundings(), **application.environment, "URL": own_url, "REDIS_URL": own_url,
+                    "RQ_REDIS_URL": own_url, "WORKER_URL": worker_url, "DONE": str(self._done),
+                    "NODE_PATH": NODE_PATH, "PYTHONUNBUFFERED": "1",
+                }  # fmt: skip
                 return subprocess.Popen(
                     words, bufsize=0, cwd=PROGRAMS, env=environment, stdin=stdin, stdout=stdout, stderr=log,
                     start_new_session=True,
                 )  # fmt: skip
 
-            self._processes = [start(application.producer, subprocess.PIPE, subprocess.PIPE)]
+            self._processes = [start(application.producer, url, subprocess.PIPE, subprocess.PIPE)]
             if application.worker:
-                self._processes.append(start(application.worker, subprocess.DEVNULL, log.fileno()))
+                self._processes.append(
+                    start(application.worker, worker_url, subprocess.DEVNULL, log.fileno())
+                )
         self._feeder = threading.Thread(target=self._feed, name=name)
         self._feeder.start()
 

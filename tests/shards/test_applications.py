@@ -17,17 +17,18 @@ from ironkv.admin.client.connection import info
 from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Sections
 from tests.admin.archive.helpers import ironkv
+from tests.applications import catalog
 from tests.programs import NODE, ROOT
 
 pytestmark = pytest.mark.nightly
 
 PROGRAMS = Path(__file__).parent / "programs"
 APPLICATIONS = {
-    "celery": ["celery_chords.py"],
-    "rq": ["rq_burst.py"],
-    "bullmq": ["bullmq.cjs"],
-    "django": ["django_caches.py", "own"],
-    "django-redis": ["django_caches.py", "django-redis"],
+    "celery": [PROGRAMS / "celery_chords.py"],
+    "rq": [PROGRAMS / "rq_burst.py"],
+    "bullmq": [PROGRAMS / "bullmq.cjs"],
+    "django": [catalog.PROGRAMS / "django_caches.py", "own"],
+    "django-redis": [catalog.PROGRAMS / "django_caches.py", "django-redis"],
 }
 """Program of each application, by the name of its user."""
 
@@ -65,11 +66,12 @@ def run_applications(cluster: Cluster, *, remedy: bool) -> None:
             **os.environ,
             "URL": f"redis://{user}:password@127.0.0.1:{port}",
             "REMEDY": "yes" if remedy else "",
+            "DONE": os.devnull,
             "NODE_PATH": str(ROOT / "tests/clients/node/node_modules"),
         }
-        command = [node if file.endswith(".cjs") else sys.executable, str(PROGRAMS / file), *words]
+        command = [node if file.suffix == ".cjs" else sys.executable, file, *words]
         done = subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=120, check=False
+            command, input="1\n", env=environment, capture_output=True, text=True, timeout=120, check=False
         )
         assert done.returncode == 0, f"{user}: {done.stdout[-2_000:]}{done.stderr[-4_000:]}"
         assert "CROSSSLOT" not in done.stdout + done.stderr, user  # a worker only logs some errors

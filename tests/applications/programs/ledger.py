@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 URL = os.environ["URL"]
+HAS_REMEDY = bool(os.environ.get("REMEDY"))
 
 
 def numbers() -> Iterator[int]:

@@ -1,9 +1,9 @@
 """Django's own cache backend for Redis, or django-redis. `REMEDY` takes pipelines without MULTI."""
 
-import os
 import sys
 
 import django
+import ledger
 import redis
 from django.conf import settings
 from django.core.cache import cache
@@ -29,20 +29,25 @@ class ShardedCache(RedisCache):
 
 is_own = sys.argv[1] == "own"
 if is_own:
-    chosen = {"BACKEND": "__main__.ShardedCache" if os.environ["REMEDY"] else "__main__.RedisCache"}
+    chosen = {"BACKEND": "__main__.ShardedCache" if ledger.HAS_REMEDY else "__main__.RedisCache"}
 else:
-    options = {"REDIS_CLIENT_CLASS": "__main__.WithoutMulti"} if os.environ["REMEDY"] else {}
+    options = {"REDIS_CLIENT_CLASS": "__main__.WithoutMulti"} if ledger.HAS_REMEDY else {}
     chosen = {"BACKEND": "django_redis.cache.RedisCache", "OPTIONS": options}
-settings.configure(CACHES={"default": {"LOCATION": os.environ["URL"], "KEY_PREFIX": sys.argv[1], **chosen}})
+settings.configure(CACHES={"default": {"LOCATION": ledger.URL, "KEY_PREFIX": sys.argv[1], **chosen}})
 django.setup()
 
 items = {f"item:{number}": number for number in range(20)}
-cache.set("n", 1)
-assert (cache.add("n", 2), cache.incr("n", 4), cache.touch("n", 60)) == (False, 5, True)
-cache.set_many(items, timeout=60)
-assert cache.get_many(items) == items
-cache.delete_many([*items][:10])
-assert len(cache.get_many(items)) == 10
-if not is_own:
-    with cache.lock("lock", timeout=30):
-        assert cache.delete_pattern("item:*") == 10
+cache.set("jobs", 0, timeout=None)
+for job in ledger.numbers():
+    cache.set("n", 1)
+    assert (cache.add("n", 2), cache.incr("n", 4), cache.touch("n", 60)) == (False, 5, True)
+    cache.set_many(items, timeout=60)
+    assert cache.get_many(items) == items
+    cache.delete_many([*items][:10])
+    assert len(cache.get_many(items)) == 10
+    if not is_own:
+        with cache.lock("lock", timeout=30):
+            cache.delete_pattern("item:*", itersize=1_000)
+        assert cache.get_many(items) == {}
+    ledger.record(cache.incr("jobs"))
+    assert cache.get("jobs") == job
