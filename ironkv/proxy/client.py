@@ -351,6 +351,7 @@ class ProxyClient:
             self._wave = None
             self._stuck_at = wave.stuck_at
             self._backend = self._backends.at(wave.last_shard)
+            wave.close()
         self.socket.flush()
         return is_over
 

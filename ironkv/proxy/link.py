@@ -84,10 +84,33 @@ class LinkOwner:
 _NOBODY: Final = LinkOwner()
 """Owner of a link that has ended. An owner may abort a link amid a chunk, and must not get the rest."""
 
+_TABULATED: Final = 32
+"""Number of words from which a request has no entry in `_ARRAY_HEADERS`."""
+_ARRAY_HEADERS: Final = [b"*%d" % count for count in range(_TABULATED)]
+_STRING_HEADERS: Final = [b"\r\n$%d\r\n" % size for size in range(4096)]
+"""Bytes between the previous word, or the header of the array, and a word of each length."""
+
 
 def encode(requests: Iterable[Args]) -> bytes:
-    """Return requests in RESP."""
-    return b"".join(map(hiredis.pack_command, map(tuple, requests)))  # type: ignore[arg-type]
+    """Return requests in RESP.
+
+    Each request of a wave comes through here, and this loop takes a third of the time of hiredis. But `join`
+    needs 80 bytes for each part, so a request with many words is left to hiredis.
+    """
+    parts = []
+    for args in requests:
+        if len(args) >= _TABULATED:
+            parts.append(hiredis.pack_command(tuple(args)))
+            continue
+        parts.append(_ARRAY_HEADERS[len(args)])
+        for word in args:
+            try:
+                parts.append(_STRING_HEADERS[len(word)])
+            except IndexError:
+                parts.append(b"\r\n$%d\r\n" % len(word))
+            parts.append(word)
+        parts.append(b"\r\n")
+    return b"".join(parts)
 
 
 class NodeLink(asyncio.Protocol):

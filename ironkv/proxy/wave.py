@@ -27,7 +27,7 @@ from ironkv.proxy.requests import command_of, plan_group
 from ironkv.proxy.router import Piece, RoutingTable, WavePlan, divide
 from ironkv.proxy.shard import ProxyShard
 from ironkv.repetition import NOT_REPEATED
-from ironkv.resp.spans import ReplySplitter
+from ironkv.resp.spans import split_counted
 from ironkv.state.commands.table import LOCAL, Args
 
 
@@ -81,10 +81,7 @@ class _Share:
         self.answer([wire])
 
     def on_plain_replies(self, data: bytes, count: int) -> None:
-        wires = [data] if count == 1 else data.splitlines(keepends=True)
-        if len(wires) != count:  # some reply has several lines
-            wires = ReplySplitter().split(data)
-        self.answer(wires)
+        self.answer(split_counted(data, count))
         self._wave.owner.advance()
 
     def on_kept(self, kept: list[bytes | None]) -> None:
@@ -251,12 +248,13 @@ class Wave:
         if not requests:
             return
         size, recorded, _ = plan_group(requests)
+        del requests[size:]
         if recorded and not backend.prepare_session():
             self.owner.wait_for_tick()
         elif recorded:
-            backend.send_recorded(encode(requests[:size]), size, recorded, is_plain=True)
+            backend.send_recorded(encode(requests), size, recorded, is_plain=True)
         else:
-            backend.send(encode(requests[:size]), size, is_plain=True)
+            backend.send(encode(requests), size, is_plain=True)
 
     def _wait_for_link(self, share: _Share) -> None:
         proxy = self.proxy
@@ -299,6 +297,10 @@ class Wave:
             share.backend.reply_to(self._backends.receiver)
         for _, wire in self._messages:
             self.owner.socket.push(wire)
+
+    def close(self) -> None:
+        """Release the shares of a wave that is over. They refer to the wave, and would be cyclic garbage."""
+        self._shares.clear()
 
     # -- replies and messages
 

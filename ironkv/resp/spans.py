@@ -6,6 +6,7 @@ and would lose details such as the format of a double or the difference between 
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 _STRINGS: Final = frozenset(b"$=!")
@@ -13,6 +14,7 @@ _STRINGS: Final = frozenset(b"$=!")
 _ITEMS_PER_ELEMENT: Final = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2, ord("|"): 2}
 """First byte of an aggregate -> items for each element that its header counts. A map counts pairs."""
 _ATTRIBUTE: Final = ord("|")
+_split_before_types = re.compile(rb"\r\n(?=[-+:$*_,#!=(%~>|])").split
 
 
 def _skip(data: bytes, at: int, left: int) -> tuple[int, int]:
@@ -55,6 +57,24 @@ def items_of(array: bytes) -> list[bytes]:
         items.append(array[start:end])
         start = end
     return items
+
+
+def split_counted(data: bytes, count: int) -> list[bytes]:
+    """Return the encoded replies in `data`, which must consist of exactly `count` whole ones.
+
+    Knowing the number saves reading the headers. Each of the two quick cuts divides the data between all
+    replies, and perhaps also within some. So a cut that gives `count` parts has divided no reply.
+    """
+    if count == 1:
+        return [data]
+    if data[0] not in _STRINGS:
+        lines = data.splitlines(keepends=True)
+        if len(lines) == count:
+            return lines
+    parts = _split_before_types(data[:-2], count)
+    if len(parts) == count:
+        return [part + b"\r\n" for part in parts]
+    return ReplySplitter().split(data)
 
 
 class ReplySplitter:

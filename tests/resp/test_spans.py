@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
-from ironkv.resp.spans import ReplySplitter, items_of
+from ironkv.resp.spans import ReplySplitter, items_of, split_counted
 
 REPLIES = [
     b"+OK\r\n", b"$-1\r\n", b"*-1\r\n", b"*0\r\n", b"$0\r\n\r\n", b"$6\r\n\r\n*2\r\n\r\n", b"_\r\n",
@@ -20,6 +22,13 @@ def test_any_division() -> None:
         chunks = (STREAM[at : at + size] for at in range(0, len(STREAM), size))
         assert [reply for chunk in chunks for reply in splitter.split(chunk)] == REPLIES
         assert not splitter.is_inside
+
+
+def test_a_known_number_of_replies_is_cut_only_between_them() -> None:
+    like_replies = [b"$1\r\nx\r\n", b"$3\r\n+OK\r\n", b"$5\r\nx\r\n$1\r\n", b"$2\r\nx\r\r\n", b"(1\r\n"]
+    for count in (1, 2, 3):
+        for replies in product([*REPLIES, *like_replies], repeat=count):
+            assert split_counted(b"".join(replies), count) == [*replies]
 
 
 def test_items_of_an_array() -> None:
