@@ -192,10 +192,10 @@ class Client(RequestSender):
         return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())
 
     @property
-    def has_one_database(self) -> bool:
-        """Whether SELECT accepts only database 0, as in Redis Cluster.
+    def in_cluster_mode(self) -> bool:
+        """Whether the client has only database 0, and may run no `no-cluster` script, as in Redis Cluster.
 
-        A proxy presents a standalone server even in `redirect` mode. So its clients have all databases until
+        A proxy presents a standalone server even in `redirect` mode. So its clients have neither limit until
         the cluster is a shard, and again after SHARDS DISABLE.
         """
         group = self.clients.group

@@ -70,10 +70,14 @@ class ConfigCommands(Feature):
     @interruptible
     def config_get(self, client: Client, args: Args) -> Reply:
         """Return settings by name or pattern: CONFIG GET parameter [parameter ...]."""
+        behind_proxy = {}
+        if client.is_proxied:  # a proxy presents a standalone server, even in `redirect` mode
+            behind_proxy = {"cluster-enabled": "no", "databases": "1" if client.in_cluster_mode else "16"}
         found: dict[bytes, bytes] = {}
         for pattern in args[2:]:
             for name, parameter in parameters_named(pattern):
-                found[name.encode()] = self._shown(parameter).encode("utf-8", "surrogateescape")
+                shown = behind_proxy.get(name.lower()) or self._shown(parameter)
+                found[name.encode()] = shown.encode("utf-8", "surrogateescape")
         return found
 
     def without_secrets(self) -> dict[str, str]:

@@ -121,7 +121,7 @@ class ConnectionCommands(Feature):
     def select(self, client: Client, args: Args) -> Reply:
         """SELECT index."""
         index = database_index(args[1])
-        if index and client.has_one_database:
+        if index and client.in_cluster_mode:
             raise CommandError(ONE_DATABASE)
         client.db_index = index
         return OK

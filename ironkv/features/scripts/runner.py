@@ -314,7 +314,7 @@ class Runner:
             admission.limits, admission.fits, call.shortage.promised if call.shortage else 0
         )
         context.is_script = call.is_script
-        context.is_cluster = self._is_cluster
+        context.is_cluster = self._is_cluster and call.client.in_cluster_mode
         context.redirect = call.redirect
         context.logs_messages = call.client.in_session
         context.permissions = self._authorizer.rights_of(call.client)

@@ -447,7 +447,7 @@ def _selection(select: LocalCommand, client: Client, args: Args) -> list[Part]:
         index = database_index(args[1])
     except CommandError:
         return [select]
-    if not client.has_one_database:
+    if not client.in_cluster_mode:
         return [select, index]
     # Refuse it now. If SHARDS DISABLE came first, it would succeed behind writes that went to database 0.
     return [Refusal(CommandError(ONE_DATABASE)) if index else select]

@@ -422,7 +422,8 @@ declare(
     "admin noscript loading stale no_multi allow_busy +after_pending +not_repeated +audited",
 )
 declare("FAILOVER", -1, "admin noscript stale +not_repeated +audited +audits_arguments")
-declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated +audited")
+# The row declares no keys, so a proxy could not send DEBUG OBJECT to the shard of its key.
+declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated +audited +not_with_shards")
 
 # -- the cluster
 

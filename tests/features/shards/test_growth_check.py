@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from ironkv.admin.client.connection import encode
 from ironkv.features.shards import growth_check, request_counts
 from ironkv.features.shards.request_counts import RequestCounts, RequestKind
 from tests.features.shards.test_disabling import disable
@@ -137,6 +138,27 @@ def test_other_databases_are_counted(cluster: Cluster) -> None:
     app = VirtualProxy(cluster).client()
     assert app.ask("SELECT 3", "SET a 1", "GET a", "PING") == [b"OK", b"OK", b"1", b"PONG"]
     assert counts(cluster.leader()) == {b"select": 1, b"set": 1, b"get": 1}
+
+
+def test_a_client_of_the_proxy_is_in_cluster_mode_only_with_shards(shards: Shards) -> None:
+    first = shards.start(1)
+    in_use(first)
+    app = RoutingProxy(shards).client()
+
+    def ask() -> list[Any]:
+        app.raw(encode([b"EVAL", b"#!lua flags=no-cluster\nreturn 1", b"0"]))
+        app.send("CONFIG GET DATABASES", "CONFIG GET cluster-en*")
+        shards.advance(300)
+        result, (_, databases), (_, is_enabled) = app.take()
+        return [result, databases, is_enabled]
+
+    assert ask() == [1, b"16", b"no"]
+    [row] = rows(first.client())
+    assert first.ask("CONFIG GET databases") == [[b"databases", b"1"]]
+    shards.join(first)
+    assert ask() == [f"-{row['error'].decode()}", b"1", b"no"]
+    disable(shards, first)
+    assert ask() == [1, b"16", b"no"]
 
 
 def test_request_that_waits_or_is_offered_to_the_shortcut_counts_once(cluster: Cluster) -> None:

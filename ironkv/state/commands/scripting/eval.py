@@ -155,8 +155,12 @@ def commands_for(
 
     Raises CommandError if it must not run, and Abandoned if it must run on the leader.
     """
-    if flags is not None and "no-cluster" in flags and context.is_cluster:
-        raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
+    if flags is not None and "no-cluster" in flags:
+        refusal = CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
+        if context.is_cluster:
+            raise refusal
+        if context.looks_for_misfit and context.misfit is None:
+            context.misfit = refusal, [*keys]
     if flags is not None and "no-writes" in flags:
         read_only = True
     elif flags is not None and read_only:

@@ -163,7 +163,7 @@ class Context(Struct):
     redirect: NotAvailable | None = None
     """On a follower, the reply that ends the script before its first write; None on the leader."""
     is_cluster: bool = False
-    """Whether the node presents itself as part of a Redis Cluster."""
+    """Whether the node presents itself to this client as part of a Redis Cluster."""
     is_routed: bool = False
     """Whether a proxy chooses the shard by the declared keys. Only set if shards exist or are planned."""
     looks_for_misfit: bool = False
