@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import socket
 import subprocess
-import sys
 from collections.abc import Sequence
 
 from ironkv.admin.local.cluster import TIMEOUT, wait_for
 from ironkv.admin.local.nodes import Node
+from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
 from ironkv.testing.ports import free_ports
 from ironkv.testing.workspace import Workspace
 
@@ -22,12 +21,13 @@ class Proxy:
         first = nodes[0]
         self.url = first.url.removesuffix(f"{first.host}:{first.port}") + f"127.0.0.1:{self.port}"
         self.log_path = workspace.directory / "ironkv_proxy.log"
-        words = [sys.executable, "-m", "ironkv.cli", "proxy", "--bind", "127.0.0.1", "--port", str(self.port)]
         # A test on a busy machine must not fail because an election is slow.
-        words += ["--failover-timeout", str(TIMEOUT), *self._tls_options(first)]
+        words = [*proxy_command_line(self.port, nodes), "--failover-timeout", str(TIMEOUT)]
+        if first.settings.tls is not None:  # the certificate of a test may be for any name
+            words.append("--insecure")
         with self.log_path.open("ab") as log:
             self.child = subprocess.Popen(
-                [*words, *(node.address for node in nodes)],
+                words,
                 cwd=workspace.directory,
                 env=workspace.environment,
                 stdin=subprocess.DEVNULL,
@@ -41,26 +41,12 @@ class Proxy:
             self.kill()
             raise
 
-    def _tls_options(self, node: Node) -> list[str]:
-        tls = node.settings.tls
-        if tls is None:
-            return []
-        certificate = tls["cert_file"]
-        key = tls["key_file"]
-        return [
-            "--tls", "--insecure", "--cert", certificate, "--key", key,
-            "--tls-port", str(self.port), "--tls-cert-file", certificate, "--tls-key-file", key,
-            "--tls-ca-cert-file", tls.get("ca_cert_file", ""),
-            "--tls-auth-clients", tls.get("auth_clients", "yes"),
-        ]  # fmt: skip
-
     def _listens(self) -> bool:
         if self.child.poll() is not None:
             raise RuntimeError(
                 f"the proxy ended with status {self.child.returncode}:\n{self.log_path.read_text()}"
             )
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+        return accepts_connections(self.port)
 
     def kill(self) -> None:
         self.child.kill()

@@ -17,8 +17,9 @@ import redis
 
 from ironkv import errors
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Argument, Reply
+from ironkv.admin.client.connection import Argument, Client, Reply
 from ironkv.admin.local.cluster import wait_for
+from ironkv.admin.local.processes import port_is_free
 from ironkv.cli.__main__ import main
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import shard_changes
@@ -316,7 +317,8 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
     port = port_for_a_cluster()
     at = ("--dir", tmp_path)
     try:
-        started = document(ctl("cluster", "start", *at, "--shards", 2, "--nodes", 1, "-p", port, "--json"))
+        new = ("--shards", 2, "--nodes", 1, "-p", port, "--proxy-port", 0)
+        started = document(ctl("cluster", "start", *at, *new, "--json"))
         assert [(each["name"], each["slots"]) for each in started["shards"]] == [
             ("shard1", 8192),
             ("shard2", 8192),
@@ -359,17 +361,44 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
 def test_a_local_cluster_gives_up_its_shards(ctl: Ctl, tmp_path: Path) -> None:
     at = ("--dir", tmp_path)
     try:
-        assert ctl("cluster", "start", *at, "--shards", 2, "--nodes", 1, "-p", port_for_a_cluster())[0] == 0
-        assert ctl("shards", "remove", "shard2", *at, "--yes")[0] == 0
-        assert ctl("shards", "disable", *at, "--yes")[0] == 0
+        new = ("--shards", 2, "--nodes", 1, "-p", port_for_a_cluster())
+        port = document(ctl("cluster", "start", *at, *new, "--json"))["proxy"]["port"]
+        with Client("127.0.0.1", port, 60) as client:
+            assert client.call("MSET", "a", 1, "b", 2) == "OK"
+            assert ctl("shards", "remove", "shard2", *at, "--yes")[0] == 0
+            assert ctl("shards", "disable", *at, "--yes")[0] == 0
+            assert ctl("cluster", "restart", "node1", *at)[0] == 0
+            assert client.call("MGET", "a", "b") == [b"1", b"2"]
         assert ctl("cluster", "restart", *at)[0] == 0
         assert "node1 leads" in ctl("cluster", "status", *at)[1]
         assert ctl("cluster", "test", *at)[0] == 0
         assert document(ctl("shards", "add", *at, "--yes", "--force", "--json"))["shard"] == "shard2"
         assert "shard1, 16,384 slots" in ctl("cluster", "status", *at)[1]
+
+        assert document(ctl("cluster", "stop", "proxy", *at, "--json")) == {"stopped": ["proxy"]}
+        status, out, _ = ctl("cluster", "status", *at)
+        assert (status, "the proxy is not up" in out) == (1, True)
+        assert f"with any client: redis-cli -p {port}" in ctl("cluster", "start", "proxy", *at)[1]
+        taken = ClusterDirectory(tmp_path).open().nodes[0].port
+        assert "which the proxy needs, is taken" in ctl("cluster", "start", *at, "--proxy-port", taken)[2]
+        assert port_is_free("127.0.0.1", port)
+        assert "need a proxy" in ctl("cluster", "start", *at, "--proxy-port", 0)[1]
+        assert "there is no proxy" in ctl("cluster", "stop", "proxy", *at)[2]
     finally:
-        ClusterDirectory(tmp_path).open().kill_all()
+        ctl("cluster", "stop", *at, "--timeout", 1)
         gc.collect()
+
+
+def test_only_new_shards_get_a_proxy_without_being_asked(tmp_path: Path) -> None:
+    port = port_for_a_cluster()
+    plain = ClusterDirectory(tmp_path / "plain")
+    plain.create(port, 1)
+    assert plain.proxy(plain.open()) is None
+    sharded = ClusterDirectory(tmp_path / "sharded")
+    sharded.create(port, 1, shards=2)
+    proxy = sharded.proxy(sharded.open())
+    assert proxy is not None
+    assert proxy.port >= port + 1000
 
 
 def test_local_shards_prefer_leaders_at_different_positions(tmp_path: Path) -> None:

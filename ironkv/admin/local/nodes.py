@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
 import ssl
-import subprocess
 import sys
 import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 from urllib.parse import quote
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import PASSWORDS, Client, ErrorReply, ProtocolFault, info, info_of_loading
 from ironkv.admin.client.outcomes import is_rejected_login
-from ironkv.admin.local.processes import Process
+from ironkv.admin.local.background import BackgroundProgram
 from ironkv.system.progress import progress_of
 
 HTTP_ABOVE = 2000
@@ -132,11 +130,8 @@ class Facts:
         return cls(role=LOCKED, term=-1, commit=-1, applied=-1, recovering=False, all={})
 
 
-class Node:
-    """A node on this machine. `directory` is its working directory, with its log and its pid file.
-
-    Its process joins `process_group`. Without one, it gets its own session, and so outlives the terminal.
-    """
+class Node(BackgroundProgram):
+    """A node on this machine."""
 
     def __init__(
         self,
@@ -147,23 +142,12 @@ class Node:
         environment: Mapping[str, str] | None = None,
         process_group: int | None = None,
     ) -> None:
-        self._process_group = process_group
+        super().__init__(settings.node_id, directory, environment, process_group)
         self.settings = settings
-        self.directory = directory
         self.command = tuple(command)
-        self.environment = environment
-        self.log_path = directory / f"ironkv_{settings.node_id}.log"
-        self.pid_path = directory / f"ironkv_{settings.node_id}.pid"
-        self._child: subprocess.Popen[bytes] | None = None
-        self.last_status = 0
-        """Exit status of the process that this object started last, once `process` has seen its end."""
 
     def __repr__(self) -> str:
         return f"<{self.id} {self.address}>"
-
-    @property
-    def id(self) -> str:
-        return self.settings.node_id
 
     @property
     def host(self) -> str:
@@ -189,82 +173,11 @@ class Node:
     def data_dir(self) -> Path:
         return self.directory / self.settings.data_dir
 
-    # The process
-
-    def process(self) -> Process | None:
-        """Return the node's process; None if it does not run or was not started from this directory."""
-        if self._child is not None and (status := self._child.poll()) is not None:
-            self._child = None
-            self.last_status = status
-        return Process.load(self.pid_path)
-
-    def start(self) -> Process:
-        """Start the node. Return before it listens. Raises RuntimeError if it ends at once."""
+    def _command_line(self) -> list[str]:
         config = self.settings.config
         with contextlib.suppress(ValueError):
             config = config.relative_to(self.directory)
-        with self.log_path.open("ab") as log:
-            self._child = self._launch([*self.command, "--config", str(config)], log)
-        process = Process.seen(self._child.pid)
-        if process is None:
-            raise RuntimeError(f"{self.id} ended at once\n{self.log_tail()}")
-        process.save(self.pid_path)
-        return process
-
-    def _launch(self, words: Sequence[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(
-            words,
-            cwd=self.directory,
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            start_new_session=self._process_group is None,
-            process_group=self._process_group,
-        )
-
-    def kill(self) -> None:
-        """Kill the node with SIGKILL and wait until it has ended."""
-        self.stop(signal.SIGKILL)
-
-    def pause(self) -> None:
-        self._signal(signal.SIGSTOP)
-
-    def resume(self) -> None:
-        self._signal(signal.SIGCONT)
-
-    def terminate(self) -> None:
-        """Send SIGTERM and return at once."""
-        self._signal(signal.SIGTERM)
-
-    def stop(self, first: signal.Signals = signal.SIGTERM, grace: float = 10.0) -> bool:
-        """Stop the node with the signal `first`, and with SIGKILL after `grace` seconds.
-
-        Returns False if the node did not run. Raises RuntimeError if it survives SIGKILL for 30 s.
-        """
-        process = self.process()
-        if process is not None:
-            process.send(first)
-            if not process.wait_gone(grace):
-                process.send(signal.SIGKILL)
-                if not process.wait_gone(30):
-                    raise RuntimeError(f"{self.id}: pid {process.pid} still runs 30 s after SIGKILL")
-        if self._child is not None:
-            self._child.wait()
-            self._child = None
-        self.pid_path.unlink(missing_ok=True)
-        return process is not None
-
-    def exit_status(self, timeout: float = 10.0) -> int:
-        """Wait until a node that this object started ends by itself, and return its exit status."""
-        if self._child is None:
-            raise RuntimeError(f"{self.id} was not started here")
-        return self._child.wait(timeout)
-
-    def _signal(self, number: signal.Signals) -> None:
-        process = self.process()
-        if process is not None:
-            process.send(number)
+        return [*self.command, "--config", str(config)]
 
     # The socket
 
@@ -331,8 +244,3 @@ class Node:
                 return Facts.of(info_of_loading(client))
         except (OSError, ProtocolFault):
             return None
-
-    def log_tail(self, lines: int = 20) -> str:
-        with contextlib.suppress(OSError):
-            return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-lines:])
-        return ""

@@ -5,7 +5,7 @@ Apart from `sharding` and the checks of health, this package needs only the stan
 
     start_cluster   the subcommands and their arguments
     directory       the files of a cluster: find, create, read, lock
-    lifecycle       start and stop nodes
+    lifecycle       start and stop the nodes and the proxy
     sharding        form, add and retire shards
     status          the table of the nodes
     smoke_test      the checks of `test`

@@ -20,6 +20,7 @@ from ironkv.admin.client.access import Access
 from ironkv.admin.local.cluster import NodeSet, Sections, TomlValue, node_file
 from ironkv.admin.local.nodes import HTTP_ABOVE, Node, NodeFileSettings
 from ironkv.admin.local.processes import port_is_free
+from ironkv.admin.local.proxy import LocalProxy
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.system.process_info import port_holder
 
@@ -31,6 +32,8 @@ MODE: Final = "IRONKV_SERVER_ON_FOLLOWER_WRITE"
 SHARDED: Final = "IRONKV_CLUSTER_SHARDED"
 HOST: Final = "127.0.0.1"
 PORT_MAX: Final = 65535
+PROXY_ABOVE: Final = 1000
+"""Offset of the usual port of the proxy from the first client port."""
 INHERITED: Final = {
     "server": ("requirepass",), "cluster": ("secret", "secret_file"), "http": ("enabled", "token"),
     "limits": None, "raft": None,
@@ -77,6 +80,28 @@ class ClusterDirectory:
         return self.path / "data" / "shards-formed"
 
     @property
+    def proxy_file(self) -> Path:
+        """File with the port of the proxy, if one runs together with the nodes."""
+        return self.path / "config" / "proxy-port"
+
+    def proxy(self, cluster: NodeSet) -> LocalProxy | None:
+        """Return the proxy of this directory; None if it has none. Raises WrongUsage."""
+        if not self.proxy_file.exists():
+            return None
+        text = self.proxy_file.read_text().strip()
+        if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
+            raise WrongUsage(f"{self.proxy_file} must hold a port from 1 to {PORT_MAX}")
+        first_shard = next(iter(self.shards(cluster).values()))
+        return LocalProxy(int(text), first_shard.nodes, self.path)
+
+    def set_proxy_port(self, port: int) -> None:
+        """Give the directory a proxy on this port, or none with 0. Its former proxy must not be running."""
+        if port:
+            self.proxy_file.write_text(f"{port}\n")
+        else:
+            self.proxy_file.unlink(missing_ok=True)
+
+    @property
     def removed(self) -> Path:
         """Directory for the settings of the nodes of removed shards."""
         return self.path / "config" / "removed"
@@ -113,7 +138,11 @@ class ClusterDirectory:
             name = shard_name(index + 1) if shards else ""
             own = ports[2 * count * index :][: 2 * count]
             files |= _node_files(1 + count * index, own, reserved, name, index)
+        proxy_port = 0
+        if shards:  # a client without cluster support could not use them otherwise
+            proxy_port = _free_port(port, PROXY_ABOVE, reserved, "the proxy")
         self._write(files, is_sharded=bool(shards))
+        self.set_proxy_port(proxy_port)
 
     def add_shard(self, name: str) -> None:
         """Write the files of a further shard of the size of the first, on the next free ports."""
@@ -123,6 +152,8 @@ class ClusterDirectory:
         size = 2 * len(next(iter(shards.values())).nodes)
         own = [(node.port, node.settings.cluster_port) for node in cluster.nodes]
         reserved = [node.settings.http_port or 0 for node in cluster.nodes]
+        if (proxy := self.proxy(cluster)) is not None:
+            reserved.append(proxy.port)
         for port in range(max(map(max, own)) + 1, PORT_MAX + 2 - size, 2):
             ports = range(port, port + size)
             if all(each not in reserved and port_is_free(HOST, each) for each in ports):
@@ -226,7 +257,7 @@ def _node_files(
     members = [(f"node{each}", port, port + 1) for each, port in enumerate(ports[::2], number)]
     http_ports: dict[str, int] = {}
     for name, client_port, _ in members:
-        http_ports[name] = _http_port(client_port, reserved)
+        http_ports[name] = _free_port(client_port, HTTP_ABOVE, reserved, "HTTP")
         reserved.append(http_ports[name])
     files = {}
     for position, name in enumerate(http_ports):
@@ -254,14 +285,14 @@ def _inherited(file: Path) -> Sections:
     }
 
 
-def _http_port(client_port: int, reserved: Sequence[int]) -> int:
-    """Return a node's usual HTTP port, or the next free one if another program has that."""
-    usual = client_port + HTTP_ABOVE
-    candidates: list[int] = [*range(usual, PORT_MAX + 1), *range(client_port - HTTP_ABOVE, 1024, -1)]
+def _free_port(client_port: int, offset: int, reserved: Sequence[int], purpose: str) -> int:
+    """Return the port at an offset from a client port, or the next free one if another program has that."""
+    usual = client_port + offset
+    candidates: list[int] = [*range(usual, PORT_MAX + 1), *range(client_port - offset, 1024, -1)]
     for port in candidates:
         if port not in reserved and port_is_free(HOST, port):
             return port
-    raise Refused("no port is free for HTTP", exit_status.UNAVAILABLE)
+    raise Refused(f"no port is free for {purpose}", exit_status.UNAVAILABLE)
 
 
 def _settings(file: Path) -> NodeFileSettings:

@@ -1,4 +1,4 @@
-"""Starting and stopping the nodes of a local cluster."""
+"""Starting and stopping the nodes of a local cluster, and its proxy."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from collections.abc import Sequence
 
 from ironkv import exit_status
 from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.admin.local.nodes import Node
 from ironkv.admin.local.processes import port_is_free
+from ironkv.admin.local.proxy import HOST, LocalProxy, accepts_connections
 from ironkv.cli.failure import Refused
 from ironkv.cli.local.directory import ClusterDirectory, share_secret
 from ironkv.cli.local.status import leader_elsewhere, loading_nodes, wrong_password
@@ -62,6 +64,26 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
             logs = directory.command("logs")
             print(f"✗ no leader within {START_TIMEOUT:g} s: see `{logs}`", file=sys.stderr)
     _print_console(absent[0], token)
+
+
+def start_proxy(proxy: LocalProxy) -> None:
+    """Start the proxy unless it runs, and wait until it listens. Raises Refused."""
+    if proxy.process() is not None:
+        print("· the proxy is already running")
+        return
+    if not port_is_free(HOST, proxy.port):
+        raise Refused(
+            f"port {proxy.port}, which the proxy needs, is taken by {port_holder(proxy.port)}: "
+            "choose another with --proxy-port, or 0 for no proxy",
+            exit_status.UNAVAILABLE,
+        )
+    print(f"· starting the proxy on {HOST}:{proxy.port}", flush=True)
+    proxy.start()
+    with contextlib.suppress(NeverHappened):  # the status table that follows shows what is missing
+        wait_for(lambda: proxy.process() is None or accepts_connections(proxy.port), "", START_TIMEOUT)
+    if proxy.process() is None:
+        why = f"the proxy did not stay up: {proxy.log_tail(1)} (see {proxy.log_path})"
+        raise Refused(why, max(proxy.last_status, exit_status.FAILED))
 
 
 def _print_console(node: Node, token: str) -> None:
@@ -164,19 +186,19 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
     return False
 
 
-def stop(nodes: Sequence[Node], grace_s: float) -> list[Node]:
-    """Stop the nodes, with SIGKILL after `grace_s` seconds. Return those that were running."""
-    running = [node for node in nodes if node.process() is not None]
-    for node in nodes:
-        if node not in running:
-            node.pid_path.unlink(missing_ok=True)
-            print(f"· {node.id} is not running")
-    for node in running:
-        print(f"· stopping {node.id}", flush=True)
-        node.terminate()
-    for node in running:
-        process = node.process()
+def stop(programs: Sequence[BackgroundProgram], grace_s: float) -> list[BackgroundProgram]:
+    """Stop nodes or a proxy, with SIGKILL after `grace_s` seconds. Return those that were running."""
+    running = [program for program in programs if program.process() is not None]
+    for program in programs:
+        if program not in running:
+            program.pid_path.unlink(missing_ok=True)
+            print(f"· {program.id} is not running")
+    for program in running:
+        print(f"· stopping {program.id}", flush=True)
+        program.terminate()
+    for program in running:
+        process = program.process()
         if process is not None and not process.wait_gone(grace_s):
-            print(f"· {node.id} has not stopped within {grace_s:g} s: killing it")
-        node.stop(grace=0)
+            print(f"· {program.id} has not stopped within {grace_s:g} s: killing it")
+        program.stop(grace=0)
     return running

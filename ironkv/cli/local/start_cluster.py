@@ -11,13 +11,15 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NoReturn
 
 from ironkv import exit_status
+from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import NodeSet
 from ironkv.admin.local.nodes import Node
+from ironkv.admin.local.proxy import PROXY_ID, LocalProxy
 from ironkv.cli import arguments
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local import lifecycle, smoke_test, status
-from ironkv.cli.local.directory import DEFAULT, VARIABLE, ClusterDirectory
+from ironkv.cli.local.directory import DEFAULT, PROXY_ABOVE, VARIABLE, ClusterDirectory
 from ironkv.cli.local.lifecycle import GRACE_S
 
 PORT: Final = 6379
@@ -61,7 +63,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             nargs="*",
             default=[],
             metavar="NODE",
-            help="id of a node, or name of a shard (default: all)",
+            help=f"id of a node, name of a shard, or `{PROXY_ID}` (default: all)",
         )
     starting.epilog = (
         "If the directory holds no cluster, this creates one. Its nodes have the client ports PORT, PORT+2 "
@@ -77,7 +79,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     starting.add_argument(
         "--shards", type=arguments.integer(1, 100), metavar="N",
-        help="divide a new cluster into N shards, each of --nodes nodes, for cluster clients or a proxy",
+        help="divide a new cluster into N shards, each of --nodes nodes, behind a proxy",
+    )  # fmt: skip
+    starting.add_argument(
+        "--proxy-port", type=arguments.integer(0, 65535), metavar="PORT",
+        help="run a proxy on this port from now on, or none with 0 "
+        f"(default: none, but --port + {PROXY_ABOVE} for a new cluster with --shards)",
     )  # fmt: skip
     starting.add_argument(
         "--forward", action="store_true",
@@ -137,6 +144,9 @@ def _start(options: argparse.Namespace) -> int:
     with _changing(directory, options):
         running = [node.id for node in cluster.nodes if node.process() is not None]
         names = [node.id for node in _chosen(cluster, options.ids)]
+        if options.proxy_port is not None:
+            _change_proxy_port(directory, cluster, options.proxy_port)
+        proxy = _chosen_proxy(directory, cluster, options.ids)
         if not options.forward:
             if not running:
                 directory.forward_mark.unlink(missing_ok=True)
@@ -145,9 +155,31 @@ def _start(options: argparse.Namespace) -> int:
             directory.forward_mark.touch()
             names += running
         cluster = directory.open()
-        lifecycle.start(directory, cluster, _chosen(cluster, names))
-        _form_shards(directory, cluster)
+        _bring_up(directory, cluster, [node for node in cluster.nodes if node.id in names], proxy)
     return _show(directory, cluster, options, after_start=True)
+
+
+def _change_proxy_port(directory: ClusterDirectory, cluster: NodeSet, port: int) -> None:
+    former = directory.proxy(cluster)
+    if former is not None and former.port != port and former.process() is not None:
+        lifecycle.stop([former], GRACE_S)
+    directory.set_proxy_port(port)
+
+
+def _bring_up(
+    directory: ClusterDirectory, cluster: NodeSet, nodes: Sequence[Node], proxy: LocalProxy | None
+) -> None:
+    if nodes:
+        lifecycle.start(directory, cluster, nodes)
+        _form_shards(directory, cluster)
+    if proxy is not None:
+        lifecycle.start_proxy(proxy)
+
+
+def _shut_down(nodes: Sequence[Node], proxy: LocalProxy | None, grace_s: float) -> list[BackgroundProgram]:
+    """Stop the proxy first, so that its last requests get their replies. Return all that were running."""
+    stopped = [] if proxy is None else lifecycle.stop([proxy], grace_s)
+    return stopped + lifecycle.stop(nodes, grace_s)
 
 
 def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
@@ -162,21 +194,28 @@ def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
 def _show(
     directory: ClusterDirectory, cluster: NodeSet, options: argparse.Namespace, *, after_start: bool = False
 ) -> int:
+    proxy = directory.proxy(cluster)
     if directory.sharded_mark.exists():
         is_formed = directory.formed_mark.exists()
         return status.show_shards(
-            directory.shards(cluster), is_formed=is_formed, as_json=options.json, after_start=after_start
+            directory.shards(cluster),
+            proxy,
+            is_formed=is_formed,
+            as_json=options.json,
+            after_start=after_start,
         )
-    return status.show(cluster, as_json=options.json, after_start=after_start)
+    return status.show(cluster, proxy, as_json=options.json, after_start=after_start)
 
 
 def _stop(options: argparse.Namespace) -> int:
     directory = _directory(options)
-    chosen = _chosen(directory.open(), options.ids)
+    cluster = directory.open()
+    chosen = _chosen(cluster, options.ids)
+    proxy = _chosen_proxy(directory, cluster, options.ids)
     with _changing(directory, options):
-        stopped = lifecycle.stop(chosen, options.timeout)
+        stopped = _shut_down(chosen, proxy, options.timeout)
     if options.json:
-        print(json.dumps({"stopped": [node.id for node in stopped]}, indent=1))
+        print(json.dumps({"stopped": [each.id for each in stopped]}, indent=1))
     return 0
 
 
@@ -184,10 +223,10 @@ def _restart(options: argparse.Namespace) -> int:
     directory = _directory(options)
     cluster = directory.open()
     chosen = _chosen(cluster, options.ids)
+    proxy = _chosen_proxy(directory, cluster, options.ids)
     with _changing(directory, options):
-        lifecycle.stop(chosen, options.timeout)
-        lifecycle.start(directory, cluster, chosen)
-        _form_shards(directory, cluster)
+        _shut_down(chosen, proxy, options.timeout)
+        _bring_up(directory, cluster, chosen, proxy)
     return _show(directory, cluster, options, after_start=True)
 
 
@@ -215,7 +254,11 @@ def _test(options: argparse.Namespace) -> int:
 
 
 def _logs(options: argparse.Namespace) -> NoReturn:
-    chosen = [node.log_path for node in _chosen(_directory(options).open(), options.ids)]
+    directory = _directory(options)
+    cluster = directory.open()
+    chosen = [node.log_path for node in _chosen(cluster, options.ids)]
+    if (proxy := _chosen_proxy(directory, cluster, options.ids)) is not None:
+        chosen.append(proxy.log_path)
     paths = [str(path) for path in chosen if path.exists() or options.follow]
     if not paths:
         raise Refused(f"there is no log yet: {', '.join(map(str, chosen))}", exit_status.NO_INPUT)
@@ -223,9 +266,21 @@ def _logs(options: argparse.Namespace) -> NoReturn:
     os.execvp("tail", ["tail", "-n", "40" if len(paths) == 1 else "20", *["-F"] * options.follow, *paths])
 
 
+def _chosen_proxy(directory: ClusterDirectory, cluster: NodeSet, names: Sequence[str]) -> LocalProxy | None:
+    """Return the directory's proxy if the command line names it, or names nothing."""
+    proxy = directory.proxy(cluster)
+    if PROXY_ID in names and proxy is None:
+        raise WrongUsage(f"there is no proxy: `{directory.command('start --proxy-port PORT')}` adds one")
+    if names and PROXY_ID not in names:
+        return None
+    return proxy
+
+
 def _chosen(cluster: NodeSet, names: Sequence[str]) -> list[Node]:
     known = {node.id: node for node in cluster.nodes}
     for name in names:
+        if name == PROXY_ID:
+            continue
         if name not in known and name not in (node.settings.cluster_name for node in cluster.nodes):
             raise WrongUsage(f"unknown node {name}: the nodes are {', '.join(known)}")
     shards = {*names} - {*known}

@@ -19,6 +19,7 @@ from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, trouble, warning, worst, worst_first
 from ironkv.admin.local.cluster import NodeSet
 from ironkv.admin.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
+from ironkv.admin.local.proxy import LocalProxy, accepts_connections
 from ironkv.system.process_info import port_holder
 
 ELECTION_TIMEOUT = 2.0
@@ -47,7 +48,31 @@ class Row:
         return self.facts is not None and self.facts.role in (LEADER, FOLLOWER)
 
 
-def show(cluster: NodeSet, *, as_json: bool = False, after_start: bool = False) -> int:
+@dataclass(frozen=True, slots=True)
+class ProxyRow:
+    """The line of the status table for the proxy."""
+
+    proxy: LocalProxy
+    pid: int | None
+    is_up: bool
+
+    @classmethod
+    def read(cls, proxy: LocalProxy) -> ProxyRow:
+        process = proxy.process()
+        if process is None:
+            return cls(proxy, None, is_up=False)
+        return cls(proxy, process.pid, accepts_connections(proxy.port))
+
+    def print(self) -> None:
+        cells = _process_cells(self.proxy.id, is_running=self.pid is not None, is_listening=self.is_up)
+        print(" | ".join([*cells, f"port {self.proxy.port}"]))
+        if not self.is_up:
+            print("✗ the proxy is not up")
+
+
+def show(
+    cluster: NodeSet, proxy: LocalProxy | None, *, as_json: bool = False, after_start: bool = False
+) -> int:
     """Print the state of all nodes, and return the exit status for it.
 
     `after_start` says that the exit status only tells whether the nodes are up. A developer who restarts the
@@ -56,21 +81,32 @@ def show(cluster: NodeSet, *, as_json: bool = False, after_start: bool = False) 
     rows = _read_settled(cluster)
     status = _exit_status(rows)
     problems = [] if status else _settled_problems(rows)
+    proxy_row = None if proxy is None else ProxyRow.read(proxy)
+    status = status or _proxy_status(proxy_row)
     has_error = worst(problems) is Level.TROUBLE
     if as_json:
         document = {**_document(rows), "ok": not (status or has_error), **_texts(problems)}
-        print(json.dumps(document, indent=1))
+        print(json.dumps({**document, "proxy": _proxy_document(proxy_row)}, indent=1))
     else:
         print_table(rows)
+        if proxy_row is not None:
+            proxy_row.print()
         _print_problems(problems)
         if not (status or has_error):
             leader = next(row.node for row in rows if _role(row) == LEADER)
             print(f"✓ the cluster is up, and {leader.id} leads: redis-cli{_how(leader)}")
+            if proxy is not None:
+                _print_way_to_proxy(proxy, leader)
     return exit_status.FAILED if has_error and not after_start else status
 
 
 def show_shards(
-    shards: Mapping[str, NodeSet], *, is_formed: bool, as_json: bool = False, after_start: bool = False
+    shards: Mapping[str, NodeSet],
+    proxy: LocalProxy | None,
+    *,
+    is_formed: bool,
+    as_json: bool = False,
+    after_start: bool = False,
 ) -> int:
     """Print the state of the nodes of all shards, and return the exit status for it, as `show` does."""
     tables = {name: _read_settled(shard) for name, shard in shards.items()}
@@ -81,14 +117,19 @@ def show_shards(
     status = max([*map(_exit_status, tables.values()), 0 if is_whole else exit_status.FAILED])
     first = next(iter(tables.values()))
     problems = [] if status else _settled_problems(first)
+    proxy_row = None if proxy is None else ProxyRow.read(proxy)
+    status = status or _proxy_status(proxy_row)
     has_error = worst(problems) is Level.TROUBLE
     if as_json:
         listed = [{"name": name, "slots": slots[name], **_document(rows)} for name, rows in tables.items()]
-        print(json.dumps({"ok": not (status or has_error), "shards": listed, **_texts(problems)}, indent=1))
+        document = {"ok": not (status or has_error), "shards": listed, **_texts(problems)}
+        print(json.dumps({**document, "proxy": _proxy_document(proxy_row)}, indent=1))
     else:
         for name, rows in tables.items():
             print(name if slots[name] is None else f"{name}, {slots[name]:,} slots")
             print_table(rows)
+        if proxy_row is not None:
+            proxy_row.print()
         _print_problems(problems)
         if not is_formed:
             print("✗ the shards are not joined yet: `start` does that once all nodes run")
@@ -97,7 +138,10 @@ def show_shards(
                 print(f"✗ {name} is not a shard: add it if it is new, restore it if it has lost its disks")
         elif not (status or has_error):
             print(f"✓ the cluster is up: redis-cli -c{_how(first[0].node)}")
-            print(f"  for clients without cluster support: {_proxy_command([row.node for row in first])}")
+            if proxy is None:
+                print("  clients without cluster support need a proxy: `start --proxy-port PORT` adds one")
+            else:
+                _print_way_to_proxy(proxy, first[0].node)
     return exit_status.FAILED if has_error and not after_start else status
 
 
@@ -148,10 +192,18 @@ def _slot_count(fields: Mapping[str, str]) -> int | None:
     return int(fields.get("shard_slots", 0))
 
 
-def _proxy_command(nodes: Sequence[Node]) -> str:
-    """Return the command that starts a proxy for these nodes, on a port below their HTTP ports."""
-    addresses = " ".join(node.address for node in nodes)
-    return f"ironkv proxy --port {nodes[0].port + 1000}{_tls_options(nodes[0])} {addresses}"
+def _proxy_status(row: ProxyRow | None) -> int:
+    return 0 if row is None or row.is_up else exit_status.FAILED
+
+
+def _proxy_document(row: ProxyRow | None) -> dict[str, object] | None:
+    if row is None:
+        return None
+    return {"ok": row.is_up, "port": row.proxy.port, "pid": row.pid, "log": str(row.proxy.log_path)}
+
+
+def _print_way_to_proxy(proxy: LocalProxy, node: Node) -> None:
+    print(f"  through the proxy, with any client: redis-cli{_tls_options(node)} -p {proxy.port}")
 
 
 def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
@@ -249,9 +301,7 @@ def print_table(rows: Sequence[Row]) -> None:
         facts = row.facts
         up = row.pid is not None or (facts is not None and facts.role in ROLES)
         cells = [
-            _padded(row.node.id, 8),
-            _padded("✅ RUNNING" if up else "❌ STOPPED", 11),
-            _padded("✅ LISTENING" if facts else "❌ NOT LISTENING" if up else "❌ CLOSED", 14),
+            *_process_cells(row.node.id, is_running=up, is_listening=facts is not None),
             _padded(ROLES.get(facts.role, "❔ UNKNOWN") if facts else "—", 12),
         ]
         if facts and facts.progress:
@@ -281,6 +331,13 @@ def print_table(rows: Sequence[Row]) -> None:
         print(f"! {elsewhere} leads, and has no file here")
     else:
         print("✗ there is no leader")
+
+
+def _process_cells(name: str, *, is_running: bool, is_listening: bool) -> list[str]:
+    port = "❌ NOT LISTENING" if is_running else "❌ CLOSED"
+    if is_listening:
+        port = "✅ LISTENING"
+    return [_padded(name, 8), _padded("✅ RUNNING" if is_running else "❌ STOPPED", 11), _padded(port, 14)]
 
 
 def _padded(text: str, width: int) -> str:
