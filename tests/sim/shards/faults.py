@@ -139,6 +139,8 @@ class Faults:
         cluster.tell(f"step: {step} at {machine.name}, {move}")
         cluster.clients.meet_step(slots_in(move.slots), machine)
         if (proxies := cluster.proxies) is not None:
+            if cluster.clients.is_active and step == "opening":
+                proxies.lose_wave(cluster.by_name[move.source].leader(), slots_in(move.slots))
             proxies.meet_step()
             if cluster.clients.is_active and proxies.chance.random() < 0.05:
                 proxies.hold_replies(machine)

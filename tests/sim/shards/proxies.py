@@ -11,7 +11,7 @@ The applications connect before the cluster has shards.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
@@ -54,6 +54,7 @@ class Proxies:
         self.cluster = cluster
         self.world = cluster.world
         self.chance = chance = cluster.knobs.chance("proxy")
+        self._wave_chance = cluster.knobs.chance("lost wave")
         seeds = tuple(NodeAddress(HOST, machine.port) for machine in cluster.shards[0].machines)
         self.proxy = ProxyCore(ProxyOptions(seeds, TIMEOUT_S, is_ordered=chance.random() < 0.2), self)
         self._ends: list[tuple[Machine, End]] = []
@@ -190,6 +191,35 @@ class Proxies:
                 end.is_cut = True
                 self.world.after(delay_ms, partial(release, end))
 
+    def lose_wave(self, source: Machine, slots: Collection[int]) -> None:
+        """Sometimes let a wave write at the source of a move, and break its link once the slots have moved.
+
+        The proxy then has an open request group at one shard, and a map that gives its keys to another.
+        """
+        slot = next((each for each in SLOTS_IN_USE if each in slots), None)
+        if slot is None or not self._idle or self._wave_chance.random() < 0.6:
+            return
+        held = [end for machine, end in self._ends if machine is source]
+        for end in held:
+            end.is_cut = True
+
+        def write(application: Application) -> Task[None]:
+            yield from application.increment_all()
+            self._idle.append(application)
+
+        def break_links() -> Task[None]:
+            shards = self.proxy.shards
+            owner = shards.table.owners[slot]
+            until = self.world.now + 1_000
+            while shards.table.owners[slot] is owner and self.world.now < until:
+                yield 10.0
+            self.cluster.counts["waves lost"] += shards.table.owners[slot] is not owner
+            for end in held:
+                end.reset(TimeoutError())
+
+        self._spawn(write(self._idle.pop(0)))
+        self._spawn(break_links())
+
 
 def _is_refused(reply: Any) -> bool:
     """Return whether a reply says that its request has not happened. Any other error is a violation."""
@@ -296,6 +326,13 @@ class Application(asyncio.Protocol):
             publishes = request[1] in (b"news", ANNOUNCE) and not isinstance(reply, Error)
             if publishes and subscriber is not None and is_subscribed:
                 subscriber.expected.add(request[-1])
+
+    def increment_all(self) -> Task[None]:
+        """Increment the counter of each slot in one pipeline."""
+        requests = [[b"INCR", key] for key in self._counters]
+        replies = yield self.ask(*requests)
+        for request, reply in zip(requests, replies, strict=True):
+            self._judge(request, reply)
 
     def transaction(self) -> Task[None]:
         """Increment a counter twice, in one pipeline or slowly enough for the slot to move in between."""
