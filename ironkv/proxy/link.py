@@ -100,7 +100,7 @@ def encode(requests: Iterable[Args]) -> bytes:
     parts = []
     for args in requests:
         if len(args) >= _TABULATED:
-            parts.append(hiredis.pack_command(tuple(args)))
+            parts.append(hiredis.pack_command(tuple(args)))  # type: ignore[arg-type]
             continue
         parts.append(_ARRAY_HEADERS[len(args)])
         for word in args:

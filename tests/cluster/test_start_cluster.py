@@ -16,12 +16,13 @@ from typing import Any
 
 import pytest
 
+from ironkv.admin.client.connection import Client
 from ironkv.admin.local.nodes import Facts
 from ironkv.admin.local.processes import Process, port_is_free
 from ironkv.cli.local import lifecycle, status
 from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
 from ironkv.system.process_info import command_line, port_holder
-from ironkv.testing import Cluster, wait_for
+from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority
 
@@ -329,13 +330,19 @@ def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
     with node.settings.config.open("a") as file:
         file.write(f"\n[tls]\nport = {node.port}\n")
         file.writelines(f'{name} = "{path}"\n' for name, path in files.items())
+    [proxy_port] = free_ports(1)
     try:
-        assert script.run("start").returncode == 0
+        assert script.run("start", "--proxy-port", str(proxy_port)).returncode == 0
         done = script.run("status")
         assert done.returncode == 0
-        assert f"redis-cli --tls --cacert {mine.authority} -p {node.port}" in done.stdout
+        for port in (node.port, proxy_port):
+            assert f"redis-cli --tls --cacert {mine.authority} -p {port}" in done.stdout
+        context = ClusterDirectory(script.cluster.directory).access().context
+        with Client("127.0.0.1", proxy_port, 60, context) as client:
+            assert client.call("INCR", "counter") == 1
     finally:
         script.run("stop")
+    assert port_is_free("127.0.0.1", proxy_port)
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ DRAWN = 6
 
 def names_keys(row: Command) -> bool:
     syntax = documentation()[row.name].get("syntax", "")
-    return row.has_one_key or not KEY_NAMES.isdisjoint(tokens_of(syntax))
+    return bool(row.keys[0]) or not KEY_NAMES.isdisjoint(tokens_of(syntax))
 
 
 def names_with(trait: str) -> set[str]:

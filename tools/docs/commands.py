@@ -91,8 +91,8 @@ DIFFERING: Final = {
     "memory (less in a small container), and 128 MB for the changes of one script",
     "DUMP": "in RDB version 10, which Redis 7.0 also restores; 7.2 writes version 11, which adds sets as listpacks and the "
     "last activity of consumers. A hash with field deadlines needs version 12, that of Redis 7.4. RESTORE accepts versions up to 15 (Redis 8.10), and 80 (Valkey 9)",
-    "FCALL": "like EVAL. The flags `no-cluster`, `allow-cross-slot-keys` and `allow-stale` have no effect, because every node "
-    "has all keys",
+    "FCALL": "like EVAL. `no-cluster` has an effect only with shards or for direct clients in `redirect` mode, "
+    "`allow-cross-slot-keys` only with shards, and `allow-stale` never",
     "FUNCTION DUMP": "in RDB version 10, which Redis 7.0 also restores; FUNCTION RESTORE accepts what RESTORE does",
     "FAILOVER": "transfers the leadership; it ends within an election timeout, so ABORT is always too late",
     "FLUSHALL, FLUSHDB": "ASYNC and SYNC are the same: memory is freed gradually",

@@ -144,9 +144,11 @@ def _start(options: argparse.Namespace) -> int:
     with _changing(directory, options):
         running = [node.id for node in cluster.nodes if node.process() is not None]
         names = [node.id for node in _chosen(cluster, options.ids)]
-        if options.proxy_port is not None:
+        if options.proxy_port is None:
+            proxy = _chosen_proxy(directory, cluster, options.ids)
+        else:
             _change_proxy_port(directory, cluster, options.proxy_port)
-        proxy = _chosen_proxy(directory, cluster, options.ids)
+            proxy = directory.proxy(cluster)
         if not options.forward:
             if not running:
                 directory.forward_mark.unlink(missing_ok=True)
