@@ -135,13 +135,18 @@ def _name(options: argparse.Namespace) -> str:
     return re.sub(r"[^A-Za-z0-9._:/-]", "_", name)[:200]
 
 
-def _nodes(options: argparse.Namespace) -> list[tuple[str, int]]:
-    """Return the addresses of the nodes that the command line names. Raises Refused."""
+def _nodes(options: argparse.Namespace) -> list[tuple[str, int, str]]:
+    """Return host, port and id of the nodes that the command line names. Raises Refused.
+
+    Only a directory tells the ids. A node's certificate may be valid for its id instead of its host.
+    """
     if bool(options.nodes) == bool(options.dir):
         raise WrongUsage("name the nodes either as HOST:PORT or by --dir")
     if options.dir:
-        return [(node.host, node.port) for node in ClusterDirectory.find(options.dir).open().nodes]
-    return [*options.nodes]
+        directory = ClusterDirectory.find(options.dir)
+        first_shard = directory.first_shard(directory.open())
+        return [(node.host, node.port, node.id) for node in first_shard.nodes]
+    return [(host, port, "") for host, port in options.nodes]
 
 
 def run(options: argparse.Namespace) -> int:

@@ -22,7 +22,8 @@ class Proxy:
         self.url = first.url.removesuffix(f"{first.host}:{first.port}") + f"127.0.0.1:{self.port}"
         self.log_path = workspace.directory / "ironkv_proxy.log"
         # A test on a busy machine must not fail because an election is slow.
-        words = [*proxy_command_line(self.port, nodes), "--failover-timeout", str(TIMEOUT)]
+        words = [*proxy_command_line(self.port, first), "--failover-timeout", str(TIMEOUT)]
+        words += [node.address for node in nodes]
         if first.settings.tls is not None:  # the certificate of a test may be for any name
             words.append("--insecure")
         with self.log_path.open("ab") as log:

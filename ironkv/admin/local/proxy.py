@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -16,25 +15,24 @@ PROXY_ID: Final = "proxy"
 
 
 class LocalProxy(BackgroundProgram):
-    """`ironkv proxy` for these nodes, which must be those of the first shard if there are shards."""
+    """`ironkv proxy` for the cluster in a directory. It uses TLS if `node` does."""
 
-    def __init__(self, port: int, nodes: Sequence[Node], directory: Path) -> None:
+    def __init__(self, port: int, node: Node, directory: Path) -> None:
         super().__init__(PROXY_ID, directory, environment=None, process_group=None)
         self.port = port
-        self._nodes = nodes
+        self._node = node
 
     def _command_line(self) -> list[str]:
-        return proxy_command_line(self.port, self._nodes)
+        return [*proxy_command_line(self.port, self._node), "--dir", str(self.directory)]
 
 
-def proxy_command_line(port: int, nodes: Sequence[Node]) -> list[str]:
-    """Return the words that start a proxy on the loopback interface, in the directory of these nodes.
+def proxy_command_line(port: int, node: Node) -> list[str]:
+    """Return the words that start a proxy on the loopback interface. The caller must add the nodes.
 
-    If the nodes accept only TLS, the proxy does, too, and uses the certificate of the first node.
+    If `node` accepts only TLS, the proxy does, too. It uses that node's files, and must run in its directory.
     """
-    words = [sys.executable, "-m", "ironkv.cli", "proxy", *(node.address for node in nodes)]
-    words += ["--bind", HOST, "--port", str(port)]
-    tls = nodes[0].settings.tls
+    words = [sys.executable, "-m", "ironkv.cli", "proxy", "--bind", HOST, "--port", str(port)]
+    tls = node.settings.tls
     if tls is None:
         return words
     certificate = tls["cert_file"]

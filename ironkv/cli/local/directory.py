@@ -91,8 +91,7 @@ class ClusterDirectory:
         text = self.proxy_file.read_text().strip()
         if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
             raise WrongUsage(f"{self.proxy_file} must hold a port from 1 to {PORT_MAX}")
-        first_shard = next(iter(self.shards(cluster).values()))
-        return LocalProxy(int(text), first_shard.nodes, self.path)
+        return LocalProxy(int(text), self.first_shard(cluster).nodes[0], self.path)
 
     def set_proxy_port(self, port: int) -> None:
         """Give the directory a proxy on this port, or none with 0. Its former proxy must not be running."""
@@ -115,6 +114,10 @@ class ClusterDirectory:
             name: NodeSet([node for node in cluster.nodes if node.settings.cluster_name == name])
             for name in names
         }
+
+    def first_shard(self, cluster: NodeSet) -> NodeSet:
+        """Return the nodes of the first shard, or all nodes of a cluster without shards."""
+        return next(iter(self.shards(cluster).values()))
 
     def create(self, port: int, count: int, shards: int = 0) -> None:
         """Write the files of `count` nodes, with the client ports `port`, `port` + 2 and so on.
