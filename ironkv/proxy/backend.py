@@ -180,6 +180,13 @@ class Backend(LinkOwner):
         """Whether open requests may have taken effect here, so that no other shard may get them."""
         return bool(self.in_flight) or self._group is not None
 
+    @property
+    def refused_s(self) -> float:
+        """Seconds for which the leader has refused the proxy's own requests; 0 if it has not."""
+        if not self.refusal:
+            return 0.0
+        return self._proxy.now - self._refused_at
+
     def reply_to(self, receiver: GroupReceiver) -> None:
         """Pass the replies of further groups to `receiver`."""
         self._receiver = receiver
@@ -339,12 +346,11 @@ class Backend(LinkOwner):
         self._note_refusal(refusal)
 
     def _note_refusal(self, refusal: bytes) -> None:
-        now = self._proxy.now
         if not self.refusal:
-            self._refused_at = now
+            self._refused_at = self._proxy.now
         self.refusal = refusal
         self._lengthen_pause()
-        self._owner.on_refused(refusal, now - self._refused_at)
+        self._owner.on_refused(refusal, self.refused_s)
 
     def _lengthen_pause(self) -> None:
         if self._pause_s:

@@ -53,6 +53,8 @@ from ironkv.state.commands.table import Args, Command
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 SETTLED_S: Final = 1.0
 """Seconds in flight after which a request counts as served by its leader, even without a reply."""
+USERS_SPREAD_S: Final = 2.0
+"""Seconds for which a further shard may refuse a login before the client is closed."""
 SEARCHED: Final = 1024
 """Bytes at the beginning of each arriving chunk that are searched for a SUBSCRIBE."""
 _NO_TARGET: Final = b"-ERR The client ID you want redirect to"
@@ -325,8 +327,7 @@ class ProxyClient:
     def _choose_idle_backend(self) -> None:
         """Choose where a client without requests connects. A lost shard must not keep new clients out."""
         self._backends.follow_bound_slot()
-        backend = self._backend
-        if backend.link is None and backend.shard.tracker.leader is None:
+        if self._backend.shard.tracker.leader is None:
             self._backend = self._backends.at(self._proxy.shards.table.any_available())
 
     def _begin_wave(self, plan: WavePlan) -> bool:
@@ -854,11 +855,17 @@ class ProxyClient:
         elif wire.startswith(_NO_TARGET) and self._target() is not None:
             # The client that receives this one's invalidations has not reached the new leader yet.
             backend.try_again(wire)
+        elif wire.startswith(b"-WRONGPASS") and self._may_lack_user(backend):
+            backend.try_again(wire)
         elif wire == NOT_REPEATED.wire:
             self._log_refusal(["ironkv|restore"])
             self.socket.give_up("two leaders were lost while restoring it", wire * len(self._requests))
         else:
             self.give_up(f"the leader does not restore it: {replies.text_of(wire)}")
+
+    def _may_lack_user(self, backend: Backend) -> bool:
+        """Return whether a shard may not have the client's user yet, because it is new or was cut off."""
+        return backend.shard is not self._proxy.shards.first and backend.refused_s < USERS_SPREAD_S
 
     def _on_accepted(self, id_: int, *, is_open: bool) -> None:
         """Continue on a restored link. `is_open` says that the default user needs no password."""
@@ -867,6 +874,11 @@ class ProxyClient:
         was_logged_in = state.is_logged_in
         self._proxy.change_id(self, self._id, id_)
         self._id = id_
+        first = self._proxy.shards.first
+        if is_new and self._backend.shard is not first:
+            # CLIENT LIST and CLIENT KILL go to the first shard, and would never find this client.
+            self._backends.at(first)
+            self._proxy.reconnect_later(self)
         state.note_default_user(is_open=is_open)
         if is_open and not was_logged_in:
             self.socket.set_trusted(True)

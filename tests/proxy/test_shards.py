@@ -9,6 +9,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.attachment import FIRST_ID
 from ironkv.features.shards.messages import Envelope, MapNews, PartOffer
+from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.slots import slot_of
 from tests.features.shards.conftest import shards  # noqa: F401
 from tests.features.shards.test_disabling import disable
@@ -285,6 +286,11 @@ def test_only_the_requests_of_a_lost_shard_fail_and_then_at_once(made: Shards) -
         ]  # fmt: skip
 
 
+def test_a_new_client_does_not_wait_for_a_frozen_shard_that_it_does_not_need(stage: Stage) -> None:
+    stage.first.leader().pause()
+    assert stage.ask("INCR a", app=stage.proxy.client(), ms=2_500) == [1]
+
+
 def test_a_subscriber_that_needs_a_lost_shard_delays_no_write(made: Shards) -> None:
     stage = Stage(made, failover_timeout_s=1.0)
     for name in [*stage.second.nodes]:
@@ -405,6 +411,29 @@ def test_a_change_for_all_shards_happens_once_and_is_answered_when_they_have_it(
     stage.proxy.crash(stage.first, stage.first.leader().id)
     stage.first.elect()
     assert stage.ask(ms=2_500) == [OK]
+
+
+@pytest.mark.parametrize("learns", [True, False])
+def test_a_login_waits_briefly_for_a_shard_that_lacks_the_user(stage: Stage, learns: bool) -> None:
+    stage.shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
+    assert stage.ask("ACL SETUSER u on >p ~* +@all", "AUTH u p", "GET a", ms=2_300) == [OK, OK]
+    if learns:
+        stage.shards.passes = lambda envelope, to: True
+    assert (stage.ask(ms=2_500), stage.app.is_closed) == (([None], False) if learns else ([], True))
+
+
+def test_client_kill_finds_a_client_that_has_connected_while_the_first_shard_had_no_leader(
+    made: Shards,
+) -> None:
+    stage = Stage(made, (3, 1))
+    stage.proxy.crash(stage.first, stage.first.leader().id)
+    made.settle()
+    killed = stage.proxy.client()
+    [id_] = killed.ask("CLIENT ID")
+    stage.first.elect()
+    made.advance(1_000)
+    assert stage.ask(f"CLIENT KILL ID {id_}") == [1]
+    assert killed.is_closed
 
 
 def test_the_password_is_set_once_for_all_shards(stage: Stage) -> None:
