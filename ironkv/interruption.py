@@ -37,6 +37,8 @@ _MODULES: Final = {
     "ironkv.state.types.portable_math": True,
     "ironkv.state.rdb": True,
     "ironkv.resp": True,
+    "collections": True,
+    "collections.abc": False,  # its methods may belong to any container
     "heapq": True,
     "re": True,
 }

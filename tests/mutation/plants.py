@@ -1822,7 +1822,7 @@ PLANTS: Final = (
     Plant(
         "garbage: flushed databases pile up in front of the timer",
         "state/machine/state_machine.py",
-        "len(keyspace.pending_free) > 1 or ",
+        "len(garbage.flushed) > 1 or ",
         "",
         GARBAGE,
     ),

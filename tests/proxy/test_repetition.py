@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import re
 from typing import Any
 
 import pytest
 
-from ironkv.repetition import NOT_READ, NOT_REPEATED
+from ironkv.proxy import replies
+from ironkv.repetition import NOT_READ, NOT_REPEATED, RETRY_CODES
 from tests.node.marks import MARK, Marks
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
@@ -198,3 +200,9 @@ def test_deposed_leader_does_not_forward_for_the_proxy(
         proxy.mute(name)
     cluster.elect("node1")
     assert cluster.nodes["node2"].features.forwarding.forwarder.requests == 0
+
+
+def test_nodes_know_every_code_after_which_the_proxy_tries_again() -> None:
+    """A node marks a script's error as final only if it has one of these codes."""
+    codes = set(re.findall(r"[A-Z]{5,}", replies._NOT_SERVED.pattern.decode()))
+    assert codes | {"UNKNOWN"} == set(RETRY_CODES)

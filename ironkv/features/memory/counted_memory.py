@@ -92,7 +92,7 @@ class CountedMemory:
             used = max(used - garbage.pending_bytes, 0)
             self._has_guessed = self._has_guessed or self.measurements != before
         self.uncertain = whole - used
-        if keyspace.pending_free:
+        if garbage.flushed:
             used = int(used * (1 - keyspace.cleared_share()))
             if keyspace.before_write is None:  # nothing can free what a snapshot in progress holds
                 self.uncertain = whole - used

@@ -44,18 +44,18 @@ class LazyFree:
 
     def check(self) -> None:
         """Begin if there is something to free."""
-        if self._keyspace.is_freeing and self._due_ms is None:
+        if self._keyspace.garbage.is_pending and self._due_ms is None:
             self._free_some()
 
     def _free_some(self) -> None:
         keyspace = self._keyspace
         late_s = 0.0 if self._due_ms is None else (self._scheduler.steady_ms() - self._due_ms) / 1000
         self._due_ms = None
-        had_databases = bool(keyspace.pending_free)
+        had_databases = bool(keyspace.garbage.flushed)
         for _ in range(min(1 + int(max(late_s, 0.0) / LATE_S), SLICES_MAX)):
             keyspace.sweep(SLICE_SLOTS)
-        if keyspace.is_freeing:
+        if keyspace.garbage.is_pending:
             self._scheduler.call_later(INTERVAL_S, self._free_some)
             self._due_ms = self._scheduler.steady_ms() + 1000 * INTERVAL_S
-        if had_databases and not keyspace.pending_free:
+        if had_databases and not keyspace.garbage.flushed:
             process_memory.return_pages()

@@ -164,6 +164,7 @@ class Command(Traits):
         "cost",
         "cost_bytes_max",
         "costs_when",
+        "counterparts",
         "estimated_from",
         "fills",
         "find_keys",
@@ -220,6 +221,7 @@ class Command(Traits):
         secrets_from: int = 0,
         shard_refusal: ShardRefusal | None = None,
         level: Level = 0,
+        counterparts: str = "",
     ) -> None:
         words = flags.split()
         super().__init__(**{word[1:]: True for word in words if word[0] == "+"})
@@ -236,6 +238,8 @@ class Command(Traits):
         self.adds_data |= "denyoom" in self.flags
         self.acl_categories = _categories(self.flags, {word[1:] for word in words if word[0] == "@"})
         """ACL categories, without `@`."""
+        self.counterparts = counterparts.split()
+        """Commands of Redis with the same effect, in lower case. A rule that denies one denies this, too."""
         self.blocks = "blocking" in self.flags and bool(keys[0] or find_keys)
         """Whether the command may wait for one of its keys."""
         self.is_simple = route in (READ, WRITE) and not (
@@ -409,6 +413,7 @@ def command(
     secrets_from: int = 0,
     shard_refusal: ShardRefusal | None = None,
     level: Level = 0,
+    counterparts: str = "",
 ) -> Callable[[F], F]:
     """Add the decorated handler to the table. A container must be added before its subcommands.
 
@@ -436,6 +441,7 @@ def command(
             secrets_from=secrets_from,
             shard_refusal=shard_refusal,
             level=level,
+            counterparts=counterparts,
         )
         container, _, sub = name.encode().partition(b"|")
         if sub:

@@ -78,7 +78,7 @@ class _Heap(Struct):
 class Garbage:
     """The discarded objects of one keyspace, oldest first. Only the event loop may use it."""
 
-    __slots__ = ("_bytes", "_counters", "allowance", "heaps")
+    __slots__ = ("_bytes", "_counters", "allowance", "flushed", "heaps")
 
     def __init__(self, counters: KeyspaceCounters) -> None:
         self._counters = counters
@@ -88,6 +88,13 @@ class Garbage:
         """By a number that tells whether an object is here already: its `id`, until it is opened."""
         self._bytes = 0
         """Sum of the sizes of the heaps."""
+        self.flushed: list[tuple[list[dict[bytes, Value]], list[dict[bytes, int] | None]]] = []
+        """Values and deadlines of flushed databases, by slot. `Keyspace.sweep` frees them."""
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether anything has yet to be freed."""
+        return bool(self.flushed or self.heaps)
 
     def allow(self, size: int) -> None:
         """Let up to `size` bytes wait from now on. The caller must then call `free_some` regularly."""

@@ -64,7 +64,7 @@ class Keyspace:
     __slots__ = (
         "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "counters", "databases",
         "for_others", "garbage", "logged_form", "now_ms", "observers", "outdated_members", "packing_due",
-        "pending_free", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables", "unpacked",
+        "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables", "unpacked",
     )  # fmt: skip
 
     # These three tables decide how commands of all kinds behave, so they have shorter names.
@@ -110,10 +110,8 @@ class Keyspace:
         """(Database index, key) of the structures that writes have unpacked or created, oldest first."""
         self.packing_due = False
         """Whether these are too many. Each loop over commands then calls `pack_oldest` before the next."""
-        self.pending_free: list[tuple[list[dict[bytes, Value]], list[dict[bytes, int] | None]]] = []
-        """Values and deadlines of flushed databases, by slot, whose memory `sweep` has yet to free."""
         self.garbage = Garbage(self.counters)
-        """Large values and other large objects that `sweep` has yet to free."""
+        """Flushed databases, large values and other large objects that `sweep` has yet to free."""
         self._make_accesses: Callable[[int], Accesses | None] = _no_accesses
 
         # -- what only this node knows. It may keep a command out of the log, but never affects apply.
@@ -300,9 +298,9 @@ class Keyspace:
 
     def _free_later(self, database: Database) -> None:
         """Leave the memory of a database's present keys to `sweep`, if they are many or a snapshot runs."""
-        is_held_by_snapshot = self.before_write is not None and len(self.pending_free) < DATABASES
+        is_held_by_snapshot = self.before_write is not None and len(self.garbage.flushed) < DATABASES
         if is_held_by_snapshot or len(database) > SWEEP_WORTH:
-            self.pending_free.append((database.values, database.deadlines))
+            self.garbage.flushed.append((database.values, database.deadlines))
             # These have an item for each key, too. Their bytes count as a part of `cleared_share`.
             self.garbage.add(database.expiry_index, 0)
             self.garbage.add(database.field_deadlines, 0)
@@ -311,39 +309,34 @@ class Keyspace:
         else:
             self.garbage.add_slots(database.values)
 
-    @property
-    def is_freeing(self) -> bool:
-        """Whether the process holds memory that `sweep` has yet to free."""
-        return bool(self.pending_free or self.garbage.heaps)
-
     def sweep(self, slots: int) -> bool:
         """Free up to `slots` slots of flushed databases, and a slice of garbage. Return whether more is left.
 
         Freeing a million keys takes a quarter of a second, which is too long for one iteration of the event
         loop. A snapshot in progress needs the flushed databases, so they stay until it ends.
         """
-        if self.pending_free and self.before_write is None:
+        if self.garbage.flushed and self.before_write is None:
             self.counters.clears += 1
-            values, deadlines = self.pending_free[0]
+            values, deadlines = self.garbage.flushed[0]
             self.counters.swept += sum(map(len, values[-slots:]))
             self.garbage.add_slots(values[-slots:])
             self.garbage.add_slots(deadlines[-slots:])
             del values[-slots:]
             del deadlines[-slots:]
             if not values:
-                del self.pending_free[0]
+                del self.garbage.flushed[0]
         self.garbage.free_some()
-        return self.is_freeing
+        return self.garbage.is_pending
 
     def free_at_once(self) -> None:
         """Free all that `sweep` could free now, however long that takes."""
-        while self.pending_free and self.before_write is None:
+        while self.garbage.flushed and self.before_write is None:
             self.sweep(SLOTS)
         self.garbage.free_all()
 
     def cleared_keys(self) -> int:
         """Return the number of keys of flushed databases that `sweep` has not freed yet."""
-        return sum(sum(map(len, values)) for values, _ in self.pending_free)
+        return sum(sum(map(len, values)) for values, _ in self.garbage.flushed)
 
     def cleared_share(self) -> float:
         """Return the share of the keys in memory, from 0 to 1, that belongs to flushed databases."""

@@ -113,7 +113,8 @@ class StateMachine:
         keyspace.applied_index = index
         keyspace.applying = True
         encoding_limits.active = keyspace.tables.encoding_limits
-        if keyspace.pending_free and (len(keyspace.pending_free) > 1 or not keyspace.garbage.allowance):
+        garbage = keyspace.garbage
+        if garbage.flushed and (len(garbage.flushed) > 1 or not garbage.allowance):
             # On a serving node, a timer frees a flushed database. A slice for each entry would multiply the
             # time of all small entries, and a queue would build up. But there is no timer during a replay or
             # in a tool, and a client can fill and flush databases faster than the timer frees them.

@@ -16,8 +16,8 @@ from ironkv.state.tables.migration import READ_ONLY
 from tests.test_layers import PACKAGE, modules, tree_of
 
 CODE = re.compile(r"-?(NOTLEADER|MOVED|READONLY|CLUSTERDOWN|TRYAGAIN|LOADING|BUSY|UNKNOWN) ?")
-MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/")
-"""The proxy has a session, and so its own rules for what it sends again."""
+MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "repetition.py")
+"""The proxy has a session, and so its own rules for what it sends again. Nodes share them by `repetition`."""
 
 
 @pytest.mark.parametrize(

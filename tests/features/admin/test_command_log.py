@@ -174,6 +174,7 @@ def test_slow_removal_of_an_expired_key_is_a_latency_event(
     cluster = make_cluster().boot()
     client = cluster.elect().client()
     monkeypatch.setattr(command_stats, "time", SimpleNamespace(time=lambda: cluster.now / 1000))
+    monkeypatch.setattr("ironkv.state.keyspace.garbage.LARGE_ELEMENTS", 10**9)  # the set is freed at once
     client.ask(
         "SADD a " + " ".join(map(str, range(0, 10**9, 5_000))), "CONFIG SET latency-monitor-threshold 1"
     )

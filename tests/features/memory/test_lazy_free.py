@@ -97,7 +97,7 @@ def test_a_flush_of_many_small_keys_makes_only_the_room_that_they_hold(
     limit(cluster, "noeviction")
     assert leader.keyspace.cleared_share() > 0.8
     assert client.ask("SETRANGE string 150000 x") == [OOM]
-    assert not leader.keyspace.is_freeing
+    assert not leader.keyspace.garbage.is_pending
 
 
 @pytest.mark.parametrize("command", ["FT.DROPINDEX i", "FLUSHALL"])
@@ -112,4 +112,4 @@ def test_the_contents_of_an_index_are_freed_later(
     assert client.ask(command) == [b"OK"]
     assert leader.keyspace.garbage.pending_bytes > 0
     cluster.advance(500)
-    assert not leader.keyspace.is_freeing
+    assert not leader.keyspace.garbage.is_pending

@@ -146,7 +146,7 @@ def test_a_flush_leaves_a_crowded_slot_and_the_deadlines_to_slices(monkeypatch: 
     for index in range(3, 200):
         machine.run(index, 1, [])
     assert keyspace.cleared_keys() == COUNT, "entries do not wait for memory that a timer frees"
-    while keyspace.pending_free:
+    while keyspace.garbage.flushed:
         before = sys.getallocatedblocks()
         keyspace.sweep(SWEEP_SLOTS)
         assert before - sys.getallocatedblocks() < 2 * SWEEP_SLOTS
@@ -160,4 +160,4 @@ def test_entries_help_the_timer_if_flushes_follow_each_other(monkeypatch: pytest
     machine.run(1, 1, [[b"SET", b"k", b"v"], [b"FLUSHALL"]] * 2)
     for index in range(2, 200):
         machine.run(index, 1, [])
-    assert len(machine.keyspace.pending_free) == 1
+    assert len(machine.keyspace.garbage.flushed) == 1

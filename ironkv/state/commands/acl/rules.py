@@ -40,12 +40,6 @@ _CATEGORIES_OF_ADMINISTRATION: Final = frozenset({"admin", "dangerous", "slow"})
 
 IRONKV FOLLOW is also in `@write`, but it would let any user who may write one key replace all of them.
 """
-_COUNTERPARTS: Final = {
-    "IRONKV|FOLLOW": ("replicaof", "slaveof"),
-    "IRONKV|CONFIG": ("config", "config|set"),
-    "IRONKV|THRESHOLDS": ("config", "config|set"),
-}
-"""Commands of Redis with the same effect. A rule that denies one of these denies IronKV's command, too."""
 _is_hash = re.compile(rb"[0-9a-f]{64}").fullmatch
 _has_password = re.compile(rb"[<>]").search
 _has_blank = re.compile(rb"[\t-\r \0]").search
@@ -281,7 +275,7 @@ def matches(word: bytes, command: Command, args: list[bytes]) -> bool:
         if allows and is_administration and name[1:] not in _CATEGORIES_OF_ADMINISTRATION:
             return False
         return name[1:] in command.acl_categories
-    if name == command.lower_name or (not allows and name in _COUNTERPARTS.get(command.name, ())):
+    if name == command.lower_name or (not allows and name in command.counterparts):
         return True
     container, bar, _ = name.partition("|")
     if not bar:

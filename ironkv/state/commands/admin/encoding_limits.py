@@ -75,6 +75,7 @@ def parse_encoding_limits(args: Args) -> dict[str, int]:
     Route.WRITE,
     "write admin noscript no_multi +heavy +audited +for_all_shards",
     check=parse_encoding_limits,
+    counterparts="config config|set",
 )
 def set_encoding_limits(db: Database, args: Args, now_ms: int) -> Reply:
     """Apply a logged CONFIG SET: IRONKV THRESHOLDS parameter value [parameter value ...]."""

@@ -186,6 +186,7 @@ def seal_password(args: Args, secret: bytes) -> None:
     check=parse_follow,
     level=_level_of,
     secrets_from=4,
+    counterparts="replicaof slaveof",
 )
 def follow(db: Database, args: Args, now_ms: int) -> Reply:
     """Take over the data of a Redis server and follow it, or end this.

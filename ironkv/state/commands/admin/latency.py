@@ -12,7 +12,7 @@ EVENTS: Final = {
     "command": "a command whose run time grows with its arguments or data. SLOWLOG names it",
     "commit": "the time until a majority had a batch of writes. Check the other nodes' disks and the network",
     "event-loop": "a delay of the node's event loop: a long command, a snapshot, or a lack of CPU time",
-    "expire-cycle": "the removal of expired keys, for example of a very large value",
+    "expire-cycle": "the removal of expired keys, for example of very many at once",
     "fast-command": "a command that does little work: the machine lacks CPU time, or the value is very large",
 }
 """Monitored events, with the cause and the next step for LATENCY DOCTOR."""

@@ -46,6 +46,7 @@ def parse_shared_config(args: Args) -> tuple[str | None, Args]:
     "write admin noscript no_multi +heavy +audited +for_all_shards",
     check=parse_shared_config,
     level=KEYSPACE_EVENTS,
+    counterparts="config config|set",
 )
 def set_shared_config(db: Database, args: Args, now_ms: int) -> Reply:
     """Apply a logged CONFIG SET: IRONKV CONFIG parameter value [parameter value ...]."""
