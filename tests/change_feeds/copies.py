@@ -212,14 +212,17 @@ class CopyingReader:
         while True:
             self.last_id = None
             (listed,) = yield [[b"CHANGEFEED", b"LIST"]]
-            rules = [each for each in map(FeedInfo.from_reply, listed) if each.db == self.db]
-            feed = next((each for each in rules if each.stream == self.stream), None)
+            feed = self._rules(listed).get(self.stream)
             if feed is not None:
-                yield from self._scan(feed, {each.stream for each in rules})
+                yield from self._scan(feed)
                 yield from self._follow(feed.last_id, block_ms, count)
                 self.gaps += 1
 
-    def _scan(self, feed: FeedInfo, streams: set[bytes]) -> Dialogue:
+    def _rules(self, listed: list[Any]) -> dict[bytes, FeedInfo]:
+        """Return the rules of this database, by their streams."""
+        return {each.stream: each for each in map(FeedInfo.from_reply, listed) if each.db == self.db}
+
+    def _scan(self, feed: FeedInfo) -> Dialogue:
         self.copies = {}
         cursor = b"0"
         while True:
@@ -227,7 +230,9 @@ class CopyingReader:
             yield from self._fetch(key for key in keys if key.startswith(tuple(feed.prefixes)))
             if cursor == b"0":
                 break
-        for stream in streams:
+        # No record tells of the stream of a rule. The first list may lack a rule whose stream was scanned.
+        (listed,) = yield [[b"CHANGEFEED", b"LIST"]]
+        for stream in self._rules(listed):
             self.copies.pop(stream, None)
 
     def _fetch(self, keys: Iterable[bytes]) -> Dialogue:

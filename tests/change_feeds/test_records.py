@@ -456,3 +456,9 @@ def test_records_that_a_group_has_not_read_are_counted() -> None:
     assert (feed.missed, feed.missed_by) == (1, b"slow")
     replica.entry("XGROUP DESTROY feed slow", "XGROUP SETID feed fast $", "MSET k1 v k2 v k3 v k4 v k5 v")
     assert (feed.missed, feed.missed_by) == (3, b"fast")
+
+
+def test_the_stream_of_a_new_rule_gets_no_record_from_another_rule() -> None:
+    """A reader would fetch that stream as an ordinary key, and never learn of its later changes."""
+    replica = Replica(RULE, "CHANGEFEED CREATE kept PREFIX other MAXLEN 10")
+    assert replica.read("XLEN feed") == 0

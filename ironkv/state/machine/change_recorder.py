@@ -135,7 +135,8 @@ class ChangeRecorder(Observer):
 
     def _matching(self, database: Database, key: bytes) -> list[_PendingRecords]:
         """Return the rules that match a key. The stream of a rule matches none, or records would loop."""
-        if (database.index, key) in self._feeds.by_stream:
+        # The table may be newer than `_feeds`: the last item of the entry may be creating a rule.
+        if (database.index, key) in self._keyspace.tables.change_feeds.by_stream:
             return []
         return [
             each for each in self._pending if each.database is database and key.startswith(each.rule.prefixes)

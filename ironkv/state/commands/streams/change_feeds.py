@@ -158,7 +158,15 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
     refuse_with_shards(db, _create_on_shard, args)
     if keyspace.sharding is not None:
         _check_slot(keyspace.sharding, rule)
-    keyspace.tables.change_feeds = ChangeFeeds([*feeds, ChangeFeed(rule, _begin_chain(db, rule, now_ms))])
+    stream = stream_at(db, rule.stream)
+    last_id = _start_of_chain(stream, now_ms)
+    # The rule comes first. Otherwise another rule would record the new stream as an ordinary key.
+    keyspace.tables.change_feeds = ChangeFeeds([*feeds, ChangeFeed(rule, last_id)])
+    if stream is None:
+        stream = Stream()
+        db.set(rule.stream, stream)
+    stream.last_id = last_id
+    db.notify(b"xsetid", rule.stream)
     return OK
 
 
@@ -173,22 +181,17 @@ def _check_slot(sharding: Sharding, rule: FeedRule) -> None:
             raise CommandError(f"TRYAGAIN slot {rule.slot} is part of move {move.id}: wait, or cancel it")
 
 
-def _begin_chain(db: Database, rule: FeedRule, now_ms: int) -> int:
-    """Use up an id of the rule's stream, and return it as the `prev` of the first record.
+def _start_of_chain(stream: Stream | None, now_ms: int) -> int:
+    """Return an unused id of a new rule's stream, to be the `prev` of the first record.
 
     If the chain began at the stream's present last id, a reader of an earlier rule for this stream would find
     it unbroken, and would never learn of the changes between the two rules. The stream may also have been
     deleted between them, so the id is beyond those of the present millisecond. Raises CommandError.
     """
-    stream = stream_at(db, rule.stream)
-    if stream is None:
-        stream = Stream()
-        db.set(rule.stream, stream)
-    elif stream.last_id == ID_MAX:
+    last_id = 0 if stream is None else stream.last_id
+    if last_id == ID_MAX:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
-    stream.last_id = max(id_of(now_ms + 1, 0), stream.last_id + 1)
-    db.notify(b"xsetid", rule.stream)
-    return stream.last_id
+    return max(id_of(now_ms + 1, 0), last_id + 1)
 
 
 @command(
