@@ -347,6 +347,20 @@ def test_trap_4_records_do_not_depend_on_whether_a_value_is_packed() -> None:
     assert replicas[0].digest == replicas[1].digest
 
 
+@pytest.mark.parametrize(
+    "write", ["JSON.ARRTRIM k $ 1 0", "JSON.ARRPOP k", "JSON.CLEAR k", "JSON.SET k $ []"]
+)
+def test_trap_4_records_do_not_depend_on_whether_a_value_comes_from_a_snapshot(write: str) -> None:
+    replicas = [Replica(RULE), Replica(RULE)]
+    for replica in replicas:
+        replica.entry("JSON.SET k $ [1]", write)
+        replica.news()
+    replicas[1].keyspace.adopt(slot_codec.reread(replicas[1].keyspace), Cause.SNAPSHOT)
+    for replica in replicas:
+        replica.entry(write)
+    assert replicas[0].news() == replicas[1].news()
+
+
 def test_a_flush_begins_a_new_stream_and_continues_the_chain(replica: Replica) -> None:
     replica.entry("SET k1 a", "XGROUP CREATE feed g 0")
     before = replica.last_id

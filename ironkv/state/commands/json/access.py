@@ -27,8 +27,12 @@ A check runs before the estimate, so nothing else would bound its time. The hand
 NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"
 NO_PATH: Final = "ERR Path does not exist"
 
-ValueChange: TypeAlias = Callable[[Node], tuple[Node, Reply]]
-"""Returns the new value of a match, or the same object if it stays, and the reply for that match."""
+ValueChange: TypeAlias = Callable[[Node], tuple[Node | None, Reply]]
+"""Returns the new value of a match, or None if it stays, and the reply for that match.
+
+The identity of the two values must not decide that. It differs on a replica that has loaded a snapshot, and
+the event of a change is state, because change feeds record it.
+"""
 
 
 def no_path_or(problem: str) -> CommandError:
@@ -167,7 +171,9 @@ def change_matches(
         nonlocal has_changed
         assert node is not None
         new, replies[positions[number]] = change(node)
-        has_changed = has_changed or new is not node
+        if new is None:
+            return node
+        has_changed = True
         return new
 
     root = edited(document.root, locations, change_one)

@@ -125,11 +125,11 @@ def json_arrpop(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove an element, by default the last, and return its text: JSON.ARRPOP key [path [index]]."""
     path, index = _parse_arrpop(args)
 
-    def pop(array: Node) -> tuple[Node, Reply]:
+    def pop(array: Node) -> tuple[Node | None, Reply]:
         position = _nearest_index(index, count_members(array))
         found = find_member(array, position, Effort())
         if found is None:
-            return array, None
+            return None, None
         return spliced(array, position, position + 1), text_of(found[1])
 
     return _all_or_outermost(path, change_matches(db, args[1], path, ARRAYS, pop, b"json.arrpop"))
