@@ -1441,6 +1441,13 @@ PLANTS: Final = (
         QUERIES,
     ),
     Plant(
+        "a query misses the changed keys that many indexes share",
+        "state/commands/search/views.py",
+        "while shared.backlog_before(index):",
+        "while False:",
+        QUERIES,
+    ),
+    Plant(
         "a query uses an index that is half built",
         "state/commands/search/views.py",
         "    if index is None or not index.is_built:\n        changed",

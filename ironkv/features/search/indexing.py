@@ -267,7 +267,8 @@ class Indexing(Feature, Observer):
         return True
 
     def _is_ready(self, index: LocalIndex) -> bool:
-        return index.is_built and len(index.dirty) <= self._backlog_max
+        backlog = len(index.dirty) + self.indexer.shared.backlog_before(index)
+        return index.is_built and backlog <= self._backlog_max
 
     def _suspend(self, client: Client, request: Args, name: bytes, timeout_ms: float) -> None:
         """Suspend a client until an index is ready. Raises NotBuilt if its request has waited long enough."""
@@ -306,7 +307,7 @@ class Indexing(Feature, Observer):
             building=sum(each.built_share < 1 for each in indexes),
             documents=sum(each.documents for each in indexes),
             failed_documents=sum(each.failed_documents for each in indexes),
-            dirty_keys=sum(each.dirty_keys for each in indexes),
+            dirty_keys=self.indexer.backlog,
             size_bytes=sum(each.size_bytes for each in indexes),
             indexing_s=self._spent_ns / 1e9,
             waiting_queries=len(self._waiting),

@@ -3,7 +3,8 @@
 Applying an entry only notes which keys have changed. Those keys are *dirty* until the node reads them again,
 which it does in slices between entries (`features.search.indexing`), or right before a query
 (`commands.search.views`). A new index, a restart and a new state are one case: the contents begin empty, and
-a *scan* visits all slots. The index is *built* once its scan has ended.
+a *scan* visits all slots. The index is *built* once its scan has ended. A key that many indexes cover is
+noted only once, and waits in `SharedKeys`. It counts as dirty in all of them.
 
 Invariant
     I1  Take any key that an index covers. If the key is not dirty, and the scan has passed it, the contents
@@ -21,7 +22,7 @@ import sys
 from collections.abc import Iterable
 from importlib import import_module
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.observers import Observer, Observers, Replacement
@@ -38,6 +39,8 @@ SCANNED_SLOTS: Final = 64
 """Slots whose keys a scan lists at once."""
 SKIPPED_MAX: Final = 500
 """Keys with other prefixes that one step of a scan passes over."""
+NOTES_MAX: Final = 4
+"""Number of indexes up to which a write makes its key dirty in each of them at once."""
 
 _TYPE_NAMES: Final = {DocumentType.HASH: b"hash", DocumentType.JSON: b"ReJSON-RL"}
 _DEADLINE_EVENTS: Final = frozenset({b"expire", b"persist"})
@@ -81,9 +84,7 @@ class LocalIndex:
 
     __slots__ = ("_database", "_next_slot", "_unfinished", "_unscanned", "contents", "definition", "dirty")
 
-    def __init__(
-        self, definition: IndexDefinition, database: Database, unfinished: dict[LocalIndex, None]
-    ) -> None:
+    def __init__(self, definition: IndexDefinition, database: Database, unfinished: Unfinished) -> None:
         """Begin an empty index. It enters itself into `unfinished` whenever it gets work."""
         self.definition = definition
         self._database = database
@@ -105,6 +106,10 @@ class LocalIndex:
     def is_built(self) -> bool:
         """Whether the scan has ended, so that only the dirty keys are not current."""
         return self._next_slot >= SLOTS and not self._unscanned
+
+    @property
+    def backlog(self) -> int:
+        return len(self.dirty)
 
     @property
     def scanned_share(self) -> float:
@@ -188,7 +193,8 @@ class CoveredKeys:
     """The keys that any index covers, as `ObservedKeys`.
 
     Every write asks this, and no estimate counts that work. So it must not grow with the number of prefixes,
-    of which the definitions may hold hundreds of thousands. A key is looked up once for each length instead.
+    of which the definitions may hold hundreds of thousands, nor with that of the indexes. A key is looked up
+    once for each length instead.
     """
 
     __slots__ = ("_by_prefix", "_lengths")
@@ -203,14 +209,68 @@ class CoveredKeys:
     def __contains__(self, key: Any) -> bool:
         return key[0] == INDEXED_DATABASE and bool(self.indexes_of(key[1]))
 
-    def indexes_of(self, key: bytes) -> list[LocalIndex]:
-        """Return the indexes that cover a key, each once for every prefix with which it does."""
-        found: list[LocalIndex] = []
+    def indexes_of(self, key: bytes) -> dict[bytes, list[LocalIndex]]:
+        """Return the indexes that cover a key, by the prefix with which they do. The lists are no copies."""
+        found = {}
         for length in self._lengths:
             if length > len(key):
                 break
-            found += self._by_prefix.get(key[:length], ())
+            if (prefix := key[:length]) in self._by_prefix:
+                found[prefix] = self._by_prefix[prefix]
         return found
+
+
+class SharedKeys:
+    """Changed keys that more than `NOTES_MAX` indexes cover, and that these indexes do not know of yet.
+
+    If apply made each key dirty in each index, the time and the memory of a write would grow with the product
+    of the two numbers, and no estimate counts that. So these keys take turns with the indexes. Each turn
+    passes on one key, which the indexes then index before the next one comes.
+    """
+
+    __slots__ = ("_indexer", "_most_indexes", "_prefixes", "keys")
+
+    def __init__(self, indexer: Indexer) -> None:
+        self._indexer = indexer
+        self.keys: dict[bytes, bool] = {}
+        """As `LocalIndex.dirty`."""
+        self._prefixes: set[bytes] = set()
+        self._most_indexes = 0
+        """Since `keys` was last empty: the prefixes of its keys, and the most indexes that cover one key."""
+
+    @property
+    def backlog(self) -> int:
+        """Upper bound of the dirty keys that these keys will become."""
+        return len(self.keys) * self._most_indexes
+
+    def backlog_before(self, index: LocalIndex) -> int:
+        """Return `backlog` if an index may have to learn of one of the keys, else 0."""
+        if not self.keys or self._prefixes.isdisjoint(index.definition.prefixes):
+            return 0
+        return self.backlog
+
+    def note(self, key: bytes, has_new_value: bool, prefixes: Iterable[bytes], index_count: int) -> None:
+        """Note a key that so many indexes cover with these prefixes."""
+        if not self.keys:
+            self._prefixes.clear()
+            self._most_indexes = 0
+        self._prefixes.update(prefixes)
+        self._most_indexes = max(self._most_indexes, index_count)
+        if has_new_value or key not in self.keys:
+            self.keys[key] = has_new_value
+        self._indexer.unfinished[self] = None
+
+    def step(self) -> bool:
+        """Make one key dirty in its indexes. Return whether any key is left."""
+        if self.keys:
+            key, has_new_value = next(reversed(self.keys.items()))
+            for index in chain.from_iterable(self._indexer.covered.indexes_of(key).values()):
+                index.note(key, has_new_value)
+            self.keys.popitem()  # only now, so that an exception loses no change
+        return bool(self.keys)
+
+
+Unfinished: TypeAlias = dict[LocalIndex | SharedKeys, None]
 
 
 class DraftChanges(Observer):
@@ -238,8 +298,11 @@ class Indexer(Observer):
         self._keyspace = keyspace
         self.indexes: dict[bytes, LocalIndex] = {}
         """By name: one for each definition in the state."""
-        self.unfinished: dict[LocalIndex, None] = {}
-        """The indexes that may have work, in the order of their turns."""
+        self.shared = SharedKeys(self)
+        self.unfinished: Unfinished = {}
+        """The indexes that may have work, and `shared` if it may, in the order of their turns."""
+        self._has_scanned = False
+        """Whether a step has run since all scans began. Until then, the scans will find every change."""
         self.covered = CoveredKeys(())
         self.table_changed(Tables.indexes)
 
@@ -259,7 +322,15 @@ class Indexer(Observer):
             if indexes.get(name) is not index:
                 self.unfinished.pop(index, None)
                 self._free_later(index)
+        if not indexes:
+            self._forget_shared()
         self._observe_prefixes()
+
+    def _forget_shared(self) -> None:
+        """Forget the shared keys, because no index has any contents."""
+        self.shared.keys.clear()
+        self.unfinished.pop(self.shared, None)
+        self._has_scanned = False
 
     def _observe_prefixes(self) -> None:
         self.covered = CoveredKeys(self.indexes.values())
@@ -267,15 +338,23 @@ class Indexer(Observer):
         self._keyspace.observers.add(self, keys=keys, tables=[Tables.indexes], drafts=bool(self.indexes))
 
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
-        if database.index == INDEXED_DATABASE:
-            for index in self.covered.indexes_of(key):
-                index.note(key, event not in _DEADLINE_EVENTS)
+        if database.index != INDEXED_DATABASE or not self._has_scanned:
+            return
+        by_prefix = self.covered.indexes_of(key)
+        has_new_value = event not in _DEADLINE_EVENTS
+        if (count := sum(map(len, by_prefix.values()))) > NOTES_MAX:
+            self.shared.note(key, has_new_value, by_prefix, count)
+            return
+        for indexes in by_prefix.values():
+            for index in indexes:
+                index.note(key, has_new_value)
 
     def keys_replaced(self, replacement: Replacement) -> None:
         if _concerns_indexes(replacement):
             for index in self.indexes.values():
                 self._free_later(index)
                 index.restart()
+            self._forget_shared()
 
     def _free_later(self, index: LocalIndex) -> None:
         """Let the contents of an index be freed in slices, because they are about to be dropped."""
@@ -289,6 +368,7 @@ class Indexer(Observer):
 
     def step(self) -> None:
         """Do a little work for the index whose turn it is. `unfinished` must not be empty."""
+        self._has_scanned = True
         index = next(iter(self.unfinished))
         has_more = index.step()
         if len(self.unfinished) > 1 or not has_more:
@@ -299,7 +379,7 @@ class Indexer(Observer):
     @property
     def backlog(self) -> int:
         """Number of dirty keys. A key counts once for each of its indexes."""
-        return sum(len(index.dirty) for index in [*self.unfinished])
+        return sum(each.backlog for each in [*self.unfinished])
 
     @property
     def size_bytes(self) -> int:
@@ -310,7 +390,7 @@ class Indexer(Observer):
     @property
     def growth_bytes(self) -> int:
         """Memory that one of the next steps may take at once, apart from that for its own document."""
-        every = [index.contents for index in self.unfinished]
+        every = [each.contents for each in self.unfinished if isinstance(each, LocalIndex)]
         return max((contents.growth_bytes for contents in every if contents is not None), default=0)
 
     def bytes_for(self, key: bytes) -> int:

@@ -12,6 +12,11 @@ RED = "FT.SEARCH i @t:{red} NOCONTENT"
 COUNT = "FT.SEARCH i * LIMIT 0 0"
 
 
+def further_indexes(count: int) -> list[str]:
+    """Return the commands that create more indexes with the prefix of `CREATE`."""
+    return [f"FT.CREATE further{number} PREFIX 1 d: SCHEMA t TAG" for number in range(count)]
+
+
 def fill(client: Client, count: int) -> None:
     """Write so many red documents."""
     assert client.ask(*(f"HSET d:{number} t red n {number}" for number in range(count))) == [2] * count

@@ -14,7 +14,7 @@ from ironkv.state.commands.table import find
 from ironkv.state.search.contents import IndexContents
 from ironkv.state.search.indexer import LocalIndex
 from ironkv.state.search.postings import Postings
-from tests.features.search.requests import COUNT, CREATE, fill, info, pairs
+from tests.features.search.requests import COUNT, CREATE, fill, further_indexes, info, pairs
 from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -97,16 +97,39 @@ def test_a_backlog_holds_back_only_the_writers_of_indexed_keys(
     assert not cluster.leader().server.clients.gates
 
 
-@pytest.mark.usefixtures("slowly")
-def test_the_replayed_log_is_no_backlog(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_indexes_of_one_prefix_do_not_multiply_the_cost_of_a_write(
+    make_cluster: Maker, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = make_cluster(1).boot()
     client = cluster.elect().client()
-    client.ask(CREATE)
+    client.ask(CREATE, *further_indexes(9), "FT.CREATE other PREFIX 1 o: SCHEMA t TAG")
+    cluster.advance(10)
+    request.getfixturevalue("slowly")
+    monkeypatch.setattr(indexing, "BACKLOG_KEYS", 20)
+    fill(client, 5)
+    indexes = client.node.features.indexing.indexer.indexes.values()
+    assert sum(len(index.dirty) for index in indexes) <= len(indexes)
+    assert info(client)["search_dirty_keys"] == "50"
+    assert info(client)["search_writers_slowed"] == "1"
+    assert client.ask("FT.SEARCH other *", COUNT) == [[0]]
+    cluster.advance(1000)
+    assert client.take() == [[5]]
+    assert info(client)["search_documents"] == "50"
+
+
+@pytest.mark.usefixtures("slowly")
+@pytest.mark.parametrize("further", [0, 5])
+def test_the_replayed_log_is_no_backlog(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, further: int
+) -> None:
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+    client.ask(CREATE, *further_indexes(further))
     fill(client, 200)
     cluster.crash(client.node.id)
     monkeypatch.setattr(indexing, "BACKLOG_KEYS", 10)
     client = cluster.boot().elect().client()
-    assert info(client)["search_indexes_building"] == "1"
+    assert info(client)["search_indexes_building"] == str(1 + further)
     assert client.ask("HSET d:more t red") == [1]
 
 

@@ -11,7 +11,7 @@ from ironkv.state.commands.search import views
 from ironkv.state.keyspace.accesses import AccessTimes
 from ironkv.state.search.contents import IndexContents
 from ironkv.state.search.indexer import LocalIndex
-from tests.features.search.requests import ALL, COUNT, CREATE, RED, fill
+from tests.features.search.requests import ALL, COUNT, CREATE, RED, fill, further_indexes
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import VirtualProxy
 from tests.server.long_reads import signal
@@ -56,6 +56,17 @@ def test_a_query_sees_the_writes_in_front_of_it_and_no_later_ones(cluster: Clust
     expected = [1, [1, b"d:1"], 1, 0, [1, b"d:2"], 1, [0]]
     assert ask(cluster, client, *steps) == expected
     assert ask(cluster, client, "DEL d:1") == [1]
+    assert transaction(cluster, client, *steps) == expected
+
+
+def test_a_query_sees_the_changes_of_keys_that_many_indexes_cover(
+    cluster: Cluster, client: Any, request: pytest.FixtureRequest
+) -> None:
+    ask(cluster, client, *further_indexes(5))
+    request.getfixturevalue("slowly")
+    steps = "HSET d:1 t red", "EXPIRE d:1 100", "HSET d:2 t red", RED, "DEL d:1 d:2", RED
+    expected = [1, 1, 1, [2, b"d:1", b"d:2"], 2, [0]]
+    assert ask(cluster, client, *steps) == expected
     assert transaction(cluster, client, *steps) == expected
 
 

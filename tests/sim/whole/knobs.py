@@ -168,6 +168,7 @@ CONSTANTS: Final[Table] = {
     "features.search.cursors.IDLE_MAX_MS": (20, 300),
     "features.search.cursors.CURSORS_MAX": (2, 6),
     "state.search.aggregation.pages.PAGE_BYTES_MAX": (1,),
+    "state.search.indexer.NOTES_MAX": (0, 1),
     "state.search.indexer.SCANNED_SLOTS": (512, 16_384),
     "state.search.indexer.SKIPPED_MAX": (5,),
     "state.search.loading.DECODED_BYTES_MAX": (0, 40),

@@ -262,11 +262,14 @@ class Searches:
 
     def _check_indexes(self, keyspace: Keyspace) -> None:
         db = keyspace.database(0)
-        for index in indexer_of(keyspace).indexes.values():
+        indexer = indexer_of(keyspace)
+        for index in indexer.indexes.values():
             contents = index.contents
             if contents is None:
                 contents = new_contents(index.definition)
             if not index.is_built or index.dirty or contents.due(keyspace.stamp_ms):
+                continue
+            if any(map(index.definition.covers, indexer.shared.keys)):
                 continue
             new = new_contents(index.definition)
             for key in filter(index.definition.covers, ALL_KEYS):

@@ -28,7 +28,14 @@ from ironkv.resp.quoting import c_text
 from ironkv.state.commands.costs.model import Cost, Sizes
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
-from ironkv.state.search.indexer import DraftChanges, LocalIndex, document_at, indexer_of, new_contents
+from ironkv.state.search.indexer import (
+    DraftChanges,
+    LocalIndex,
+    SharedKeys,
+    document_at,
+    indexer_of,
+    new_contents,
+)
 from ironkv.state.tables.indexes import INDEXED_DATABASE, IndexCatalog, IndexDefinition
 
 if TYPE_CHECKING:
@@ -41,6 +48,8 @@ SEARCHED_KEYS_MAX: Final = 200_000
 """Maximum keys among which a query looks for these documents."""
 DOCUMENT_NS: Final = 100_000
 """Estimated work for indexing one document."""
+NOTE_NS: Final = 1_000
+"""Estimated work for making a shared key dirty in one index."""
 
 
 class NotBuilt(CommandError):
@@ -102,8 +111,12 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
         changed = _few_covered_keys(indexed, definition, APART_MAX if apart_max is None else apart_max)
         contents = new_contents(definition)
     else:
+        # These loops may be interrupted, but no single call in them.
+        shared = _shared_keys(keyspace)
+        while shared.backlog_before(index):
+            shared.step()
         index.note_expired()
-        while index.dirty:  # this loop may be interrupted, but no single call in it
+        while index.dirty:
             index.index_dirty_key()
         contents = index.ensure_contents()
         changed = [*dict.fromkeys([*contents.due(keyspace.now_ms), *_keys_of_draft(keyspace, definition)])]
@@ -111,6 +124,10 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
     from ironkv.state.search.view import IndexView  # only now that there are contents, see `import_engine`
 
     return IndexView(contents, partial(document_at, indexed, definition.on), changed)
+
+
+def _shared_keys(keyspace: Keyspace) -> SharedKeys:
+    return indexer_of(keyspace.below if isinstance(keyspace, Draft) else keyspace).shared
 
 
 def _keys_of_draft(keyspace: Keyspace, definition: IndexDefinition) -> list[bytes]:
@@ -152,4 +169,5 @@ def cost_of_view(sizes: Sizes, name: bytes) -> Cost:
     if index is None or not index.is_built:
         keys = min(len(keyspace.database(INDEXED_DATABASE)), SEARCHED_KEYS_MAX)
         return Cost(5_000_000 + 100 * keys + DOCUMENT_NS * min(keys, APART_MAX))
-    return Cost(DOCUMENT_NS * (len(index.dirty) + len(_keys_of_draft(keyspace, definition))))
+    documents = len(index.dirty) + len(_keys_of_draft(keyspace, definition))
+    return Cost(DOCUMENT_NS * documents + NOTE_NS * _shared_keys(keyspace).backlog_before(index))
