@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import struct
+from collections.abc import Callable
 from typing import Final
 
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -26,8 +27,12 @@ _TYPED_ARRAYS: Final = {
     64: "B", 69: "H", 70: "I", 71: "Q", 72: "b", 77: "h", 78: "i", 79: "q", 84: "e", 85: "f", 86: "d",
 }  # fmt: skip
 """Format of an element for `struct`, by tag."""
+_FLOAT16: Final = 84
+_FLOAT32: Final = 85
 _BFLOAT16: Final = 0x10000
 """Redis's own tag for an array of the upper halves of 32-bit floats."""
+_FORMS: Final = [f"%.{digits}g" for digits in range(10)]
+"""Format of a float, by its number of digits."""
 
 
 def read_document(data: bytes) -> Decoded:
@@ -95,7 +100,7 @@ def _read_typed_array(source: ByteSource, tag: int) -> list[Decoded]:
     numbers = struct.unpack(f"<{count}{code}", data)
     if tag == _BFLOAT16:
         numbers = struct.unpack(f"<{count}f", struct.pack(f"<{count}I", *[bits << 16 for bits in numbers]))
-    if code in "ef" or tag == _BFLOAT16:
+    if tag in _NARROW_FLOATS:
         return [_shortest(number, tag) for number in numbers]
     return [number if math.isfinite(number) else None for number in numbers]
 
@@ -103,26 +108,35 @@ def _read_typed_array(source: ByteSource, tag: int) -> list[Decoded]:
 def _shortest(number: float, tag: int) -> float | None:
     """Return the shortest decimal that stands for a narrow float, as JSON.GET of Redis shows it.
 
-    Otherwise the 0.3 that a client has stored would arrive as 0.30000001192092896.
+    Otherwise the 0.3 that a client has stored would arrive as 0.30000001192092896. The estimate of RESTORE
+    allows for only a few tries. So they begin at the digits that the type always preserves: if a shorter
+    decimal stands for the number, rounding to these digits gives that decimal.
     """
     if not math.isfinite(number):
         return None
-    if number.is_integer() and _TYPED_ARRAYS.get(tag) != "f":
+    narrow, digits, smallest_normal = _NARROW_FLOATS[tag]
+    if number.is_integer() and tag != _FLOAT32:
         return number
-    bits = _narrowed(number, tag)
-    for digits in range(1, 10):
-        candidate = float(f"{number:.{digits}g}")
-        if _narrowed(candidate, tag) == bits:
-            return candidate
+    bits = narrow(number)
+    for form in _FORMS[digits if abs(number) >= smallest_normal else 1 :]:
+        candidate = float(form % number)
+        try:
+            if narrow(candidate) == bits:
+                return candidate
+        except OverflowError:
+            pass
     return number
 
 
-def _narrowed(number: float, tag: int) -> int | None:
-    """Return the bits of the nearest element of a typed array, or None if the number is too large."""
-    try:
-        bits = int.from_bytes(struct.pack(f">{_TYPED_ARRAYS.get(tag, 'f')}", number))
-    except OverflowError:
-        return None
-    if tag == _BFLOAT16:
-        return (bits + 0x7FFF + (bits >> 16 & 1)) >> 16  # to the nearest, and to even on a tie
-    return bits
+def _as_bfloat16(number: float) -> int:
+    bits = int.from_bytes(_as_float32(number))
+    return (bits + 0x7FFF + (bits >> 16 & 1)) >> 16  # to the nearest, and to even on a tie
+
+
+_as_float32: Final = struct.Struct(">f").pack
+_NARROW_FLOATS: Final[dict[int, tuple[Callable[[float], object], int, float]]] = {
+    _FLOAT16: (struct.Struct(">e").pack, 3, 2.0**-14),
+    _FLOAT32: (_as_float32, 6, 2.0**-126),
+    _BFLOAT16: (_as_bfloat16, 2, 2.0**-126),
+}
+"""By tag: a function that rounds to the type, the digits that it preserves, and from which number on."""

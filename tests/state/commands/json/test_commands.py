@@ -310,6 +310,7 @@ def typed_array(tag: bytes, code: str, *numbers: Any) -> bytes:
         (typed_array(b"\xd8\x47", "Q", 2**64 - 1), "[18446744073709551615]"),
         (typed_array(b"\xd8\x54", "e", 0.3, 2, 65504), "[0.3,2.0,65504.0]"),
         (typed_array(b"\xd8\x55", "f", 0.3, 1e21, 3.4028235e38), "[0.3,1e21,3.4028235e38]"),
+        (typed_array(b"\xd8\x55", "f", 1e-45, 0.1234567, 16777216), "[1e-45,0.1234567,16777216.0]"),
         (typed_array(b"\xd8\x56", "d", 0.1), "[0.1]"),
         (typed_array(b"\xda\x00\x01\x00\x00", "H", 0x3E9A, 0x4000), "[0.3,2.0]"),
     ],
