@@ -2532,7 +2532,7 @@ PLANTS: Final = (
     Plant(
         "feeds: the records of EXPIRE need no memory",
         "state/commands/costs/feed_estimates.py",
-        ' or not (command.deletes or "stream" in command.acl_categories)',
+        " or not command.deletes",
         "",
         ("tests/change_feeds/test_memory.py",),
     ),

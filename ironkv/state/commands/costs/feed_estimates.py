@@ -53,10 +53,10 @@ def needs_room(command: Command) -> bool:
     """Return whether a write is refused if there is no memory for its records.
 
     That includes writes that add no data themselves. Each EXPIRE of a key may copy its value into a stream,
-    and so could take a full node far beyond its limit. Deletes must always work. The other commands of
-    streams change only consumer groups, and so have no records.
+    and so could take a full node far beyond its limit. Each XGROUP SETID copies its key's name, and so
+    does each read or claim that creates a consumer. Deletes must always work.
     """
-    return command.adds_data or not (command.deletes or "stream" in command.acl_categories)
+    return command.adds_data or not command.deletes
 
 
 def bound_of_records(feeds: ChangeFeeds, command: Command, requests: Sequence[Args]) -> Cost:
@@ -119,7 +119,8 @@ def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
     for feed in feeds:
         rule = feed.rule
         database = draft.database(rule.database)
-        matching = [key for key in keys if key.startswith(rule.prefixes)]
+        streams = feeds.streams_in(rule.database)
+        matching = [key for key in keys if key.startswith(rule.prefixes) and key not in streams]
         for key in matching[-rule.maxlen :]:
             if (value := database.look_at(key, as_logged=True)) is not None:
                 yield cost_of_record(key, fields_of(value, rule.value_bytes))
