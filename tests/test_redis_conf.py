@@ -17,6 +17,7 @@ from ironkv.config.parameters import PARAMETERS
 from ironkv.config.settings import LIVE, ConfigError, Settings
 from ironkv.config.sources import load
 from ironkv.errors import CommandError
+from ironkv.features.acl.acl_file import read_users
 from ironkv.features.admin.config_rewrite import rewrite
 
 DEBIAN = Path("/etc/redis/redis.conf")
@@ -283,3 +284,47 @@ def test_no_error_repeats_a_password(words: list[str]) -> None:
         load(words, {})
     assert "hunter2" not in str(caught.value)
     assert "hunter2" not in refusal("port 1\nrequirepass=hunter2")
+
+
+def test_no_flag_is_swallowed_by_the_one_before() -> None:
+    assert load(["--appendonly=yes --requirepass x"], {}).server.requirepass == "x"
+    assert load(["--dir=data --requirepass=x"], {}).server.requirepass == "x"
+    assert load(["--node.start_command", "start --dir a"], {}).node.start_command == "start --dir a"
+    assert "requirepass" in refusal("appendonly yes requirepass x")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["--appendonly", "yes --requirepass hunter2"], ["--dir", "data --requirepass hunter2"],
+        ["--masterauth=a --requirepass hunter2"], ["--save", "", "-requirepass", "hunter2"],
+        ["--appendonly", "yes", "with-a-password.conf"],
+    ],
+)  # fmt: skip
+def test_password_inside_another_value_is_refused(words: list[str]) -> None:
+    with pytest.raises(ConfigError) as caught:
+        load(words, {})
+    assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["serve", "--requirepasshunter2"], ["serve", "--aclfile", "requirepass hunter2"],
+        ["serve", "--include", "requirepass hunter2"], ["serve", "--user", "a", "+get>hunter2"],
+        ["serve", "two-lines.conf"], ["dump", "redis://:hunter2@host"], ["status", "--askpass=hunter2"],
+        ["config", "convert", "redis://:hunter2@host"],
+        ["archive", "verify", "file:///none", "-i", "AGE-SECRET-KEY-1HUNTER2"],
+    ],
+)  # fmt: skip
+def test_no_command_repeats_a_misplaced_secret(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    Path("two-lines.conf").write_text("requirepass\nhunter2\n")
+    if words[0] == "serve":
+        with pytest.raises(ConfigError) as caught:
+            read_users(load(words[1:], {}))
+        said = str(caught.value)
+    else:
+        assert main(words) != 0
+        said = capsys.readouterr().err
+    assert said
+    assert "hunter2" not in said.lower()

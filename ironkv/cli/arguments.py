@@ -77,6 +77,7 @@ class CommandLineParser(argparse.ArgumentParser):
             raise argparse.ArgumentError(action, f"invalid choice {without_secrets(str(value))!r}{hint}")
 
     def error(self, message: str) -> NoReturn:
+        message = re.sub("ignored explicit argument .*", "takes no value", message)  # --askpass=PASSWORD
         self.exit(exit_status.USAGE, f"{self.prog}: error: {one_line(message)} (see `{self.prog} --help`)\n")
 
 

@@ -14,6 +14,7 @@ from ironkv.admin.client.connection import PASSWORDS, ErrorReply, ProtocolFault
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.cli.arguments import one_line
 from ironkv.errors import IronKVError
+from ironkv.system.redaction import without_credentials
 
 _is_other_server = re.compile(r"unknown command .(RAFT|IRONKV)").search
 _is_closed = re.compile("closed the connection|reset by peer").search
@@ -60,7 +61,7 @@ def guarded(program: str, run: Callable[[], int]) -> int:
         _flush_or_drop()
         if isinstance(error, BrokenPipeError):  # | head
             return 0
-        print(f"{program}: error: {one_line(_describe(error))}", file=sys.stderr)
+        print(f"{program}: error: {one_line(without_credentials(_describe(error)))}", file=sys.stderr)
         return _status_of(error)
 
 

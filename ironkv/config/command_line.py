@@ -15,6 +15,7 @@ from ironkv.config.redis_conf import Directive
 from ironkv.config.settings import ConfigError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
+from ironkv.system.redaction import without_secrets
 
 _COMMON_FLAGS: Final = (
     ("--port", "PORT", "client port (default: 6379); 0 for a free port, or for none beside --unixsocket"),
@@ -38,7 +39,10 @@ _COMMON_FLAGS: Final = (
 )
 _SECRET_FLAGS: Final = ("requirepass", "masterauth", "primaryauth", "secret", "token", "-pass")
 """Endings of the flags whose value is a secret."""
+_MAY_HOLD_FLAGS: Final = ("requirepass", "server.requirepass", "node.start_command")
+"""Flags whose value may look like further flags. Such a password leaves the node closed in any case."""
 _has_values = re.compile(r"\s*--[^\s=]+\s").match
+_has_further_flag = re.compile(r"\s--[A-Za-z]").search
 
 
 def describe(parser: argparse.ArgumentParser) -> None:
@@ -70,6 +74,13 @@ def _wants_secret(word: str) -> bool:
     return word.startswith("--") and "=" not in word and word.lower().endswith(_SECRET_FLAGS)
 
 
+def _has_several_flags(argument: str) -> bool:
+    """Return whether an argument has the form `--appendonly=yes --requirepass x`. No secret is divided."""
+    flag = argument.lstrip().partition("=")[0]
+    is_whole = _wants_secret(flag) or flag[2:] in _MAY_HOLD_FLAGS
+    return flag.startswith("--") and not is_whole and bool(_has_further_flag(argument))
+
+
 def _split(argv: Sequence[str]) -> list[str]:
     """Split each argument that holds a flag with its values, such as `"--maxmemory 128mb"`.
 
@@ -78,7 +89,7 @@ def _split(argv: Sequence[str]) -> list[str]:
     found: list[str] = []
     for argument in argv:
         is_secret = bool(found) and _wants_secret(found[-1])
-        if is_secret or not _has_values(argument):
+        if is_secret or not (_has_values(argument) or _has_several_flags(argument)):
             found.append(argument)
             continue
         words = split_words(argument.strip().encode("utf-8", "surrogateescape"))
@@ -109,6 +120,10 @@ def parse_arguments(argv: Sequence[str]) -> tuple[str, list[Directive]]:
             files.append(word)
     found: list[Directive] = []
     for flag in flags:
+        # The further flag may be --requirepass, and the node would start without a password.
+        if flag.name not in _MAY_HOLD_FLAGS and any(map(_has_further_flag, flag.words)):
+            source = without_secrets(flag.source)
+            raise ConfigError(f"{source}: its value holds another flag, which needs an argument of its own")
         if flag.name == "include":
             redis_conf.include(flag, found)
         elif flag.name != "config":

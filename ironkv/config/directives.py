@@ -161,14 +161,11 @@ class Translation:
         self._last = {canonical(each.name): " ".join(each.words) for each in directives}
         self._user_lines: list[str] = []
         self._base = working_directory(directives)
-        for directive in directives:
+        for position, directive in enumerate(directives):
             try:
                 self.changes[directive] = self._translate(directive)
             except InvalidParameter as refused:
-                where = without_secrets(directive.source)
-                if directive.file:
-                    where = f"{without_secrets(directive.name)} ({directive.source})"
-                self.problems.append(f"{where}: {refused}")
+                self.problems.append(f"{_place(directive, directives[:position])}: {refused}")
             else:
                 if not self.changes[directive]:
                     self.ignored[directive.name] = None
@@ -206,7 +203,10 @@ class Translation:
             if name == "join":
                 value = _without_scheme(value)
             return {FLAGS[name]: value} | ({"cluster.enabled": True} if name == "join" and value else {})
-        if name in _IGNORED or (name == "user" and self._is_default_user(directive.words)):
+        if name in _IGNORED:
+            _check_nothing_swallowed(directive)
+            return {}
+        if name == "user" and self._is_default_user(directive.words):
             return {}
         if name == "user":
             return self._add_user(directive.words)
@@ -255,6 +255,28 @@ class Translation:
         login = f"#{hashlib.sha256(password).hexdigest()}" if password else "nopass"
         rules = set(words[1:]) - {"sanitize-payload", "alldbs"}
         return words[:1] == ("default",) and rules == _UNRESTRICTED | {login}
+
+
+def _place(directive: Directive, earlier: Sequence[Directive]) -> str:
+    """Name a wrong directive for a message. Its name may be a password that has slipped to the next line."""
+    if not directive.file:
+        return without_secrets(directive.source)
+    if earlier and earlier[-1].name in ("requirepass", "masterauth") and not earlier[-1].words:
+        return directive.source
+    return f"{without_secrets(directive.name)} ({directive.source})"
+
+
+def _check_nothing_swallowed(ignored: Directive) -> None:
+    """Raise InvalidParameter if the values of a directive without effect hold another one, or a file.
+
+    Nothing else looks at these values, so a password among them would be dropped in silence.
+    """
+    for word in ignored.words[1:]:
+        name = word.lstrip("-").lower().partition("=")[0].partition(" ")[0]
+        if name in ("requirepass", "user") or (name in PARAMETERS and name not in _IGNORED):
+            raise InvalidParameter(f"{name} is a directive of its own, and not one of its values")
+        if not ignored.file and word.endswith((".conf", ".toml")):
+            raise InvalidParameter("the settings file comes before all flags")
 
 
 def _without_scheme(address: str) -> str:

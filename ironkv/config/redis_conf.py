@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from ironkv.config.settings import ConfigError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text, quoted
+from ironkv.system.redaction import without_secrets
 
 _PLAIN_WORD: Final = re.compile(r"[\w./:@%*+-]+", re.ASCII)
 
@@ -81,7 +82,8 @@ def include(directive: Directive, found: list[Directive], including: tuple[str, 
         try:
             data = Path(name).read_bytes()
         except OSError as error:
-            raise ConfigError(f"include ({directive.source}): {name}: {error.strerror}") from error
+            shown = without_secrets(name)
+            raise ConfigError(f"include ({directive.source}): {shown}: {error.strerror}") from error
         _read(name, data, found, including)
 
 

@@ -32,6 +32,7 @@ from ironkv.config.validation import (
 )
 from ironkv.errors import IronKVError
 from ironkv.exit_status import NO_INPUT, USAGE
+from ironkv.system.redaction import without_credentials
 from ironkv.system.tls import Files, bind_addresses, is_loopback
 
 
@@ -44,7 +45,7 @@ class ConfigError(IronKVError):
         if len(lines) > 20:  # probably not a settings file at all
             lines = [f"{lines[0]} (and {len(lines) - 1} more errors)"]
         for line in lines:
-            print(f"{program}: error: {line}", file=sys.stderr)
+            print(f"{program}: error: {without_credentials(line)}", file=sys.stderr)
         return NO_INPUT if isinstance(self.__cause__, FileNotFoundError | IsADirectoryError) else USAGE
 
 

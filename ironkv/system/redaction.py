@@ -9,9 +9,12 @@ _SECRET: Final = re.compile(
     r"""(
         (?: pass | password | auth | secret | token | (?<!\w) users? | (?<!\S) -a ) ["']? [\s=:]
         | ://(?=\S*@)
+        | requirepass (?=\w)
     ) .+""",
     re.VERBOSE | re.DOTALL | re.IGNORECASE,
 )
+_CREDENTIALS: Final = re.compile(r"(?<=:/)(?!/?\[USER)\S+(?=@)|(?<=AGE-SECRET-KEY-)\w+")
+"""The login in a URL, which has only one slash once it was taken for a path, and a private key of age."""
 
 
 def without_secrets(text: str) -> str:
@@ -21,3 +24,8 @@ def without_secrets(text: str) -> str:
     in the logs of containers and scheduled jobs, which many people can read.
     """
     return _SECRET.sub(r"\1***", text)
+
+
+def without_credentials(message: str) -> str:
+    """Return a whole message with `***` in place of the secrets that their form gives away."""
+    return _CREDENTIALS.sub("***", message)

@@ -17,6 +17,7 @@ from ironkv.state.commands.acl.rules import InvalidRule, applied
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.size_limits import USERS_BYTES
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+from ironkv.system.redaction import without_secrets
 
 
 def read_users(settings: Settings) -> dict[bytes, User]:
@@ -52,7 +53,7 @@ def _definitions(settings: Settings) -> Iterator[tuple[str, list[bytes]]]:
     try:
         data = Path(name).read_bytes()
     except OSError as error:
-        raise ConfigError(f"cannot read {name} (aclfile): {error.strerror}") from error
+        raise ConfigError(f"cannot read {without_secrets(name)} (aclfile): {error.strerror}") from error
     for number, line in enumerate(data.split(b"\n"), 1):
         words = line.split()  # unlike a redis.conf, this file has no quoting
         if not words or words[0].startswith(b"#"):
@@ -74,6 +75,8 @@ def _user(place: str, words: list[bytes]) -> User:
             user = applied(user, rule, LEVEL)
         except InvalidRule as wrong:
             # A word that is no rule may be a password that lacks its `>`.
-            which = decode_text(rule) if rule.startswith((b"+", b"-", b"db=")) else f"rule {number}"
+            which = f"rule {number}"
+            if rule.startswith((b"+", b"-", b"db=")) and b">" not in rule:
+                which = decode_text(rule)
             raise ConfigError(f"{place}: {which}: {wrong}") from None
     return user
