@@ -92,6 +92,14 @@ class NodeAccess(NamedTuple):
     settings: dict[str, str]
     users: dict[str, str]
     """Fingerprint of each user."""
+    users_in_settings: list[str]
+    """Names of the users in its ACL file or `user` lines."""
+
+    @classmethod
+    def of(cls, node: str, reply: Any) -> NodeAccess:
+        parts = mapped(reply)
+        names = [name.decode(errors="replace") for name in parts["users-in-settings"]]
+        return cls(node, mapped(parts["settings"]), mapped(parts["users"]), names)
 
 
 def steps_to_equal_access(first: ClusterClient, new: ClusterClient) -> Iterator[str]:
@@ -111,8 +119,8 @@ def _access_of(cluster: ClusterClient) -> Iterator[NodeAccess]:
     for node in nodes_of(cluster):
         if not node.why and not node.loading:
             with cluster.access.connect(node.host, node.port, node.id) as client:
-                reply = mapped(client.call("SHARDS", "ACCESS"))
-            yield NodeAccess(f"{cluster.name}/{node.id}", mapped(reply["settings"]), mapped(reply["users"]))
+                reply = client.call("SHARDS", "ACCESS")
+            yield NodeAccess.of(f"{cluster.name}/{node.id}", reply)
 
 
 def access_differences(first: Sequence[NodeAccess], new: Sequence[NodeAccess]) -> Iterator[str]:
@@ -138,6 +146,10 @@ def access_differences(first: Sequence[NodeAccess], new: Sequence[NodeAccess]) -
     }
     for name in sorted(names):
         yield f"Give the user {name} the passwords and rules that ACL LIST shows at the first shard."
+    # While the first shard has no users, each node's file applies, and ACL DELUSER cannot remove its users.
+    if any(node.users.keys() == {"default"} for node in first):
+        for name in sorted({name for node in new for name in node.users_in_settings} - {"default"}):
+            yield f"Remove the user {name} from the settings of the new shard, or create it at the first one."
 
 
 def without_setting(leader: ClusterClient) -> list[str]:

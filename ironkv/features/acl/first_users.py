@@ -3,7 +3,8 @@
 Until that entry is applied, each node with a file checks its clients against the file (`Accounts.defined`).
 So no client is ever served with weaker rules. From then on the log decides, and a file that differs is only
 reported. A table that has had users is never empty again, because ACL DELUSER leaves the default user in it.
-So a deleted user cannot come back from a file. See docs/decisions/0016-users.md.
+So a deleted user cannot come back from a file. Below feature level `FIRST_USERS`, ACL DELUSER does not do
+that, so a leader with a file adds the default user beforehand. See docs/decisions/0016-users.md.
 """
 
 from __future__ import annotations
@@ -62,7 +63,8 @@ class AwaitingUsers(Gate):
         keyspace = self._keyspace
         if keyspace.feature_level < feature_level.FIRST_USERS and keyspace.outdated_members:
             # An upgrade may take hours, so nothing waits for it.
-            return CommandError(NOT_YET) if command.changes_users else command
+            sets_password = command.name == "CONFIG|SET" and b"requirepass" in map(bytes.lower, args[2::2])
+            return CommandError(NOT_YET) if command.changes_users or sets_password else command
         # EXEC counts as a write. It may bring a forwarded transaction, whose commands this gate has not seen.
         if command.route is WRITE or command.name == "CONFIG|SET":
             return None
@@ -89,11 +91,21 @@ class FirstUsers(Feature, Observer):
 
     # -- logging the users
 
-    def _is_due(self) -> bool:
-        """Return whether this node has to log its users. Further shards take those of the first one."""
+    def _decides(self) -> bool:
+        """Return whether this node logs changes of users. Further shards take those of the first one."""
         sharding = self.keyspace.sharding
-        decides = self.group.leading and (sharding is None or sharding.is_first)
-        return decides and bool(self._accounts.of_file) and not self.keyspace.tables.users
+        return self.group.leading and (sharding is None or sharding.is_first)
+
+    def _is_due(self) -> bool:
+        """Return whether this node has to log its users."""
+        return self._decides() and bool(self._accounts.of_file) and not self.keyspace.tables.users
+
+    def _lacks_default_user(self) -> bool:
+        """Return whether the table has had users, and may be left empty at the present feature level."""
+        keyspace = self.keyspace
+        if keyspace.feature_level >= feature_level.FIRST_USERS or DEFAULT_NAME in keyspace.tables.users:
+            return False
+        return self._accounts.first_users is not self._accounts.of_file
 
     def _follow(self) -> None:
         if self._is_due():
@@ -103,10 +115,16 @@ class FirstUsers(Feature, Observer):
 
     def _poll(self) -> None:
         self._follow()
+        if self._entry.pending:
+            return
+        if self._decides() and self._lacks_default_user():
+            # Without rules, this changes no right. Version 0.3 applies it in the same way.
+            unchanged = [b"ACL", b"SETUSER", DEFAULT_NAME]
+            self.server.admission.submit(self._entry, Effects([unchanged]), need=Need.NOTHING)
         if not self._is_due() or self._entry.pending:
             return
         if self.keyspace.feature_level >= feature_level.FIRST_USERS:
-            users = [user.plain() for user in self._accounts.of_file.values()]
+            users = [user.plain() for user in self._accounts.first_users.values()]
             self.server.admission.submit(self._entry, Effects([[FIRST_USERS, users]]), need=Need.NOTHING)
         else:  # an outdated member may have become known since the clients began to wait
             self.server.clients.release(self._gate)

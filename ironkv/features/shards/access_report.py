@@ -31,6 +31,7 @@ class AccessReport(Feature):
         return {
             b"settings": {key.encode(): self._shown(key).encode() for key in access_settings(self.settings)},
             b"users": {user.name: fingerprint(user.image).encode() for user in self._accounts.everyone()},
+            b"users-in-settings": sorted(self._accounts.of_file),
         }
 
     def _shown(self, key: str) -> str:

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.client.connection import mapped
 from ironkv.cli.online.shard_requirements import NodeAccess, access_differences
 from ironkv.config import access
 from ironkv.config.settings import Settings
 from ironkv.config.validation import keys
 from tests.features.shards.virtual import Shard, Shards
+from tests.node.virtual import Cluster
 
 DIFFERENT: dict[str, Any] = {
     "server.requirepass": "another-password",
@@ -44,9 +44,9 @@ DIFFERENT: dict[str, Any] = {
 
 
 def report(shard: Shard, password: str = "") -> list[NodeAccess]:
-    reply = mapped(shard.ask(f"AUTH default {password or 'any'}", "SHARDS ACCESS")[1])
+    reply = shard.ask(f"AUTH default {password or 'any'}", "SHARDS ACCESS")[1]
     assert not password or password not in str(reply)
-    return [NodeAccess(shard.name, mapped(reply["settings"]), mapped(reply["users"]))]
+    return [NodeAccess.of(shard.name, reply)]
 
 
 def open_all_ports(settings: Settings) -> Settings:
@@ -121,3 +121,21 @@ def test_order_of_authorities_does_not_matter(shards: Shards, tmp_path: Path) ->
         file.write_text(text)
         reports.append(report(shard))
     assert reports[0] == reports[1] != reports[2]
+
+
+def test_new_shard_keeps_no_user_of_its_file(shards: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The file would apply again once the first shard's empty table has replaced the users."""
+    first = shards.start(1)
+    without = Cluster._settings
+
+    def with_user(cluster: Cluster, name: str) -> Settings:
+        settings = without(cluster, name)
+        settings.server.users = "old on nopass ~* +@all"
+        return settings
+
+    monkeypatch.setattr(Cluster, "_settings", with_user)
+    new = shards.start(1)
+    (step,) = access_differences(report(first), report(new))
+    assert "Remove the user old" in step
+    first.ask("ACL SETUSER ada")
+    assert [*access_differences(report(first), report(new))] == []
