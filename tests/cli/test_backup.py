@@ -206,3 +206,25 @@ def test_snapshots_work_after_a_client_abandoned_its_backup(tmp_path: Path) -> N
         for turn in range(3):
             client.call("SET", "a", turn)
             wait_for(lambda: client.call("SAVE") == "OK", "saved")
+
+
+@pytest.mark.parametrize("is_cluster", [False, pytest.param(True, marks=pytest.mark.nightly)])
+def test_journal_of_another_cluster_with_the_same_name_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], is_cluster: bool
+) -> None:
+    with Cluster(1, parent=tmp_path, settings={"cluster": {"enabled": is_cluster}}) as cluster:
+        node = cluster.nodes[0]
+        cluster.write("SET", "counter", 0)
+        back_up(node, tmp_path / "b")
+        cluster.write("INCR", "counter")
+        node.stop()
+        words = ["restore", str(tmp_path / "b"), "--cluster", "c2", "--journal", str(node.data_dir)]
+        assert main([*words, "--into", f"n={tmp_path / 'own'}"]) == 0
+
+        shutil.rmtree(node.data_dir)
+        cluster.start()
+        for _ in range(10):
+            cluster.write("INCR", "counter")
+        node.stop()
+        assert main([*words, "--into", f"n={tmp_path / 'mixed'}"]) == 1
+    assert "another cluster of the same name" in capsys.readouterr().err

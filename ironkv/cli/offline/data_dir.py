@@ -86,6 +86,13 @@ class OfflineNode:
         cluster_id = "" if self.first.voters else shown_id(incarnation)
         return Ancestry(cluster_id, read_origins(self.path, incarnation))
 
+    def cluster_id(self, index: int) -> int:
+        """Return the Raft cluster id from a snapshot, or else as of entry `index`; 0 if there is none."""
+        for manifest in self.manifests:
+            if manifest.membership[1].cluster_id:
+                return manifest.membership[1].cluster_id
+        return self.state(max(self.reach[0], min(index, self.committed))).membership[1].cluster_id
+
     @property
     def manifests(self) -> list[Manifest]:
         """Manifests of all complete snapshots, oldest first."""

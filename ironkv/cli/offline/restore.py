@@ -27,6 +27,7 @@ from ironkv.cli.offline.restore_steps import (
     Limit,
     NewShard,
     ReplaySection,
+    end_migration,
     replay,
     sections_of_archive,
     with_journal,
@@ -35,6 +36,7 @@ from ironkv.cli.offline.restore_steps import (
 from ironkv.cli.output import Report, as_json, counted, line
 from ironkv.config.archive_url import is_url
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.storage.snapshots.store import Manifest
 
 EPILOG = """\
@@ -148,17 +150,25 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
 
 def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     """Return the new cluster for one log. If it is the log of a shard, the options say what it becomes."""
-    if not (options.rejoin or options.unsharded):
+    if not (options.rejoin or options.unsharded or _may_be_in_migration(section)):
         refuse_shard = partial(one_shard.check, options=options)
         return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
 
     def adapted(report: Report) -> tuple[StateMachine, int]:
         machine, term = replay(section, report)
+        end_migration(machine.keyspace, options.program)
         one_shard.adapt(machine.keyspace, options)
         one_shard.begin_history(machine.keyspace, options)
         return machine, term
 
     return NewShard(options.cluster, options.into, section, adapted, options.joinable or options.rejoin)
+
+
+def _may_be_in_migration(section: ReplaySection) -> bool:
+    """Return False for a backup without later entries whose time runs. That one need not be decoded."""
+    assert callable(section.start)
+    with section.start() as backup:
+        return section.last > section.first or backup.header.manifest.stamp_ms <= NO_EXPIRY_MS
 
 
 def _print(options: argparse.Namespace, shard: NewShard, manifest: Manifest) -> None:

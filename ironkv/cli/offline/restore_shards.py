@@ -34,6 +34,7 @@ from ironkv.cli.offline.restore_steps import (
     Limit,
     NewShard,
     ReplaySection,
+    end_migration,
     replay,
     section_of_directory,
     sections_of_archive,
@@ -118,7 +119,7 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
             raise Refused(f"{replaced[0]}. With --accept-loss, the restore uses that one")
         copies = _choose(found, report)
         names, new_map = _new_map(found, copies, into, addresses, options)
-        results = _second_pass(found, copies, names, new_map, into, report)
+        results = _second_pass(found, copies, names, new_map, into, report, options.program)
     for warning in replaced:
         print(f"{options.program}: warning: {warning}", file=sys.stderr)
     for old in names:
@@ -375,6 +376,7 @@ def _second_pass(
     new_map: ShardMap,
     into: Mapping[str, dict[str, Path]],
     report: Report,
+    program: str,
 ) -> list[dict[str, object]]:
     """Make the directories of all shards, or of none."""
     shared = found[next(iter(names))].shared
@@ -385,6 +387,7 @@ def _second_pass(
 
     def make_state(old: str, shard: Shard, report: Report) -> tuple[StateMachine, int]:
         machine, term = _assemble(found[old], [each for each in copies if each.shard == old], report)
+        end_migration(machine.keyspace, program)
         shared.install(machine.keyspace)
         sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
         machine.keyspace.feature_level = max(machine.keyspace.feature_level, SHARD_HISTORIES)

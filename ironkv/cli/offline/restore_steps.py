@@ -6,6 +6,7 @@ the logs of all shards. Both describe their result as a list of `NewShard`, whic
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
@@ -32,9 +33,11 @@ from ironkv.cli.offline.create import (
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
 from ironkv.raft.messages import Entry
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.migration import Phase
 from ironkv.state.tables.sharding import Sharding
-from ironkv.storage.origins import Ancestry
+from ironkv.storage.origins import Ancestry, shown_id
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 
 OpenBackup: TypeAlias = Callable[[], AbstractContextManager[Reader]]
@@ -121,6 +124,7 @@ def with_journal(backup: ReplaySection, header: Header, node: OfflineNode, limit
         )
     if journal.last_index >= manifest.index and journal.term(manifest.index) != manifest.term:
         raise Refused(f"{node.path} and the backup have different entries {manifest.index}")
+    _check_same_log(header, node)
     if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
         raise Refused("--at is before the backup: use an older backup")
     if node.committed < limit.entry < UNLIMITED:
@@ -128,6 +132,25 @@ def with_journal(backup: ReplaySection, header: Header, node: OfflineNode, limit
     last = min(limit.entry, node.committed)
     entries = partial(node.entries, manifest.index + 1, last)
     return ReplaySection(backup.start, manifest.index, last, lambda: _until(entries(), limit))
+
+
+def _check_same_log(header: Header, node: OfflineNode) -> None:
+    """Raise Refused if a journal is evidently not that of the cluster which was backed up.
+
+    Names and terms do not show that: many clusters have the default name, and all begin with the same terms.
+    """
+    manifest = header.manifest
+    backup_id = header.ancestry.cluster_id
+    node_id = node.ancestry().cluster_id
+    if number := manifest.membership[1].cluster_id:
+        backup_id = shown_id(number)
+        if number := node.cluster_id(manifest.index):
+            node_id = shown_id(number)
+    origins = node.ancestry().origins
+    if not backup_id or backup_id == node_id or not (node_id or origins):
+        return
+    if not any(each.cluster_id == backup_id and each.entry >= manifest.index for each in origins):
+        raise Refused(f"{node.path} is of another cluster of the same name, and does not continue the backup")
 
 
 def _until(entries: Iterable[Entry], limit: Limit) -> Iterator[Entry]:
@@ -162,6 +185,27 @@ def replay(
             done = (entry.index - section.first) / (section.last - section.first)
             report(f"replaying the log: entry {entry.index:,}", done)
     return machine, term
+
+
+def end_migration(keyspace: Keyspace, program: str) -> None:
+    """End the migration that a restored state is in, with a warning. Raises Refused if it lacks keys.
+
+    The new cluster would connect to the source, and replace the restored keys by what that server has now.
+    """
+    migration = keyspace.migration
+    if migration is None or migration.phase is Phase.STOPPED:
+        return
+    if migration.phase is not Phase.FOLLOWING:
+        raise Refused(
+            f"at this point, the cluster was still copying the keys of Redis at {migration.address}: "
+            "restore another point"
+        )
+    keyspace.migration = None
+    print(
+        f"{program}: warning: at this point, the cluster followed Redis at {migration.address}. The new "
+        "cluster does not follow that server, and accepts writes",
+        file=sys.stderr,
+    )
 
 
 # -- writing

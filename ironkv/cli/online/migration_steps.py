@@ -20,6 +20,7 @@ primary that receives it stops (`state.commands.admin.follow`).
 from __future__ import annotations
 
 import contextlib
+import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -39,6 +40,7 @@ from ironkv.cli.online.source_fence import (
     NEAR_BYTES,
     SourceFence,
     is_fenced,
+    lock,
     offset_of,
     raised,
 )
@@ -385,8 +387,10 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
         pairs = _pairs(found, _primaries(seeds) if is_sharded else [redis_cluster.only_node(seeds[0])])
         _check_functions(pairs)
         followers: list[_FollowingShard] = []
+        owner = secrets.token_hex(8)
         for (target, primary), status in zip(pairs, statuses, strict=True):
             client = stack.enter_context(primary.access.connect())
+            lock(client, owner)  # first: `_FollowingShard` then finds a migration that another run has ended
             if status["migration_state"] != "none":
                 followers.append(_FollowingShard(target, primary, client, force=force))
             elif not is_fenced(client):  # else an earlier switch was interrupted after this shard

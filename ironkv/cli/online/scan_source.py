@@ -14,6 +14,7 @@ it compares the search indexes once more.
 from __future__ import annotations
 
 import contextlib
+import secrets
 import select
 import sys
 import time
@@ -27,7 +28,7 @@ from ironkv.cli import output
 from ironkv.cli.online import index_copy, source_replicas
 from ironkv.cli.online.import_target import run_batch
 from ironkv.cli.online.sentinel_source import MigrationSource
-from ironkv.cli.online.source_fence import SourceFence, raised
+from ironkv.cli.online.source_fence import SourceFence, lock, raised
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -212,9 +213,10 @@ def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: b
     output.line("--mode scan is weaker than replication. Until the switch, the keys here are of different")
     output.line("moments, and nothing keeps other clients from writing to this cluster")
     give_up = time.monotonic()
+    owner = secrets.token_hex(8)
     while True:
         try:
-            return _attempt(source, cluster, at_once=at_once, force=force)
+            return _attempt(source, cluster, owner, at_once=at_once, force=force)
         except Unreachable:
             if time.monotonic() > give_up:
                 raise
@@ -224,9 +226,12 @@ def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: b
         time.sleep(RETRY_S)
 
 
-def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bool) -> SourceFence:
+def _attempt(
+    access: Access, cluster: ClusterClient, owner: str, *, at_once: bool, force: bool
+) -> SourceFence:
     with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
         _check_dump(source)
+        lock(source, owner)  # a second run would go on copying after the switch, over the clients' writes
         index_copy.check_target(cluster, index_copy.catalog_at(source))
         _claim(cluster, f"{access.host}:{access.port}".encode())
         fence = SourceFence(source)

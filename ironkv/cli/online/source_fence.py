@@ -7,6 +7,7 @@ makes this survive a restart of the source.
 from __future__ import annotations
 
 import contextlib
+import re
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -23,6 +24,29 @@ CATCH_UP_S: Final = 30.0
 """Maximum seconds in which writes are paused while the cluster receives the rest."""
 NEAR_BYTES: Final = 1 << 20
 """Maximum distance in the stream at which the switch begins."""
+LOCK_NAME: Final = "ironkv-switch-"
+"""Beginning of the name of a connection that holds the `lock`."""
+
+
+def lock(source: Client, owner: str) -> None:
+    """Keep other switches from a source while this connection is open. Raises OSError if one is under way.
+
+    A switch that fails ends the pause of the source, on which another one would still rely. The lock is the
+    name of the connection, so it ends with its process. Of two that begin at once, at least one sees the
+    other. `owner` is a random word by which a run knows its own earlier connections. A source that refuses
+    these commands is not locked.
+    """
+    with contextlib.suppress(ErrorReply):
+        source.call("CLIENT", "SETNAME", LOCK_NAME + owner)
+        listed = source.call("CLIENT", "LIST", "TYPE", "normal")
+        assert isinstance(listed, bytes)
+        lines = listed.decode(errors="replace")
+        for address, other in re.findall(rf" addr=(\S+) .*? name={LOCK_NAME}(\w+) ", lines):
+            if other != owner:
+                raise OSError(
+                    f"another `ironkv migrate` at {address} is switching this source, so nothing was "
+                    f"changed. If that program is gone, send CLIENT KILL {address} to the source"
+                )
 
 
 class SourceFence:
@@ -36,6 +60,8 @@ class SourceFence:
         self.source = source
         self._access = access
         self.may_pause = self.may_refuse = self.is_durable = False
+        self.is_inherited = is_fenced(source)
+        """Whether an earlier switch has raised the fence. That one may have made the cluster writable."""
         with contextlib.suppress(ErrorReply):
             source.call("CLIENT", "PAUSE", 1, "WRITE")
             self.may_pause = True
@@ -87,13 +113,14 @@ class SourceFence:
             output.line("source:  stop it, or keep its clients away: writes to it would be lost")
 
     def undo(self) -> None:
-        """Let the source accept writes again. Raises OSError."""
+        """Let the source accept writes again, unless the fence `is_inherited`. Raises OSError."""
+        lower = _unpause if self.is_inherited else release
         if self._access is None:
-            release(self.source)
+            lower(self.source)
             return
         # The old connection may be gone: Sentinel closes all clients of a server that it reconfigures.
         with self._access.connect() as client:
-            release(client)
+            lower(client)
 
     def refuse(self) -> None:
         """Let the source refuse writes. Raises ErrorReply if it cannot."""
@@ -127,6 +154,8 @@ def raised(fences: Sequence[SourceFence]) -> Iterator[None]:
 
 def _undo(fences: Sequence[SourceFence]) -> None:
     result = "nothing was changed: the source accepts writes again"
+    if any(fence.is_inherited for fence in fences):
+        result = "the source still refuses writes since an earlier switch: see --release-source"
     for fence in fences:
         try:
             fence.undo()
@@ -156,6 +185,10 @@ def release(source: Client) -> None:
         if value >= FENCE:
             source.call("CONFIG", "SET", "min-replicas-to-write", value - FENCE)
             source.call("CONFIG", "REWRITE")
+    _unpause(source)
+
+
+def _unpause(source: Client) -> None:
     with contextlib.suppress(ErrorReply):
         source.call("CLIENT", "UNPAUSE")
 
