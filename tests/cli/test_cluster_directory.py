@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from ironkv.cli.__main__ import main
-from ironkv.cli.local.directory import VARIABLE, ClusterDirectory
+from ironkv.cli.local.directory import VARIABLE, ClusterDirectory, share_secret
+from ironkv.config.access import access_settings
 from ironkv.config.sources import load
+from ironkv.storage.origins import Origin, write_origins
 from tests.cli.ports import port_for_a_cluster
 
 
@@ -49,3 +51,33 @@ def test_the_directory_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     ClusterDirectory(tmp_path).create(port_for_a_cluster(), 1)
     assert ClusterDirectory.find(None).path == tmp_path
     assert ClusterDirectory.find(Path("given")).path == tmp_path / "given"
+
+
+@pytest.mark.parametrize(("continued_ms", "is_new"), [(None, False), (0, True), (1, False)])
+def test_restored_cluster_gets_a_secret_and_a_token_at_its_first_start(
+    tmp_path: Path, continued_ms: int | None, is_new: bool
+) -> None:
+    directory = ClusterDirectory(tmp_path)
+    directory.create(port_for_a_cluster(), 3)
+    cluster = directory.open()
+    for node in cluster.nodes:
+        node.data_dir.mkdir(parents=True)
+        (node.data_dir / "identity").touch()
+        if continued_ms is not None:
+            write_origins(node.data_dir, 1, (Origin("0" * 16, 1, 1, continued_ms),))
+    share_secret(cluster, make=True)
+    assert (tmp_path / "data" / "cluster.secret").exists() == is_new
+    assert bool(directory.share_token(cluster)) == is_new
+
+
+def test_further_shard_takes_the_access_settings_of_the_first(tmp_path: Path) -> None:
+    directory = ClusterDirectory(tmp_path)
+    directory.create(port_for_a_cluster(), 1, 1)
+    (tmp_path / "data").mkdir()
+    (file,) = directory.files()
+    text = file.read_text().replace("[server]", '[server]\nsentinel_discovery = "open"\nusers = "app on"')
+    file.write_text(f'{text}\n[archive]\nurl = "file:///backups"\n')
+    directory.add_shard("shard2")
+    first, new = (load(["--config", str(each)], {}) for each in directory.files())
+    for key in (*access_settings(first), "server.users"):
+        assert new.value(key) == first.value(key)

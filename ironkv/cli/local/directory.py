@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import json
 import os
 import re
 import secrets
@@ -35,8 +36,13 @@ PORT_MAX: Final = 65535
 PROXY_ABOVE: Final = 1000
 """Offset of the usual port of the proxy from the first client port."""
 INHERITED: Final = {
-    "server": ("requirepass",), "cluster": ("secret", "secret_file"), "http": ("enabled", "token"),
-    "limits": None, "raft": None,
+    "server": (
+        "requirepass", "previous_requirepass", "aclfile", "users", "protected_mode", "sentinel_discovery",
+        "enable_debug_command",
+    ),
+    "cluster": ("secret", "secret_file", "previous_secret", "allow_insecure"),
+    "http": ("enabled", "token", "previous_token"),
+    "archive": None, "limits": None, "raft": None,
 }  # fmt: skip
 """Settings that a further shard takes from the first node, by section. None stands for all."""
 
@@ -215,7 +221,7 @@ class ClusterDirectory:
         if not self.token_file.exists():
             members = {member for node in cluster.nodes for member in node.settings.members}
             is_elsewhere = bool(members - {node.id for node in cluster.nodes})
-            if is_elsewhere or any((node.data_dir / "identity").exists() for node in cluster.nodes):
+            if is_elsewhere or any(map(_has_run, cluster.nodes)):
                 return ""
             draft = self.token_file.with_suffix(".new")
             draft.write_text(secrets.token_hex(16) + "\n")
@@ -314,6 +320,16 @@ def _settings(file: Path) -> NodeFileSettings:
     return settings
 
 
+def _has_run(node: Node) -> bool:
+    """Return whether a node has been started with its data directory. A restore makes one before that."""
+    if not (node.data_dir / "identity").exists():
+        return False
+    try:  # `storage.origins` writes this file, but needs more than the standard library
+        return bool(json.loads((node.data_dir / "origins").read_bytes())["origins"][0]["continued_ms"])
+    except (OSError, ValueError, LookupError, TypeError):
+        return True
+
+
 def share_secret(cluster: NodeSet, *, make: bool) -> None:
     """Pass a shared secret to the nodes in their environment, unless their settings contain one.
 
@@ -327,7 +343,7 @@ def share_secret(cluster: NodeSet, *, make: bool) -> None:
         return
     path = cluster.nodes[0].directory / "data" / "cluster.secret"
     if not path.exists():
-        if not make or elsewhere or any((node.data_dir / "identity").exists() for node in cluster.nodes):
+        if not make or elsewhere or any(map(_has_run, cluster.nodes)):
             return
         draft = path.with_suffix(".new")
         draft.write_text(secrets.token_hex(32) + "\n")
