@@ -136,7 +136,9 @@ class Node:
         log.info("%s stops", self.settings.node.id)
         sd_notify("STOPPING=1")
         if not self.group.loading:
+            self._uploader.begin_stop()
             await hand_over(self.group, self.features)
+            self._listener.close_clients()  # so that no write follows the last upload
             await self._uploader.finish()
 
     async def _stop(self) -> None:

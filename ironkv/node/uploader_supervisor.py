@@ -70,6 +70,9 @@ class _ChildProcess:
         # The variables of IronKV hold the node's passwords and secrets, for which the child has no use.
         environment = {key: value for key, value in os.environ.items() if not key.startswith("IRONKV_")}
         environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, sys.path))
+        # The child inherits the mask, and lifts it once it can handle SIGTERM. Otherwise a child that is
+        # asked to end during its imports would die without a last upload.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
         try:
             # Unlike uvloop, subprocess uses vfork, which does not copy the page tables of a large node. In a
             # process group of its own, the child is spared Ctrl-C, and can upload the node's last writes.
@@ -85,6 +88,7 @@ class _ChildProcess:
             self._control.close()
             raise
         finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             theirs.close()
         self._control.setblocking(False)
         self._loop.add_reader(self._control.fileno(), self._receive)
@@ -139,6 +143,8 @@ class UploaderSupervisor:
         self._archives = archives
         self._child: _ChildProcess | None = None
         self._is_active = False
+        self._is_stopping = False
+        self._led_at_stop = False
         self._pause_s = RESTART_MIN_S
         self._start_in_s = 0.0
 
@@ -158,16 +164,43 @@ class UploaderSupervisor:
         self._is_active = True
         self._group.cron.every(LOOK_EVERY_S, self._look)
 
+    def begin_stop(self) -> None:
+        """Keep the child through the hand-over, in which this node may still acknowledge writes."""
+        self._is_stopping = True
+        self._led_at_stop = self._group.leading
+
     async def finish(self) -> None:
-        """Let the child upload the last writes. The node must still serve."""
-        self._is_active = False
+        """Upload the last writes, with a new child if there is none. The node must still serve that child.
+
+        A former leader cannot leave this to the next one, which may be stopping, too.
+        """
+        if not self._is_active:
+            return
+        group = self._group
+        name = self._archives.configured_name()
+        applied = group.machine.applied
+        is_in_charge = self._led_at_stop or group.leading or group.driver.core.leader is None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LAST_UPLOAD_S):
+                await self._end_child()
+                if name and is_in_charge and self._uploaded(name) < applied:
+                    self._start_child(name)
+                    await self._end_child()
+        if name and is_in_charge and self._uploaded(name) < applied:
+            log.warning("%s may lack the last writes until the cluster runs again", name)
+
+    def _uploaded(self, name: str) -> int:
+        mark = self._archives.marks.marks.get(name)
+        return 0 if mark is None else mark.uploaded
+
+    async def _end_child(self) -> None:
         if (child := self._child) is None:
             return
         child.ask_to_end()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LAST_UPLOAD_S):
-                while child.process.poll() is None:  # noqa: ASYNC110
-                    await asyncio.sleep(0.01)
+        while child.process.poll() is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        self._child = None
+        child.close()
 
     def close(self) -> None:
         """Kill the child, if it still runs."""
@@ -180,7 +213,7 @@ class UploaderSupervisor:
                 child.process.wait(1)
 
     def _look(self) -> None:
-        if not self._is_active:
+        if not self._is_active or self._is_stopping:
             return
         group = self._group
         name = self._archives.configured_name()

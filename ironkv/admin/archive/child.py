@@ -61,6 +61,7 @@ def main() -> int:
     try:
         with closing(_uploader(orders, node)) as uploader:
             on_termination(uploader.stopping.set)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])  # the supervisor has blocked it
             uploader.run(orders.archive.interval_ms / 1000)
     except (OSError, Fault) as error:
         log.error("not archiving: %s", error)

@@ -35,6 +35,8 @@ RETRY_MAX_S: Final = 5.0
 COMPLAIN_EVERY_S: Final = 30.0
 TELL_AFTER_S: Final = 5.0
 """Seconds for which the bucket may be unavailable before the nodes report that as an error."""
+FINISH_S: Final = 5.0
+"""Seconds after the request to stop in which further objects are begun, if the archive lacks entries."""
 
 
 def on_termination(stop: Callable[[], None]) -> None:
@@ -61,6 +63,8 @@ class Uploader:
         archive.catalog()
         self._stamp_ms = 0
         """Timestamp of the entry at `position`; 0 if it has none, or if it is not known."""
+        self._finish_by = 0.0
+        """Monotonic time at which `FINISH_S` ends; 0 until the request to stop was noticed."""
         self._checked = 0
         """Number of the last connection whose node was found to have the archive's log."""
 
@@ -91,6 +95,8 @@ class Uploader:
                 if failing_since:
                     log.info("uploading again after %.0f s, at %s", began - failing_since, self.position)
                     failing_since = complain_at = 0.0
+                if is_last and not is_complete and self._may_finish():
+                    continue
                 if is_last:
                     assert self.position is not None
                     self.archive.describe(self.position.entry)
@@ -99,6 +105,11 @@ class Uploader:
                 pause_s = max(began + interval_s - time.monotonic(), 0.0) if is_complete else 0.0
         except Stopped:
             pass
+
+    def _may_finish(self) -> bool:
+        """Return whether there is time for another object, although `stopping` is set."""
+        self._finish_by = self._finish_by or time.monotonic() + FINISH_S
+        return time.monotonic() < self._finish_by
 
     def run_once(self) -> None:
         """Upload what is committed now, and do the chores that are due. Raises as `upload` does."""
@@ -266,7 +277,13 @@ class Uploader:
         point, file = self.source.snapshot()
         with file:
             for write in self.archive.snapshot_parts(point, file, is_start=True):
-                persistently(partial(self._write_part, write, reading.applied), self.stopping)
+                write_part = partial(self._write_part, write, reading.applied)
+                try:
+                    persistently(write_part, self.stopping)
+                except Stopped:  # without this snapshot, none of the last writes could be restored
+                    if not self._may_finish():
+                        raise
+                    write_part()
         log.info("%s can be restored from %s on", self.archive.bucket.url, point)
         self._move_to(point)
         return False

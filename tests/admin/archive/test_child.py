@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shutil
@@ -12,7 +13,7 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from ironkv.admin.client.connection import info
+from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.local.nodes import NodeFileSettings
 from ironkv.testing import Cluster, Node, Server, ShardedCluster, wait_for
 from tests.admin.archive.helpers import at_owner, ironkv, mark_of, restore, state_of
@@ -176,3 +177,31 @@ def test_node_without_the_extra_says_so(tmp_path: Path, url: str) -> None:
     with Server(settings=archiving(url), environment={"PYTHONPATH": str(tmp_path)}) as node:
         assert "pip install 'ironkv[archive]'" in node.log_path.read_text()
         assert "lacks the package obstore" in problem_of(node)
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.nightly)])
+def test_orderly_stop_uploads_every_acknowledged_write(url: str, tmp_path: Path, size: int) -> None:
+    """The leader has no child when it is stopped, and its client writes until the connection is closed."""
+    with Cluster(size, settings=archiving(url)) as cluster:
+        leader = cluster.wait_for_leader()
+        wait_until_uploaded(leader)
+        os.kill(child_of(leader), signal.SIGKILL)
+        with leader.connect() as client:
+            count = client.call("INCR", "count")
+            for node in cluster.nodes:
+                node.terminate()
+            with contextlib.suppress(OSError, ErrorReply):
+                while True:
+                    count = client.call("INCR", "count")
+        cluster.stop()
+    assert restore(url, tmp_path / "new").json
+    assert int(state_in(tmp_path / "new").database(0).find(b"count") or 0) >= count
+
+
+@pytest.mark.nightly
+def test_node_that_is_stopped_at_once_uploads_its_first_snapshot(url: str, tmp_path: Path) -> None:
+    with Server(settings=archiving(url)) as node:
+        at_owner(node.access, "SET", "a", "x")
+        node.stop()
+    assert restore(url, tmp_path / "new").json
+    assert state_in(tmp_path / "new").database(0).find(b"a") == b"x"
