@@ -292,13 +292,19 @@ class ProxyClient:
 
     def _route(self) -> GroupPlan | WavePlan:
         proxy = self._proxy
+        is_ordered = proxy.options.is_ordered
+        home = self._backends.bound
+        if self._backend.attempts is not None:
+            # A wave or another shard would forget the attempts. A harmful request that any shard can answer
+            # would then go back and forth between the shards, and cost a leader each time.
+            is_ordered = True
+            home = home or self._backend.shard
         return route(
             self._requests,
             proxy.shards.table,
             self.state,
-            self._backends.bound,
-            # A wave would forget the attempts, and could take a harmful request to further leaders.
-            is_ordered=proxy.options.is_ordered or self._backend.attempts is not None,
+            home,
+            is_ordered=is_ordered,
             takes_any_command=self._takes_any_command(),
         )
 

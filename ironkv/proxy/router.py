@@ -82,15 +82,16 @@ def route(
     requests: Sequence[Args],
     table: RoutingTable,
     state: ConnectionState,
-    bound: ProxyShard | None,
+    home: ProxyShard | None,
     *,
     is_ordered: bool,
     takes_any_command: bool,
 ) -> GroupPlan | WavePlan:
     """Return the plan for as many of the first requests as may be sent together, and at least for one.
 
-    `bound` is the shard that has the client's watch and transaction. With `is_ordered`, different requests
-    never share a wave. `takes_any_command` is False while the nodes refuse nearly all commands of the client.
+    `home` is the shard for the requests that any shard could answer, such as the one with the client's
+    transaction; None leaves the choice to the router. With `is_ordered`, different requests never share a
+    wave. `takes_any_command` is False while the nodes refuse nearly all commands of the client.
     """
     if not table.label:
         return GroupPlan(len(requests), table.shards[0])
@@ -103,7 +104,8 @@ def route(
             [shard] = wave.pieces
             return GroupPlan(wave.size, shard)
 
-    home = bound if bound is not None and bound in table.shards else table.any_available()
+    if home is None or home not in table.shards:
+        home = table.any_available()
     connection = _ExpectedConnection(table, home, state.transaction is not None, state.bound_slot)
     if not takes_any_command:  # the next request may be the one that logs in, so take only one
         return GroupPlan(1, home, _plan_group(islice(requests, 1), connection).refusal)

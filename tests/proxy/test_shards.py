@@ -9,6 +9,9 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.attachment import FIRST_ID
 from ironkv.features.shards.messages import Envelope, MapNews, PartOffer
+from ironkv.repetition import NOT_REPEATED
+from ironkv.server.client import Client
+from ironkv.state.commands.table import Args, Command
 from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.slots import slot_of
 from tests.features.shards.conftest import shards  # noqa: F401
@@ -284,6 +287,29 @@ def test_only_the_requests_of_a_lost_shard_fail_and_then_at_once(made: Shards) -
         assert [str(each)[:12] if type(each) is str else each for each in replies] == [
             "-CLUSTERDOWN", 2, "-CLUSTERDOWN", b"PONG", "-CLUSTERDOWN", b"PONG", 1,
         ]  # fmt: skip
+
+
+@pytest.mark.parametrize("requests", [["ECHO harm"], ["PING", "GET b"]])
+def test_a_request_that_any_shard_could_answer_keeps_the_count_of_lost_leaders(
+    made: Shards, requests: list[str]
+) -> None:
+    stage = Stage(made, (3, 1))
+    stage.ask("GET a", "GET b")
+    for node in stage.first.nodes.values():
+        node.server.loop.steps.update(ECHO=_hang, PING=_hang)
+    stage.app.send(*requests)
+    for _ in range(2):
+        made.advance(300)
+        name = stage.first.leader().id
+        stage.proxy.crash(stage.first, name)
+        stage.first.elect()
+        stage.first.boot(name)
+    assert stage.ask() == [f"-{NOT_REPEATED}"] * len(requests)
+
+
+def _hang(client: Client, command: Command, args: Args) -> bool:
+    client.suspend("hanging")
+    return False
 
 
 def test_a_new_client_does_not_wait_for_a_frozen_shard_that_it_does_not_need(stage: Stage) -> None:
