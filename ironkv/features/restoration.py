@@ -24,6 +24,8 @@ from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard, PermissionDenied
 from ironkv.features.audit.audit import Audit
 from ironkv.features.limits.rate_limits import LIMITED, Allowance, RateLimits
+from ironkv.features.scripts.busy import BusyScript
+from ironkv.features.scripts.scripts import WantsDebugger
 from ironkv.features.transactions.parts import NOT_INSIDE
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
@@ -33,6 +35,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, State
+from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.table import Args, Command, find
 
 RESTORE: Final = "IRONKV|RESTORE"
@@ -162,6 +165,9 @@ class Restoration(Feature):
 
     def _set_up(self, client: Client, restoring: Restoring, command: Command, args: Args) -> bool:
         """Run a request that is not queued. Return False if the client is suspended. Raises ReplyError."""
+        if asks_to_debug(args):  # it always fails, but leaves a state that only takes rights away
+            client.enter(WantsDebugger())
+            return True
         verdict = _ask_other_gates(client, command, args)
         if isinstance(verdict, Gate):
             client.suspend(verdict)
@@ -273,6 +279,10 @@ def _ask_other_gates(client: Client, command: Command, args: Args) -> ReplyError
     """Ask the gates other than the guard. Return an error, the gate at which to wait, or None to go on."""
     for gate in client.gates:
         if type(gate) is Guard:
+            continue
+        if type(gate) is BusyScript and command.changes_connection and not command.after_pending:
+            # A setting such as SELECT or CLIENT SETINFO does not concern the script. With shards, a client
+            # may need a new link for the very SCRIPT KILL that ends it.
             continue
         verdict = gate.admit(client, command, args)
         if verdict is None:

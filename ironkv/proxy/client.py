@@ -18,7 +18,7 @@ import secrets
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import is_read
@@ -43,7 +43,8 @@ from ironkv.proxy.requests import (
     with_less_time,
 )
 from ironkv.proxy.restoring import NODE_IS_FULL
-from ironkv.proxy.router import GroupPlan, WavePlan, route, shard_for_read
+from ironkv.proxy.router import GroupPlan, RoutingTable, WavePlan, route, shard_for_read
+from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscriptions import ClientSubscriptions
 from ironkv.proxy.wave import Wave
 from ironkv.repetition import NOT_REPEATED, log_refusal
@@ -64,6 +65,14 @@ _has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNOREC
 _is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
 
 
+class _Choice(NamedTuple):
+    """A backend for the first request, with all that can make the router choose another one for it."""
+
+    backend: Backend
+    table: RoutingTable
+    available: ProxyShard
+
+
 class ProxyClient:
     """One client of the proxy.
 
@@ -75,7 +84,7 @@ class ProxyClient:
     __slots__ = (
         "_backend", "_backends", "_blocked_at", "_can_send_at_once", "_followed", "_held_at", "_id",
         "_is_target", "_is_withdrawn", "_opened_at", "_own_reply", "_proxy", "_request_bytes", "_requests",
-        "_stuck_at", "_subscriptions", "_token", "_wave", "_wire", "socket", "state",
+        "_stuck_at", "_subscriptions", "_token", "_waiting_choice", "_wave", "_wire", "socket", "state",
     )  # fmt: skip
 
     def __init__(
@@ -122,6 +131,8 @@ class ProxyClient:
         """Time since which the request has waited for the subscriptions of other clients."""
         self._stuck_at: float | None = None
         """Time since which the request has waited for a leader that serves it."""
+        self._waiting_choice: _Choice | None = None
+        """Backend for whose link the request has last had to wait."""
 
     @property
     def address(self) -> str:
@@ -278,6 +289,9 @@ class ProxyClient:
         if self._is_withdrawn:  # and it has taken no element, or it would have got its kept reply
             self.close()
             return False
+        if not backend.is_ready and self._waiting_choice == self._present_choice():
+            # Routing a request with many keys again at each tick would leave no time for other clients.
+            return self._get_link()
         plan = self._route()
         if isinstance(plan, WavePlan):
             return self._begin_wave(plan)
@@ -287,8 +301,13 @@ class ProxyClient:
             backend.forget_attempts()
             self._backend = self._backends.at(plan.shard)
         if not self._backend.is_ready:
+            self._waiting_choice = self._present_choice()
             return self._get_link()
         return self._send_group(plan)
+
+    def _present_choice(self) -> _Choice:
+        table = self._proxy.shards.table
+        return _Choice(self._backend, table, table.any_available())
 
     def _route(self) -> GroupPlan | WavePlan:
         proxy = self._proxy
@@ -668,6 +687,7 @@ class ProxyClient:
         self._is_withdrawn = False
         self._held_at = None
         self._stuck_at = None
+        self._waiting_choice = None
         if self._wave is None:
             self._backend.answered(count)
 
@@ -803,6 +823,7 @@ class ProxyClient:
         error = backend.reason_for_timeout()
         backend.drop_link()
         self._wire = b""
+        self._waiting_choice = None
         if not self._id:
             self._reject(error)
         backend.abandon_group()

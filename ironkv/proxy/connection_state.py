@@ -14,6 +14,7 @@ from ironkv.proxy.replies import ARRAY, ERROR, OK, QUEUED
 from ironkv.proxy.requests import INVALID, command_of
 from ironkv.resp.parser import ARGUMENT_BYTES
 from ironkv.resp.spans import items_of
+from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.table import Args, Command
 
 _HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
@@ -157,6 +158,10 @@ class ConnectionState:
 
     def observe(self, command: Command | None, args: Args, reply: bytes) -> None:
         """Update the state from a request and its encoded reply. `command` is None for an invalid request."""
+        if reply[0] == ERROR and asks_to_debug(args):
+            # The node refuses all scripts from now on, because the client takes them for dry runs.
+            self._settings[b"SCRIPT DEBUG"] = args
+            self.changes += 1
         transaction = self.transaction
         if transaction is None:
             if command is not None and reply[0] != ERROR:

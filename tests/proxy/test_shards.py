@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.attachment import FIRST_ID
 from ironkv.features.shards.messages import Envelope, MapNews, PartOffer
+from ironkv.proxy.router import route
 from ironkv.repetition import NOT_REPEATED
 from ironkv.server.client import Client
 from ironkv.state.commands.table import Args, Command
@@ -18,6 +20,7 @@ from tests.features.shards.conftest import shards  # noqa: F401
 from tests.features.shards.test_disabling import disable
 from tests.features.shards.virtual import Shard, Shards
 from tests.proxy.sharded import RoutingProxy
+from tests.proxy.test_restoring import make_busy
 from tests.proxy.virtual import Application
 
 A = str(slot_of(b"a"))
@@ -310,6 +313,31 @@ def test_a_request_that_any_shard_could_answer_keeps_the_count_of_lost_leaders(
 def _hang(client: Client, command: Command, args: Args) -> bool:
     client.suspend("hanging")
     return False
+
+
+def test_a_request_that_waits_for_a_leader_is_not_routed_at_each_tick(
+    made: Shards, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Routing a request with many keys takes longer than a tick, so the proxy would serve nobody else."""
+    stage = Stage(made)
+    stage.proxy.crash(stage.second, stage.second.leader().id)
+    counted = Mock(wraps=route)
+    monkeypatch.setattr("ironkv.proxy.client.route", counted)
+    assert stage.ask("MGET {a}1 {a}2") == []
+    assert counted.call_count == 1
+
+
+def test_a_client_with_settings_can_end_a_busy_script_at_a_further_shard(stage: Stage) -> None:
+    make_busy(stage.second.leader())
+    *settings, killed = stage.ask("CLIENT SETINFO LIB-NAME x", "SELECT 0", "SCRIPT KILL")
+    assert (settings, killed[:8]) == ([OK, OK], "-NOTBUSY")
+
+
+def test_a_client_that_expects_a_dry_run_runs_no_script_at_any_shard(stage: Stage) -> None:
+    script = "EVAL return(redis.call('incr',KEYS[1])) 1 a"
+    _, _, refusal = stage.ask("GET a", "SCRIPT DEBUG YES", script)
+    assert "SCRIPT DEBUG is not supported" in str(refusal)
+    assert stage.ask("SCRIPT DEBUG NO", script) == [OK, 1]
 
 
 def test_a_new_client_does_not_wait_for_a_frozen_shard_that_it_does_not_need(stage: Stage) -> None:
