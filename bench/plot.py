@@ -24,16 +24,16 @@ def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> 
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="sans-serif">',
         f'<rect width="{WIDTH}" height="{height}" fill="white"/>',
-        _text(16, 26, "Speed of IronKV's leader, as a share of the speed of Redis", size=17),
-        _text(16, 46, caption, color="#64748b", size=11),
+        label(16, 26, "Speed of IronKV's leader, as a share of the speed of Redis", size=17),
+        label(16, 46, caption, color="#64748b", size=11),
         f'<path d="M{left + unit:.1f} {TOP - 8}V{height - 12}" stroke="#64748b" stroke-dasharray="4"/>',
-        _text(left + unit, 68, "Redis", anchor="middle"),
+        label(left + unit, 68, "Redis", anchor="middle"),
     ]
     for j, (style, color) in enumerate(styles.items()):
         parts.append(f'<rect x="{left + 80 * j}" y="58" width="12" height="12" fill="{color}"/>')
-        parts.append(_text(left + 80 * j + 18, 68, style))
+        parts.append(label(left + 80 * j + 18, 68, style))
     for i, (name, row) in enumerate(found.items()):
-        parts.append(_text(left - 10, TOP + i * group + BAR + 5, name, anchor="end"))
+        parts.append(label(left - 10, TOP + i * group + BAR + 5, name, anchor="end"))
         for j, (style, color) in enumerate(styles.items()):
             y = TOP + i * group + j * (BAR + 2)
             middle = median(row[style])
@@ -43,7 +43,7 @@ def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> 
                 f'<rect x="{left}" y="{y}" width="{unit * middle:.1f}" height="{BAR}" fill="{color}"/>'
             )
             parts.append(f'<path d="M{low:.1f} {y + BAR / 2}H{high:.1f}" stroke="#0f172a"/>')
-            parts.append(_text(high + 6, y + BAR - 3, f"{middle:.2f}", size=10, color="#334155"))
+            parts.append(label(high + 6, y + BAR - 3, f"{middle:.2f}", size=10, color="#334155"))
     return "\n".join([*parts, "</svg>"]) + "\n"
 
 
@@ -66,19 +66,19 @@ def latencies(found: Mapping[str, Mapping[str, Sequence[float]]], event_share: f
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="sans-serif">',
         f'<rect width="{WIDTH}" height="{height}" fill="white"/>',
-        _text(16, 26, "Latency over time, while the server does its own work", size=17),
-        _text(16, 46, caption, color="#64748b", size=11),
+        label(16, 26, "Latency over time, while the server does its own work", size=17),
+        label(16, 46, caption, color="#64748b", size=11),
     ]
     for ms in (0.1, 1, 10, 100, 1000):
         parts.append(f'<path d="M{left} {y_of(ms):.1f}H{WIDTH - 16}" stroke="#e2e8f0"/>')
-        parts.append(_text(left - 8, y_of(ms) + 4, f"{ms:g} ms", anchor="end", size=11))
+        parts.append(label(left - 8, y_of(ms) + 4, f"{ms:g} ms", anchor="end", size=11))
     for i, name in enumerate(phases):
         x = left + width * i + (width - GAP) * event_share
         parts.append(f'<path d="M{x:.1f} {top - 16}V{bottom}" stroke="#64748b" stroke-dasharray="4"/>')
-        parts.append(_text(x + 5, top - 6, name))
+        parts.append(label(x + 5, top - 6, name))
     for j, ((server, row), color) in enumerate(zip(found.items(), ("#c2410c", "#475569"), strict=False)):
         parts.append(f'<rect x="{left + 80 * j}" y="58" width="12" height="12" fill="{color}"/>')
-        parts.append(_text(left + 80 * j + 18, 68, server))
+        parts.append(label(left + 80 * j + 18, 68, server))
         for i, timeline in enumerate(row.values()):
             step = (width - GAP) / len(timeline)
             points = (f"{left + width * i + step * at:.1f},{y_of(ms):.1f}" for at, ms in enumerate(timeline))
@@ -86,9 +86,10 @@ def latencies(found: Mapping[str, Mapping[str, Sequence[float]]], event_share: f
     return "\n".join([*parts, "</svg>"]) + "\n"
 
 
-def _text(
+def label(
     x: float, y: float, words: str, *, anchor: str = "start", size: int = 12, color: str = "#0f172a"
 ) -> str:
+    """Return an SVG element with these words. `y` is their baseline."""
     return (
         f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}" font-size="{size}" fill="{color}">'
         f"{escape(words)}</text>"

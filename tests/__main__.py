@@ -60,6 +60,8 @@ NIGHT = {
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
     "shards beside a Redis Cluster": (sys.executable, "-m", "tests.redis_cluster"),
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
+    "an upgrade, and an hour with every feature": (sys.executable, "-m", "tests.long_run"),
+    "an upgrade, and an hour with shards": (sys.executable, "-m", "tests.long_run", "--shards"),
     "long tests, benchmarks, upgrades and time limits": ("tools/test", "-m", "nightly"),
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),

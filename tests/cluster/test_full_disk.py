@@ -14,7 +14,7 @@ import pytest
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, Server, wait_for
-from tests.small_disk import small_disk
+from tests.small_disk import fill_completely, small_disk
 
 SIZE_MB = 48
 RESERVE_MB = 4
@@ -49,15 +49,6 @@ def fill(node: Node, prefix: str, maximum: int = 4_000) -> tuple[int, str]:
             except ErrorReply as error:
                 return number, str(error)
     raise AssertionError("it was never refused")
-
-
-def fill_completely(disk: Path) -> Path:
-    """Fill the disk as another program would. Return the file."""
-    filler = disk / "filler"
-    with filler.open("wb", buffering=0) as out, contextlib.suppress(OSError):
-        while True:
-            out.write(bytes(64 << 10))
-    return filler
 
 
 def large_deletes(count: int) -> list[tuple[str, str, str]]:

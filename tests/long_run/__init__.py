@@ -1,0 +1,13 @@
+"""The long run: an upgrade under load, and then an hour with every feature on, beside faults.
+
+    run          the stages of one run, and the checks at its end
+    deployment   nodes with TLS, users, little memory and small disks, and their proxies
+    values       keys of all types, whose values follow from the number of their writes
+    clients      clients that check every reply, and the reader of the change feed
+    faults       kills, freezes, full disks, and the slot moves that they meet
+    recording    the files that a run writes as it goes
+    growth       the rule for memory, open files and disk use
+    plot         the picture of a recording
+
+docs/internals/testing.md#the-long-run describes the checks, and has the results.
+"""

@@ -1,0 +1,277 @@
+"""The processes of a long run: nodes with TLS, users, little memory and small disks, and their proxies."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import shutil
+import signal
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import trustme
+
+from bench import history
+from ironkv.admin.client import shards
+from ironkv.admin.client.access import Access
+from ironkv.admin.local.background import BackgroundProgram
+from ironkv.admin.local.cluster import node_file
+from ironkv.admin.local.nodes import LEADER
+from ironkv.admin.local.processes import Process
+from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
+from ironkv.testing import Node, NodeSet, free_ports, wait_for
+from ironkv.testing.workspace import Workspace
+from tests.admin.archive.helpers import Ran, ironkv
+from tests.long_run.clients import LIMIT_S, Endpoint
+from tests.long_run.recording import DETAIL, Recorder
+from tests.sizes.campaign import MAXMEMORY, MEMORY_MB
+from tests.small_disk import small_disk
+from tests.system.test_certificates import MountedSecret
+from tests.upgrade import PREVIOUS_COMMIT
+
+FIRST: Final = "shard1"
+DISK_MB: Final = 192
+NODE_TIMEOUT_S: Final = 2.0
+"""Seconds that a client waits for a node. This is less than most freezes, so writes also arrive late."""
+FAILOVER_TIMEOUT_S: Final = 60.0
+
+
+class CannotRun(Exception):
+    """A machine that lacks something which the run needs."""
+
+
+class ProxyProgram(BackgroundProgram):
+    """`ironkv proxy` with TLS on both sides, on a port that it keeps across restarts."""
+
+    def __init__(self, name: str, workspace: Workspace, nodes: Sequence[Node]) -> None:
+        super().__init__(name, workspace.directory, workspace.environment, workspace.process_group)
+        [self.port] = free_ports(1)
+        self._nodes = nodes
+
+    def _command_line(self) -> list[str]:
+        words = proxy_command_line(self.port, self._nodes[0])
+        return [*words, "--failover-timeout", str(FAILOVER_TIMEOUT_S), *(n.address for n in self._nodes)]
+
+
+class Deployment:
+    """All nodes and proxies. They end with `stack`. Other threads may use `measure` and the endpoints."""
+
+    def __init__(
+        self, stack: contextlib.ExitStack, recorder: Recorder, duration_s: float, *, is_sharded: bool
+    ) -> None:
+        self._recorder = recorder
+        self._duration_s = duration_s
+        self._is_sharded = is_sharded
+        self._workspace = Workspace(None, None)
+        self.directory = self._workspace.directory
+        stack.callback(self._workspace.delete)
+        self._disks = stack.enter_context(contextlib.ExitStack())
+        stack.callback(self.kill_all)
+        self._previous_code = self.directory / "previous"
+        if not history.extract(PREVIOUS_COMMIT, self._previous_code):
+            raise CannotRun(f"this clone lacks the commit {PREVIOUS_COMMIT} (git fetch --unshallow)")
+        certificates = MountedSecret(self.directory / "tls")
+        certificates.renew(trustme.CA())
+        self._tls = certificates.files
+        self._password = secrets.token_hex(16)
+        self._secret = secrets.token_hex(16)
+        self.archive_url = (self.directory / "archive").as_uri()
+        self._members: dict[str, list[tuple[str, int, int]]] = {}
+        self.shards: dict[str, NodeSet] = {}
+        """Nodes by the name of their shard. A cluster without shards is the only one."""
+        self.proxies: list[ProxyProgram] = []
+        self._running: list[BackgroundProgram] = []
+        """Programs that were started, and that this run has not stopped since."""
+        self._leaders: set[Node] = set()
+        self.node_endpoints: list[Endpoint] = []
+        self.proxy_endpoints: list[Endpoint] = []
+
+    @property
+    def first(self) -> NodeSet:
+        return self.shards[FIRST]
+
+    @property
+    def nodes(self) -> list[Node]:
+        return [node for shard in [*self.shards.values()] for node in shard.nodes]
+
+    def disk_of(self, node: Node) -> Path:
+        return node.data_dir.parent
+
+    def login(self, user: str, password: str) -> Access:
+        return replace(self.first.nodes[0].access, user=user, password=password)
+
+    def tool(self, *words: object) -> Ran:
+        """Run a command line of `ironkv` as the administrator, at the leader of the first shard."""
+        files = self._tls
+        tls = ("--tls", "--cacert", files.authority, "--cert", files.certificate, "--key", files.key)
+        return ironkv(*words, *tls, "-a", self._password, "-p", self.first.wait_for_leader(LIMIT_S).port)
+
+    def sharding_status(self) -> shards.ShardingStatus:
+        with self.first.follow_leader(LIMIT_S) as first:
+            status = shards.current_status(first)
+        assert status is not None
+        return status
+
+    # -- building
+
+    def _node_file(self, shard: str, node_id: str, *, has_features: bool) -> str:
+        members = self._members[shard]
+        # With the default thresholds, this load would not complete one cycle of snapshots in an hour.
+        cycle_s = max(round(self._duration_s / 60), 30)
+        settings: dict[str, dict[str, Any]] = {
+            "node": {"data_dir": f"disk-of-{node_id}/data"},
+            "server": {"requirepass": self._password},
+            "cluster": {"name": shard, "secret": self._secret, "compare_every_s": cycle_s},
+            "tls": {
+                "port": next(port for name, port, _ in members if name == node_id),
+                "cert_file": self._tls.certificate,
+                "key_file": self._tls.key,
+                "ca_cert_file": self._tls.authority,
+                "cluster": True,
+            },
+            "raft": {"election_timeout_ms": 1000},  # the machine may be busy with other work
+            "limits": {"maxmemory": MAXMEMORY},
+            "snapshot": {"interval_s": cycle_s, "trailing_log_entries": 100},
+        }
+        if has_features:
+            settings["archive"] = {"url": self.archive_url, "snapshot_every_s": 15 * cycle_s}
+        if has_features and self._is_sharded:
+            settings["server"]["on_follower_write"] = "redirect"
+            settings["cluster"]["sharded"] = True
+        return node_file(node_id, members, settings)
+
+    def start_shard(self, name: str, *, is_previous_version: bool) -> NodeSet:
+        """Start a new cluster of three nodes. Clients learn of them only by `announce`."""
+        workspace = self._workspace
+        ids = [f"node{len(self.nodes) + number}" for number in (1, 2, 3)]
+        self._members[name] = [(node_id, *free_ports(2)) for node_id in ids]
+        environment = dict(workspace.environment)
+        if is_previous_version:  # the rest of the path still supplies `tests`
+            environment["PYTHONPATH"] = f"{self._previous_code}{os.pathsep}{environment['PYTHONPATH']}"
+        nodes = []
+        for node_id in ids:
+            text = self._node_file(name, node_id, has_features=not is_previous_version)
+            node = Node(
+                workspace.configure(node_id, text),
+                workspace.directory,
+                command=(sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"),
+                environment=environment,
+                process_group=workspace.process_group,
+            )
+            node.log_path = self._recorder.directory / f"{node_id}.log"
+            self._disks.enter_context(small_disk(self.disk_of(node), DISK_MB << 10))
+            nodes.append(node)
+        self.shards[name] = NodeSet(nodes)
+        for node in nodes:
+            self.start(node)
+        self.settle(name)
+        return self.shards[name]
+
+    def announce(self, shard: NodeSet) -> None:
+        self.node_endpoints += [Endpoint(node.id, node.port, NODE_TIMEOUT_S) for node in shard.nodes]
+
+    def upgrade(self, node: Node) -> None:
+        """Restart a node of the first shard with the present version, and the same settings."""
+        self.stop(node, signal.SIGTERM)
+        node.environment = self._workspace.environment
+        self.start(node)
+        self.settle(FIRST)
+
+    def switch_features_on(self, node: Node) -> None:
+        """Restart a node of the first shard with an archive, and with the settings of a shard if wanted."""
+        self.stop(node, signal.SIGTERM)
+        self._workspace.configure(node.id, self._node_file(FIRST, node.id, has_features=True))
+        self.start(node)
+        self.settle(FIRST)
+
+    def start_proxy(self) -> None:
+        proxy = ProxyProgram(f"proxy{len(self.proxies) + 1}", self._workspace, self.first.nodes)
+        proxy.log_path = self._recorder.directory / f"{proxy.id}.log"
+        self.proxies.append(proxy)
+        self.start(proxy)
+        wait_for(lambda: accepts_connections(proxy.port), f"{proxy.id} listens", LIMIT_S, 0.1)
+        self.proxy_endpoints.append(Endpoint(proxy.id, proxy.port, 2 * FAILOVER_TIMEOUT_S))
+
+    # -- starting and stopping
+
+    def start(self, program: BackgroundProgram) -> None:
+        program.start()
+        self._running.append(program)
+
+    def stop(self, program: BackgroundProgram, how: signal.Signals = signal.SIGKILL) -> None:
+        self.restart_ended()
+        self._running.remove(program)
+        program.stop(how, grace=LIMIT_S)
+
+    def restart_ended(self) -> None:
+        """Report each program that has ended by itself, and start it again so that the run can go on."""
+        for program in self._running:
+            if program.process() is None:
+                self._recorder.violation(
+                    f"{program.id} has ended by itself, with status {program.last_status}:\n"
+                    f"{program.log_tail()}"
+                )
+                program.start()
+
+    def settle(self, name: str) -> Node:
+        """Wait until all nodes of a shard follow one leader, and return it. Raises NeverHappened."""
+        shard = self.shards[name]
+        goal = 0  # the first commit index of a leader: under load, followers rarely have the newest one
+
+        def settled_leader() -> Node | None:
+            nonlocal goal
+            self.restart_ended()
+            facts = [each for each in shard.facts().values() if each is not None]
+            leading = [each for each in facts if each.role == LEADER]
+            if len(facts) < len(shard.nodes) or len(leading) != 1:
+                return None
+            (own,) = leading
+            goal = goal or own.commit
+            if any(each.leader != own.leader or each.recovering or each.applied < goal for each in facts):
+                return None
+            self._recorder.event(DETAIL, f"the leader of {name}", info=own.all)
+            return shard[own.all["raft_leader"]]
+
+        # Each look costs three TLS handshakes, so `wait_until_level` would take much of the processor.
+        leader = wait_for(settled_leader, f"all nodes of {name} follow one leader", LIMIT_S, 0.4)
+        self._leaders = self._leaders - {*shard.nodes} | {leader}
+        return leader
+
+    def kill_all(self) -> None:
+        self._running.clear()
+        for program in (*self.proxies, *self.nodes):
+            program.kill()
+
+    def keep_data(self) -> None:
+        """Stop all programs, and copy the data directories and the archive beside the recording."""
+        self.kill_all()
+        for path in (*map(self.disk_of, self.nodes), self.directory / "archive"):
+            with contextlib.suppress(OSError):
+                shutil.copytree(path, self._recorder.directory / path.name)
+
+    # -- measuring
+
+    def measure(self) -> dict[str, dict[str, Any]]:
+        """Return the pid, the role, the memory and disk use in bytes, and the open files of each program."""
+        found = {}
+        for program in [*self._running]:
+            process = Process.load(program.pid_path)
+            if process is None:
+                continue
+            with contextlib.suppress(OSError):  # the process, or one of its files, has just gone
+                found[program.id] = self._measure(program, process.pid)
+        return found
+
+    def _measure(self, program: BackgroundProgram, pid: int) -> dict[str, Any]:
+        files = len(os.listdir(f"/proc/{pid}/fd"))
+        _, resident, of_files, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+        # Mapped files count as disk use.
+        found = {"pid": pid, "memory": (resident - of_files) * os.sysconf("SC_PAGE_SIZE"), "files": files}
+        if not isinstance(program, Node):
+            return {**found, "role": "proxy"}
+        disk = sum(512 * path.stat().st_blocks for path in program.data_dir.rglob("*"))
+        return {**found, "role": "leader" if program in self._leaders else "follower", "disk": disk}

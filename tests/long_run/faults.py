@@ -1,0 +1,175 @@
+"""Kills, freezes and full disks, one after the other, and the slot moves that they meet.
+
+A kill also ends any leak of its process. So the first node of each shard is killed only in the first quarter
+of the run, and the first proxy never. That node is still frozen, gets a full disk, and leads in its turn.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from itertools import cycle
+from random import Random
+from typing import Final
+
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.local.background import BackgroundProgram
+from ironkv.state.slots import slot_of
+from ironkv.state.tables.shard_map import format_slots, slots_in
+from ironkv.testing import Node, NodeSet, wait_for
+from tests.long_run.clients import LIMIT_S
+from tests.long_run.deployment import Deployment
+from tests.long_run.recording import DETAIL, FAULT, MOVE, Recorder
+from tests.long_run.values import FEED_PREFIX
+from tests.small_disk import fill_completely
+
+KILL: Final = "kill"
+FREEZE: Final = "freeze"
+FULL_DISK: Final = "full disk"
+SLOTS_PER_MOVE: Final = 2048
+CALM_MAX_S: Final = 12.0
+"""Mean seconds between two faults. A run of a few minutes has less."""
+
+Fault = Callable[[NodeSet, Node], None]
+"""Gets a shard and its leader, and returns when the fault is over."""
+
+
+class Faults:
+    """The faults of one run."""
+
+    def __init__(self, deployment: Deployment, recorder: Recorder, chance: Random) -> None:
+        self._deployment = deployment
+        self._recorder = recorder
+        self._chance = chance
+        self._kills_all_until = 0.0
+
+    def run(self, duration_s: float, cut_short: threading.Event) -> None:
+        """Alternate between faults and calm. Raises NeverHappened if a shard does not recover."""
+        deployment = self._deployment
+        began = time.monotonic()
+        self._kills_all_until = began + duration_s / 4
+        calm_s = min(CALM_MAX_S, duration_s / 60)
+        for name, fault in zip(cycle(deployment.shards), self._dealt()):
+            if time.monotonic() > began + duration_s or cut_short.is_set():
+                return
+            fault(deployment.shards[name], deployment.settle(name))
+            deployment.settle(name)
+            if len(deployment.shards) > 1:
+                wait_for(lambda: deployment.sharding_status().is_settled, "the move ends", LIMIT_S, 0.5)
+            time.sleep(self._chance.uniform(0.5, 1.5) * calm_s)
+
+    def _dealt(self) -> Iterator[Fault]:
+        """Yield all faults in a random order, again and again. So each quarter has the same mix."""
+        deck: list[Fault] = [
+            self._kill_leader, self._kill_leader, self._kill_majority, self._kill_follower_for_long,
+            self._freeze_leader, self._freeze_leader, self._freeze_follower,
+            self._fill_disk_of_leader, self._fill_all_disks, self._kill_proxy, self._freeze_proxy,
+        ]  # fmt: skip
+        while True:
+            yield from self._chance.sample(deck, len(deck))
+
+    def _begin(self, family: str, victims: Sequence[BackgroundProgram], leader: Node) -> None:
+        """Record a fault. With shards, most faults hit a move that has just begun."""
+        if len(self._deployment.shards) > 1 and self._chance.random() < 0.75:
+            self._start_move()
+            time.sleep(self._chance.uniform(0.0, 0.3))
+        names = ", ".join(each.id + " (leader)" * (each is leader) for each in victims)
+        self._recorder.event(FAULT, f"{family} of {names}", family=family, hits_leader=leader in victims)
+
+    def _start_move(self) -> None:
+        """Move slots from the larger shard to the smaller one, so that both keep about the same size."""
+        target, *_, source = sorted(self._deployment.sharding_status().shards, key=lambda s: s.slot_count)
+        movable = [slot for slot in slots_in(source.slots) if slot != slot_of(FEED_PREFIX.encode())]
+        first = self._chance.randrange(len(movable) - SLOTS_PER_MOVE)
+        slots = format_slots(sum(1 << slot for slot in movable[first : first + SLOTS_PER_MOVE]))
+        with self._tolerating_errors(), self._deployment.first.follow_leader(LIMIT_S) as client:
+            client.call("SHARDS", "MOVE", target.name, slots, repeatable=False)
+            self._recorder.event(MOVE, f"{SLOTS_PER_MOVE} slots to {target.name}", slots=slots)
+
+    @contextlib.contextmanager
+    def _tolerating_errors(self) -> Iterator[None]:
+        """Go on if a command fails. On a busy machine, an election may come at any time."""
+        try:
+            yield
+        except (OSError, ErrorReply) as error:
+            self._recorder.event(DETAIL, f"a command of the administrator has failed: {error}")
+
+    def _hand_over(self, shard: NodeSet, leader: Node, successor: Node) -> Node:
+        """Ask for another leader, and return the node that leads then."""
+        if successor is not leader:
+            with self._tolerating_errors(), leader.connect() as client:
+                client.call("RAFT", "TRANSFER", successor.id)
+        return shard.wait_for_leader(LIMIT_S)
+
+    # -- kills
+
+    @contextlib.contextmanager
+    def _killed(self, victims: Sequence[BackgroundProgram], leader: Node) -> Iterator[None]:
+        self._begin(KILL, victims, leader)
+        for victim in victims:
+            self._deployment.stop(victim)
+        yield
+        for victim in victims:
+            self._deployment.start(victim)
+
+    def _kill_leader(self, shard: NodeSet, leader: Node) -> None:
+        spared, *others = shard.nodes
+        if leader is spared:
+            leader = self._hand_over(shard, leader, self._chance.choice(others))
+        with self._killed([others[0] if leader is spared else leader], leader):
+            time.sleep(self._chance.uniform(0.2, 3.0))
+
+    def _kill_majority(self, shard: NodeSet, leader: Node) -> None:
+        victims = shard.nodes[1:]
+        if time.monotonic() < self._kills_all_until:
+            victims = shard.nodes
+        with self._killed(victims, leader):
+            time.sleep(self._chance.uniform(0.2, 1.0))
+
+    def _kill_follower_for_long(self, shard: NodeSet, leader: Node) -> None:
+        """Keep a follower away until the others have trimmed their logs, so that it needs a snapshot."""
+        victim = self._chance.choice([node for node in shard.nodes[1:] if node is not leader])
+        with self._killed([victim], leader):
+            time.sleep(15.0)
+            for node in shard.followers(victim):
+                with self._tolerating_errors(), node.connect() as client:
+                    client.call("BGSAVE", "SCHEDULE")
+            time.sleep(3.0)
+
+    def _kill_proxy(self, shard: NodeSet, leader: Node) -> None:
+        with self._killed(self._deployment.proxies[-1:], leader):
+            time.sleep(self._chance.uniform(0.2, 3.0))
+
+    # -- freezes
+
+    def _freeze(self, victim: BackgroundProgram, leader: Node) -> None:
+        self._begin(FREEZE, [victim], leader)
+        victim.pause()
+        time.sleep(self._chance.uniform(1.0, 8.0))
+        victim.resume()
+
+    def _freeze_leader(self, shard: NodeSet, leader: Node) -> None:
+        self._freeze(leader, leader)
+
+    def _freeze_follower(self, shard: NodeSet, leader: Node) -> None:
+        self._freeze(self._chance.choice(shard.followers(leader)), leader)
+
+    def _freeze_proxy(self, shard: NodeSet, leader: Node) -> None:
+        self._freeze(self._deployment.proxies[-1], leader)
+
+    # -- disks
+
+    def _fill(self, victims: Sequence[Node], leader: Node) -> None:
+        self._begin(FULL_DISK, victims, leader)
+        fillers = [fill_completely(self._deployment.disk_of(node)) for node in victims]
+        time.sleep(self._chance.uniform(3.0, 10.0))
+        for filler in fillers:
+            filler.unlink()
+
+    def _fill_disk_of_leader(self, shard: NodeSet, leader: Node) -> None:
+        self._fill([leader], leader)
+
+    def _fill_all_disks(self, shard: NodeSet, leader: Node) -> None:
+        self._fill(shard.nodes, leader)

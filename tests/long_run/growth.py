@@ -1,0 +1,76 @@
+"""The rule that memory, open files and disk use do not grow in the second half of a run.
+
+For each program, the median of the last quarter may exceed the 90th percentile of the third quarter only by
+a tolerance. That percentile lies near the top of the cycle of snapshots, but ignores single peaks. A steady
+leak shows with six tenths of what it adds in a quarter. A leader has more connections than a follower, so
+only samples with the same role are compared.
+
+For a program that is killed now and then, the rule finds only growth that survives a restart. The others show
+leaks of the process itself, so `Trend.processes` says which kind a program is.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from statistics import median, quantiles
+from typing import Final, NamedTuple
+
+from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, Recording
+
+MB: Final = 1 << 20
+TOLERANCES: Final = {"memory": 3 * MB, "files": 3, "disk": 3 * MB}
+SAMPLES_MIN: Final = 20
+"""Samples that a role needs in each of the two quarters."""
+DURATION_MIN_S: Final = 20 * 60
+"""A shorter run is not judged: the replies that nodes keep, and the change feed, fill up for minutes."""
+
+
+class Trend(NamedTuple):
+    """One measure of one program in one role."""
+
+    program: str
+    role: str
+    measure: str
+    before: float
+    """90th percentile of the third quarter."""
+    after: float
+    """Median of the last quarter."""
+    processes: int
+    """Number of processes that the program had in the second half; 1 if it was not killed."""
+
+    @property
+    def is_growth(self) -> bool:
+        return self.after - self.before > TOLERANCES[self.measure]
+
+    def __str__(self) -> str:
+        change = f"{self.before:g} to {self.after:g}"
+        if self.measure != "files":
+            change = f"{self.before / MB:.1f} to {self.after / MB:.1f} MB"
+        life = "never killed" if self.processes == 1 else f"{self.processes} processes"
+        return f"{self.measure} of {self.program} as {self.role} ({life}): {change}"
+
+
+def trends(recording: Recording) -> list[Trend]:
+    """Return the trends in the second half of the time with faults."""
+    began = recording.time_of(FAULTS_BEGIN)
+    ended = recording.time_of(FAULTS_END)
+    quarter_s = (ended - began) / 4
+    values: dict[tuple[str, str, str], tuple[list[int], list[int]]] = defaultdict(lambda: ([], []))
+    pids = defaultdict(set)
+    for sample in recording.samples:
+        if not ended - 2 * quarter_s <= sample["at"] < ended:
+            continue
+        is_last_quarter = sample["at"] >= ended - quarter_s
+        for program, found in sample["programs"].items():
+            pids[program].add(found["pid"])
+            for measure in TOLERANCES.keys() & found.keys():
+                values[measure, program, found["role"]][is_last_quarter].append(found[measure])
+    return [
+        Trend(program, role, measure, quantiles(third, n=10)[-1], median(last), len(pids[program]))
+        for (measure, program, role), (third, last) in sorted(values.items())
+        if min(len(third), len(last)) >= SAMPLES_MIN
+    ]
+
+
+def is_long_enough(recording: Recording) -> bool:
+    return recording.time_of(FAULTS_END) - recording.time_of(FAULTS_BEGIN) >= DURATION_MIN_S
