@@ -57,3 +57,8 @@ jobs:
         with:
           name: coverage
           path: build/coverage/html
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() && startsWith(inputs.campaign, 'an upgrade, and an hour') }}
+        with:
+          name: ${{ inputs.campaign }}
+          path: build/long-run
