@@ -23,6 +23,7 @@ from ironkv.admin.local.processes import port_is_free
 from ironkv.cli.__main__ import main
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import shard_changes
+from ironkv.cli.online.shard_check import CheckReport
 from ironkv.testing import Cluster, Sections, Server, ShardedCluster
 from tests.cli.ports import port_for_a_cluster
 
@@ -410,3 +411,10 @@ def test_local_shards_prefer_leaders_at_different_positions(tmp_path: Path) -> N
         name: [node.id for node in each.nodes if node.settings.priority] for name, each in nodes.items()
     }
     assert preferred == {"shard1": ["node1"], "shard2": ["node5"], "shard3": ["node9"]}
+
+
+def test_check_names_all_settings_that_a_node_needs_to_count() -> None:
+    """A node that gets `cluster.sharded` alone refuses to start."""
+    report = CheckReport("a", has_keys=True, observed_s=0, requests=[], not_counting=["node1"], absent=[])
+    (advice,) = report.objections()
+    assert 'cluster.sharded = true and server.on_follower_write = "redirect"' in advice
