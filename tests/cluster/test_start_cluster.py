@@ -19,6 +19,7 @@ import pytest
 from ironkv.admin.client.connection import Client
 from ironkv.admin.local.nodes import Facts
 from ironkv.admin.local.processes import Process, port_is_free
+from ironkv.admin.local.proxy import LocalProxy
 from ironkv.cli.local import lifecycle, status
 from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
 from ironkv.system.process_info import command_line, port_holder
@@ -456,3 +457,10 @@ def test_status_shows_the_progress_of_a_loading_node(
     out = capsys.readouterr().out
     assert "⏳ LOADING   | 62 %, 9 s left" in out
     assert "there is no leader yet: node1 is loading, 62 %, 9 s left" in out
+
+
+def test_status_shows_the_proxy_above_the_verdict(capsys: pytest.CaptureFixture[str], script: Script) -> None:
+    node = script.nodes[0]
+    proxy = status.ProxyRow(LocalProxy(7006, node, node.directory), 1, is_up=True)
+    status.print_table([status.Row(node, None, None)], proxy)
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["node1", "proxy", "✗"]

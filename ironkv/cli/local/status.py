@@ -88,9 +88,7 @@ def show(
         document = {**_document(rows), "ok": not (status or has_error), **_texts(problems)}
         print(json.dumps({**document, "proxy": _proxy_document(proxy_row)}, indent=1))
     else:
-        print_table(rows)
-        if proxy_row is not None:
-            proxy_row.print()
+        print_table(rows, proxy_row)
         _print_problems(problems)
         if not (status or has_error):
             leader = next(row.node for row in rows if _role(row) == LEADER)
@@ -295,8 +293,8 @@ def _role(row: Row) -> str:
     return row.facts.role if row.facts else ""
 
 
-def print_table(rows: Sequence[Row]) -> None:
-    """Print one row for each node, and a line that says what is missing, if anything."""
+def print_table(rows: Sequence[Row], proxy_row: ProxyRow | None = None) -> None:
+    """Print one row for each node and for the proxy, and a line that says what is missing, if anything."""
     for row in rows:
         facts = row.facts
         up = row.pid is not None or (facts is not None and facts.role in ROLES)
@@ -309,6 +307,8 @@ def print_table(rows: Sequence[Row]) -> None:
         elif facts and facts.term >= 0:
             cells += [f"term {facts.term}", f"commit {facts.commit}", f"applied {facts.applied}"]
         print(" | ".join(cells).rstrip())
+    if proxy_row is not None:
+        proxy_row.print()
     for row in rows:
         if row.pid is None and row.facts is not None:
             port = row.node.port
