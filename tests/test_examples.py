@@ -19,12 +19,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
 from ironkv.testing import wait_for
 from tests.cli.ports import port_for_a_cluster
 from tests.programs import ANY_REDIS
+from tools.docs import recording
 
 ROOT = Path(__file__).resolve().parents[1]
 BLOCK = re.compile(
@@ -54,6 +56,11 @@ PAGES = [
 
 def installs_packages(page: str) -> bool:
     return any(command.startswith("pip install") for command, _ in examples((ROOT / page).read_text()))
+
+
+def with_free_ports(text: str) -> str:
+    port = port_for_a_cluster()
+    return re.sub(r"\b700\d\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), text)
 
 
 def without_times(text: str) -> str:
@@ -129,10 +136,7 @@ class Terminal:
     [pytest.param(page, marks=pytest.mark.nightly) if installs_packages(page) else page for page in PAGES],
 )
 def test_examples_work_as_shown(page: str, tmp_path: Path) -> None:
-    port = port_for_a_cluster()
-    text = re.sub(
-        r"\b700\d\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), (ROOT / page).read_text()
-    )
+    text = with_free_ports((ROOT / page).read_text())
     with contextlib.closing(Terminal(tmp_path)) as terminal:
         if installs_packages(page):
             terminal.enter_new_environment()
@@ -147,3 +151,10 @@ def test_examples_work_as_shown(page: str, tmp_path: Path) -> None:
             assert done.returncode == int(fails), f"$ {command}\n{done.stdout}{done.stderr}"
             if command.startswith(("redis-cli", "python ")):
                 assert without_times(done.stdout) == without_times(shown), command
+
+
+def test_recording_shows_the_commands_of_the_readme() -> None:
+    picture = ElementTree.parse(recording.PICTURE)
+    rows = ["".join(row.itertext()) for row in picture.iterfind("{*}text")]
+    _, recorded, _ = recording.split_commands((ROOT / "README.md").read_text())
+    assert recording.commands_in("\n".join(rows)) == recorded, "run python -m tools.docs.recording"

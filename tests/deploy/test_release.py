@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -19,7 +20,9 @@ import yaml
 from ironkv import __version__
 from tests.cli.ports import port_for_a_cluster
 from tests.deploy.chart import CHART
-from tests.programs import GIT
+from tests.programs import ANY_REDIS, GIT
+from tests.test_examples import with_free_ports
+from tools.docs import recording
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -139,3 +142,12 @@ def test_local_cluster_works_without_a_checkout(release: Path, installed: Path, 
             assert client.info()["ironkv_version"] == f"{__version__}+{commit_of(release)}"
     finally:
         run(ironkv, "cluster", "stop", "--dir", "demo", cwd=tmp_path)
+
+
+def test_examples_of_the_readme_work_with_the_wheel(installed: Path, tmp_path: Path) -> None:
+    readme = with_free_ports((ROOT / "README.md").read_text())
+    (installed / "redis-cli").symlink_to(ANY_REDIS.require().program("cli"))
+    recording.record(readme, tmp_path, installed)  # it checks that the client counts through the failover
+    (example,) = re.findall(r"^```python\n(.*?)^```", readme, re.MULTILINE | re.DOTALL)
+    (tmp_path / "test_example.py").write_text(example)
+    run(installed / "python", "-m", "pytest", "test_example.py", cwd=tmp_path)
