@@ -12,7 +12,7 @@ ABSENT: Final = {
     "MIGRATE": "nodes do not connect to other servers: use DUMP and RESTORE, or `ironkv export`",
     "MODULE LOAD, MODULE LOADEX, MODULE UNLOAD": "modules are not supported",
     "REPLICAOF, SLAVEOF": "Raft decides the members and the leader",
-    "RESTORE-ASKING": "slots do not move between nodes",
+    "RESTORE-ASKING": "`ironkv shards` moves slots",
     "CLUSTER ADDSLOTS, CLUSTER ADDSLOTSRANGE, CLUSTER BUMPEPOCH, CLUSTER DELSLOTS, "
     "CLUSTER DELSLOTSRANGE, CLUSTER FAILOVER, CLUSTER FLUSHSLOTS, CLUSTER FORGET, CLUSTER MEET, CLUSTER REPLICATE, "
     "CLUSTER RESET, CLUSTER SAVECONFIG, CLUSTER SET-CONFIG-EPOCH, CLUSTER SETSLOT":
@@ -34,12 +34,12 @@ ABSENT: Final = {
     "BF.*, CF.*, CMS.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
     "BACKUP": "`ironkv backup` does this",
     "HOTKEYS, HOTKEYS GET, HOTKEYS HELP, HOTKEYS RESET, HOTKEYS START, HOTKEYS STOP": "the console shows the hottest keys",
-    "CLUSTER MIGRATION, TRIMSLOTS": "slots do not move between nodes",
+    "CLUSTER MIGRATION, TRIMSLOTS": "`ironkv shards` moves slots",
     # Valkey 8 and 9
     "CLIENT IMPORT-SOURCE": "use `ironkv import`",
-    "CLUSTERSCAN": "every node has all keys: use SCAN",
+    "CLUSTERSCAN": "use SCAN, which covers all shards behind the proxy",
     "CLUSTER CANCELSLOTMIGRATIONS, CLUSTER GETSLOTMIGRATIONS, CLUSTER MIGRATESLOTS, CLUSTER SYNCSLOTS":
-        "slots do not move between nodes",
+        "`ironkv shards` moves slots",
 }  # fmt: skip
 """Commands of Redis 8.10 and Valkey 9.1 -> why they are absent. Entries for commands that exist are ignored."""
 
