@@ -576,7 +576,7 @@ def main(arguments: Sequence[str]) -> int:
             cluster = running
             if cluster.leader() is None:
                 print("✗ the running cluster has no leader; this is ./start_cluster.sh status:\n")
-                status.show(cluster)
+                status.show(cluster, directory.proxy(cluster))
                 return 1
         print(f"checking {', '.join(f'{node.id} at {node.address}' for node in cluster.nodes)}\n", flush=True)
         on = Subject(cluster, f"ironkv-check:{secrets.token_hex(4)}:")

@@ -29,6 +29,7 @@ GRACE_S = 15
 PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations=5", "--durations-min=5")
 WORKERS = 5 * (os.cpu_count() or 1) // 2
 """More workers than cores, because most tests wait for timers, disks and elections."""
+EACH_CHANGE = ("-n", str(WORKERS), "-m", "not nightly and not slow")
 WHOLE_SUITE = ("-n", str(WORKERS), "-m", "not nightly")
 QUICK = (
     "tests/state/commands", "tests/state/keyspace", "tests/state/types", "tests/raft", "tests/resp",
@@ -65,12 +66,12 @@ NIGHT = {
     "long tests, benchmarks, upgrades and time limits": ("tools/test", "-m", "nightly"),
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),
-    "the whole suite with more and fresh examples": ("tools/test",),
+    "the whole suite with more and fresh examples": ("tools/test", "--all"),
     "the suite without outside programs": (sys.executable, "-m", "tests.without_programs"),
     "every state of the disk in a power cut": ("tools/test", "tests/storage/test_power_cuts.py"),
 }
 MORE = {
-    "CI": "", "HYPOTHESIS_PROFILE": "local", "IRONKV_EXAMPLES": "3000",
+    "CI": "", "HYPOTHESIS_PROFILE": "full", "IRONKV_EXAMPLES": "3000",
     "IRONKV_HOSTILE_SCRIPTS": "200", "IRONKV_KILLS": "50", "POWER_CUTS": "100000",
 }  # fmt: skip
 
@@ -166,10 +167,13 @@ def measure_coverage(runner: Runner, words: list[str]) -> int:
 
 
 def main(words: list[str]) -> int:
+    os.environ.setdefault("HYPOTHESIS_PROFILE", "ci")
     runner = Runner()
     began = time.monotonic()
     match words:
         case []:
+            statuses = [runner.run([*PYTEST, *EACH_CHANGE])]
+        case ["--all"]:
             statuses = [runner.run([*PYTEST, *WHOLE_SUITE])]
         case ["--coverage", *rest]:
             statuses = [measure_coverage(runner, rest)]
@@ -177,7 +181,7 @@ def main(words: list[str]) -> int:
             print(json.dumps([*NIGHT]))
             return 0
         case ["--quick", *rest]:
-            short_tests = ["-m", "not nightly", "-k", f"not ({' or '.join(LONG)})"]
+            short_tests = ["-m", "not nightly and not slow", "-k", f"not ({' or '.join(LONG)})"]
             statuses = [
                 runner.run(
                     [*PYTEST, "-n", str(os.cpu_count()), *short_tests, *QUICK, *rest],

@@ -15,13 +15,13 @@ from tests import fork_server
 from tests.profiles import PROFILE
 
 # No deadlines: slowness of a busy machine is not a failure.
-settings.register_profile("local", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-# CI runs the same examples each time, so a failure comes from the change. HYPOTHESIS_PROFILE=ci repeats it
-# locally. New examples are found on developers' machines and each night.
+settings.register_profile("full", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# `tools/test` runs the same examples each time, so a failure comes from the change. New examples are
+# found each night, and with HYPOTHESIS_PROFILE=full.
 settings.register_profile(
-    "ci", settings.get_profile("local"), derandomize=True, print_blob=True, max_examples=100
+    "ci", settings.get_profile("full"), derandomize=True, print_blob=True, max_examples=100
 )
-settings.register_profile("quick", settings.get_profile("local"), derandomize=True, max_examples=10)
+settings.register_profile("quick", settings.get_profile("full"), derandomize=True, max_examples=10)
 settings.load_profile(PROFILE)
 
 # As in a node: by default, each new database of 16,384 slots causes 23 collections.

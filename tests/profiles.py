@@ -1,7 +1,8 @@
 """The profile of a test run, which decides how often random tests repeat.
 
-`local` has the usual numbers, and so has the nightly run. `ci`, the profile wherever CI is set, has a part of
-them, so that each change gets its answer within 15 minutes. `quick` has the fewest.
+`full` has the usual numbers. The nightly run uses it, and so does a campaign that is started by hand. `ci`,
+the profile of `tools/test`, has a part of them, so that each change gets its answer within 15 minutes.
+`quick` has the fewest.
 """
 
 from __future__ import annotations
@@ -12,18 +13,18 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-PROFILE = os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "local")
+PROFILE = os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "full")
 
 
 def scaled(usual: int, *, in_ci: int) -> int:
     """Return a number of repetitions, or a size, for this profile."""
-    return usual if PROFILE == "local" else min(usual, in_ci)
+    return usual if PROFILE == "full" else min(usual, in_ci)
 
 
 def chosen(usual: Sequence[T], *, in_ci: Sequence[T]) -> Sequence[T]:
     """Return the cases for this profile: all of them, or a few that stand for the others."""
     assert all(case in usual for case in in_ci)
-    return usual if PROFILE == "local" else in_ci
+    return usual if PROFILE == "full" else in_ci
 
 
 def in_turn(usual: Sequence[T], turn: int, *, parts_in_ci: int) -> Sequence[T]:
@@ -31,4 +32,4 @@ def in_turn(usual: Sequence[T], turn: int, *, parts_in_ci: int) -> Sequence[T]:
 
     This thins out a grid. If each row of the grid has its own `turn`, every row and every case still runs.
     """
-    return usual if PROFILE == "local" else usual[turn % parts_in_ci :: parts_in_ci]
+    return usual if PROFILE == "full" else usual[turn % parts_in_ci :: parts_in_ci]

@@ -31,7 +31,7 @@ from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.admin.local.nodes import Node
 from tests.profiles import PROFILE
 
-REST_S = 0.0 if PROFILE == "local" else 0.02
+REST_S = 0.0 if PROFILE == "full" else 0.02
 """Seconds between two writes while a test waits for something else. Full speed takes a whole core."""
 RUSH_S = 0.3
 """Seconds of full speed after `wait_acknowledged`, so that the fault which follows meets writes in flight."""

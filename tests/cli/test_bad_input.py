@@ -138,6 +138,7 @@ def test_odd_values_of_the_flags_of_serve(run: Run) -> None:
             run("config", "print", *action.option_strings[-1:], value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LINES)
 def test_unknown_and_incomplete_arguments(name: str, run: Run, port: int) -> None:
     words = line(name, port)

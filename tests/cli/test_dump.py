@@ -140,6 +140,7 @@ def test_markup_in_names_and_infinite_scores_are_escaped(
     assert "[/none]" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_closed_pipe_and_invalid_directories_are_handled(builder: Builder, tmp_path: Path) -> None:
     fill(builder)
     builder.write(*(f"SET key{number} value{number}" for number in range(2_000)))

@@ -140,6 +140,7 @@ def test_damaged_directory_is_an_error_and_not_a_failing_entry(builder: Builder)
         skip.first_failure(builder.path, 1.0)
 
 
+@pytest.mark.slow
 def test_cluster_runs_again_after_all_nodes_skip_the_entry(tmp_path: Path) -> None:
     """The test follows docs/guides/repair.md, with the command that the nodes' logs show."""
     with Cluster(parent=tmp_path) as cluster:

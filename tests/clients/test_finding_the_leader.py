@@ -113,6 +113,7 @@ def test_redis_cli_follows_redirects(redirecting: Cluster, tmp_path: Path) -> No
     assert said.strip() == "OK"
 
 
+@pytest.mark.slow
 def test_clients_of_redis_cluster_follow_a_failover(redirecting: Cluster, tmp_path: Path) -> None:
     ports = _ports(redirecting)
 
@@ -133,6 +134,7 @@ def test_clients_of_redis_cluster_follow_a_failover(redirecting: Cluster, tmp_pa
 # -- Sentinel
 
 
+@pytest.mark.slow
 def test_clients_of_sentinel_follow_a_failover(watched: Cluster, tmp_path: Path) -> None:
     ports = _ports(watched)
 

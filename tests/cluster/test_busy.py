@@ -39,6 +39,7 @@ def term_of(node: Node) -> int:
     return facts.term
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("way", "in_transaction"),
     [

@@ -68,6 +68,7 @@ def ask(node: Node, script: str) -> str:
         return "gone"
 
 
+@pytest.mark.slow
 def test_a_script_that_crashes_a_leader_is_refused_by_the_others(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     others = cluster.followers(leader)

@@ -62,6 +62,7 @@ def takes_writes(node: Node) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_only_writes_that_add_data_are_refused_at_the_reserve(node: Node) -> None:
     count, refusal = fill(node, "key")
     assert count > 100

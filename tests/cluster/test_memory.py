@@ -137,6 +137,7 @@ def limit(cluster: NodeSet, room: int) -> None:
             client.call("CONFIG", "SET", "maxmemory", used(client) + room)
 
 
+@pytest.mark.slow
 def test_flushall_frees_memory_for_writes_at_once() -> None:
     """This must hold on every leader, and on nodes that restart with the FLUSHALL in their log."""
     with Cluster(3) as cluster:

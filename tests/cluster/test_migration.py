@@ -162,6 +162,7 @@ def test_the_tool_names_a_wrong_address_at_once(
     assert "the source is an IronKV node" in capfd.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_source_with_tls_refuses_writes_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -54,6 +54,7 @@ def node_behind(port: int) -> str:
         return ""
 
 
+@pytest.mark.slow
 def test_one_address_leads_to_the_leader_and_survives_its_loss(
     balanced: tuple[Cluster, int],
 ) -> None:

@@ -68,6 +68,7 @@ def test_chart_passes_helm_lint() -> None:
     assert [each for each in told["messages"] if each["severity"] > 1] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["1.25", "1.37"])
 @pytest.mark.parametrize("values", [REQUIRED, EVERYTHING], ids=["defaults", "everything"])
 def test_manifests_match_the_kubernetes_schemas(version: str, values: dict[str, Any]) -> None:

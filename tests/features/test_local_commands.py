@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ironkv.server.feature import Feature
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.local import unserved
@@ -24,6 +26,7 @@ def test_each_declared_command_has_a_handler_that_gives_its_syntax(node: Virtual
             assert arguments in " ".join((handler.__doc__ or "").split()), command.name
 
 
+@pytest.mark.slow
 def test_memory_reports_the_state_of_the_server(session: Session) -> None:
     assert session.do("PFSELFTEST") == b"OK"
     assert [module[1] for module in session.do("MODULE LIST")] == [b"search", b"ReJSON"]

@@ -59,6 +59,7 @@ def order(node: Node, *words: str | int) -> None:
     wait_for(done, f"RAFT {' '.join(map(str, words))} on {node.id}")
 
 
+@pytest.mark.slow
 def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluster) -> None:
     """Clients write meanwhile, and any node accepts the changes.
 

@@ -51,7 +51,7 @@ def ask(suite: str, place: Path) -> str | None:
         "bash", "-c", f'ulimit -d {MEMORY // 1024}; exec "$@"', "mutate", sys.executable, *arguments,
     ]  # fmt: skip
     environment = {**os.environ, "PYTHONPATH": str(place), "PYTHONDONTWRITEBYTECODE": "1"}
-    environment["HYPOTHESIS_PROFILE"] = "local"  # the profile of CI leaves out cases that a plant may need
+    environment["HYPOTHESIS_PROFILE"] = "full"  # the profile of CI leaves out cases that a plant may need
     with subprocess.Popen(
         command, cwd=place, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         start_new_session=True,

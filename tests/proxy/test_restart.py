@@ -145,6 +145,7 @@ def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxies]:
         yield Proxies(tmp_path_factory.mktemp("p"), stack)  # the path of a Unix socket must be short
 
 
+@pytest.mark.slow
 def test_a_new_proxy_replaces_the_old_one_under_load(proxies: Proxies) -> None:
     old = proxies.replace()  # there is nothing to replace yet
     wait_for(proxies.listed, "the proxy runs", pause=0.2)
@@ -158,6 +159,7 @@ def test_a_new_proxy_replaces_the_old_one_under_load(proxies: Proxies) -> None:
     assert proxies.listed() == [], "a proxy that was stopped on purpose is not missed"
 
 
+@pytest.mark.slow
 def test_systemd_keeps_the_ports_open_during_a_restart(proxies: Proxies) -> None:
     old = proxies.start_as_service()
     assert len(proxies.stored) == 3

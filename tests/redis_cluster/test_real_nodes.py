@@ -16,6 +16,7 @@ from tests.server.test_tls import Authority
 KEYS = 3_000
 
 
+@pytest.mark.slow
 def test_a_restarted_node_names_the_leader_with_the_port_of_each_client(tmp_path: Path) -> None:
     files = Authority(tmp_path / "authority").files("127.0.0.1")
     settings = {

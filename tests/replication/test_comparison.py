@@ -165,6 +165,7 @@ def test_comparisons_eventually_find_a_change_without_a_write(make_cluster: Make
     assert_equal(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late_ms", [0, 300, 1_000, 2_500])
 def test_a_restart_does_not_bring_the_wrong_state_back(make_cluster: Maker, late_ms: int) -> None:
     cluster = founded(make_cluster)

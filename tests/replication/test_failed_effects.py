@@ -131,6 +131,7 @@ def test_suspect_node_waits_for_the_voter_that_can_decide(make_cluster: Maker) -
     assert cluster.leader().client().ask("GET key7") == [b"7"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [["node1"], ["node2"], ["node1", "node2", "node3"]])
 @pytest.mark.parametrize("after_ms", [0, 60])
 def test_restart_before_the_next_snapshot_meets_the_failure_again(

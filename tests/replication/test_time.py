@@ -252,6 +252,7 @@ def test_expired_keys_are_deleted_without_being_read(make_cluster: Maker) -> Non
     assert [len(node.keyspace.database(0)) for node in cluster.nodes.values()] == [0, 0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_good_order", [True, False])
 @pytest.mark.parametrize("size", [1, 3])
 def test_cluster_time_advances_after_all_clocks_were_set_back(

@@ -398,6 +398,7 @@ def test_outdated_and_unrequested_messages_are_ignored(pair: Pair) -> None:
     assert not pair.up.sent
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["clear_leftovers", "put_records", "finish"])
 def test_transfer_can_restart_after_a_disk_error(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, step: str

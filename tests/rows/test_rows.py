@@ -49,6 +49,7 @@ def test_hooks_handle_any_request(small: Data, route: Route) -> None:
             direct.call_hooks(row, small, [*requests.drawn(count), *requests.shortest()])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", range(PARTS))
 def test_no_handler_exceeds_its_estimate(large: Data, part: int) -> None:
     found = []

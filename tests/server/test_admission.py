@@ -248,6 +248,7 @@ def test_heavy_read_is_refused_everywhere(cluster: Cluster, leader: VirtualNode)
         assert "limits.max_read_work_ms" in str(ask(leader.client(), *commands)[-1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "fits"),
     [

@@ -123,6 +123,7 @@ def test_a_client_that_never_reads_costs_little_memory(cluster: Cluster) -> None
     wait_for(lambda: memory_of(leader) - before < 128 * MIB, "memory is given back")
 
 
+@pytest.mark.slow
 def test_large_values_from_several_clients_at_once(tmp_path: Path) -> None:
     # Such values block every event loop that handles them for longer than a short election timeout.
     patient = {"raft": {"election_timeout_ms": 3_000, "heartbeat_ms": 300}}

@@ -235,6 +235,7 @@ def images(capture: Capture) -> list[object]:
     return found
 
 
+@pytest.mark.slow
 def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

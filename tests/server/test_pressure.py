@@ -296,6 +296,7 @@ def test_memory_is_bounded_without_a_majority(client: Client) -> None:
     assert client.node.proposals.in_flight.bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "command", "maximum"),
     [("string", "GET x", 0.2), ("list", "LRANGE x 0 -1", 0.2), ("hash", "HGETALL x", 0.6)],

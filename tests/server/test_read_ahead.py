@@ -48,6 +48,7 @@ def read_all(client: Client) -> list[Any]:
     return client.take()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["node1", "node2"])
 @pytest.mark.parametrize(
     ("commands", "replies"),

@@ -20,6 +20,8 @@ from tests.sim.whole.clients import Client
 from tests.sim.whole.cluster import Cluster, place
 from tests.sim.whole.history import Op
 
+SEED = "1012"
+"""It has scenes with tight limits, forwarding and eviction."""
 NEWEST = 3
 """Number of the seeds that have failed which pytest runs. `tools/sim --failed` runs all of them."""
 
@@ -49,11 +51,15 @@ def test_seeds_that_failed_before() -> None:
     simulate("--failed", "--seeds", str(NEWEST))
 
 
+def test_a_seed_has_no_violation() -> None:
+    simulate("--first", SEED, "--seeds", "1")
+
+
+@pytest.mark.slow
 def test_a_seed_always_gives_the_same_run() -> None:
     """Clients get the same bytes in a campaign and in a replay, however Python hashes strings."""
-    seed = "1012"  # it has scenes with tight limits, forwarding and eviction
-    mark = simulate("--replay", seed, hash_seed="1").split()[-1]
-    assert f"mark {mark}" in simulate("--first", seed, "--seeds", "1", hash_seed="2")
+    mark = simulate("--replay", SEED, hash_seed="1").split()[-1]
+    assert f"mark {mark}" in simulate("--first", SEED, "--seeds", "1", hash_seed="2")
 
 
 @pytest.fixture

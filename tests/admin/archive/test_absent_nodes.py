@@ -43,6 +43,7 @@ def wait_until_uploaded(node: Node) -> None:
     wait_for(is_uploaded, f"the writes of {node.address} are uploaded", 60)
 
 
+@pytest.mark.slow
 def test_uploader_that_starts_without_the_first_shard_uploads_the_others(tmp_path: Path) -> None:
     url = f"file://{tmp_path}/archive"
     log = tmp_path / "log"

@@ -35,6 +35,7 @@ def now_ms() -> int:
     return now
 
 
+@pytest.mark.slow
 def test_restore_takes_the_history_that_was_in_use(tmp_path: Path) -> None:
     url = f"file://{tmp_path}/archive"
     times = {}
@@ -105,6 +106,7 @@ def test_restore_takes_the_history_that_was_in_use(tmp_path: Path) -> None:
     assert verified.endswith("all shards together: ok\n")
 
 
+@pytest.mark.slow
 def test_first_shard_with_old_volumes_stops_and_is_restored_with_the_others(tmp_path: Path) -> None:
     with ShardedCluster(2, 1, parent=tmp_path) as cluster:
         nodes = {name: each.nodes[0] for name, each in cluster.shards.items()}

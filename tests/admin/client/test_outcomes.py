@@ -86,6 +86,7 @@ def test_there_is_no_second_list_of_errors_worth_a_retry() -> None:
         f"{name}:{line}"
         for path in modules()
         if not (name := path.relative_to(PACKAGE).as_posix()).startswith(MAY_LIST_CODES)
+        if len(set(CODE.findall(path.read_text()))) > 1  # this only saves time
         for line in lists_of_codes(tree_of(path))
     ]
     assert not found, "ask `outcome_of` in ironkv/admin/client/outcomes.py instead"

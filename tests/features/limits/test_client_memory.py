@@ -68,6 +68,7 @@ def largest_delivery(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 @ON_BOTH
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("request_", "reply"),
     [
@@ -133,12 +134,14 @@ def blocked_readers(cluster: Cluster, node: str, command: str, timeout_ms: int =
 
 
 @ON_BOTH
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["XREAD", "XREADGROUP"])
 def test_all_blocked_readers_get_a_large_entry(cluster: Cluster, node: str, command: str) -> None:
     readers = blocked_readers(cluster, node, command, timeout_ms=20)
     assert read_slowly(cluster, readers, 30) == [[[b"s", [[b"1-1", [b"f", VALUE * 3]]]]]] * 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["XREAD", "XREADGROUP"])
 def test_blocked_clients_that_do_not_read_give_way(cluster: Cluster, command: str) -> None:
     *others, last = blocked_readers(cluster, "node1", command)

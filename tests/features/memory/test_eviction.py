@@ -132,6 +132,7 @@ def test_leader_makes_room_and_all_replicas_stay_equal(
     assert leader.driver.core.last_index <= before + 2, "an idle leader evicts nothing more"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "policy",
     chosen(

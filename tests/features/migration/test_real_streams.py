@@ -156,6 +156,7 @@ def _check_files(migration: Migration) -> None:
     migration.check_import(directory / "appendonlydir")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
 def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: Cluster, wanted: Release) -> None:
     with migrating(tmp_path, cluster, wanted) as (migration, _):
@@ -175,6 +176,7 @@ def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: Cluster, wanted
         _check_files(migration)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
 def test_random_commands_at_the_source(tmp_path: Path, cluster: Cluster, wanted: Release) -> None:
     # A migration that has stopped cannot run a smaller example, so nothing is shrunk.

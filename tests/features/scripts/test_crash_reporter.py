@@ -168,6 +168,7 @@ def test_reporter_works_beside_pid_1_of_a_container(tmp_path: Path, work: str, r
     assert reports(tmp_path)[0].startswith(reason)
 
 
+@pytest.mark.slow
 def test_long_script_that_reacts_is_not_reported(start: Start, tmp_path: Path) -> None:
     process = start(f"""
 watch.begin(SHA)

@@ -73,6 +73,7 @@ def test_blocked_client_hears_that_a_script_has_deleted_its_key(leader: VirtualN
     assert blocked.take()[0].startswith("-NOGROUP")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [["DEL", "{x}a"], ["UNLINK", "{x}a"], ["INCREX", "{x}a", "EXAT", "1"], ["SET", "{x}a", 1, "NX"]],

@@ -91,6 +91,7 @@ def test_request_is_repeated_when_its_node_catches_up_unless_its_user_has_change
     assert (b"eve" in first.leader().keyspace.tables.users) == (reply == b"OK")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["cut off", "frozen", "none"])
 def test_shard_that_has_skipped_a_deletion_closes_the_connections_of_that_user(
     shards: Shards, first: Shard, second: Shard, fault: str

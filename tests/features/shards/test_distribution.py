@@ -114,6 +114,7 @@ def test_whole_image_for_older_shards_is_encoded_once_and_seldom_sent(
     assert [state_of(each) for each in older] == [state_of(first)] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_sender", [True, False])
 @pytest.mark.parametrize("raises", [True, False])
 def test_lack_of_memory_is_an_obstacle_that_does_not_delay_users(

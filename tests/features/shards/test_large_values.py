@@ -290,6 +290,7 @@ def limit_memory(shard: Shard, size: int, monkeypatch: pytest.MonkeyPatch) -> No
     assert shard.ask(f"CONFIG SET maxmemory {EMPTY + size}") == [b"OK"]
 
 
+@pytest.mark.slow
 def test_waiting_move_leaves_the_target_to_its_own_clients(
     shards: Shards, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -354,6 +355,7 @@ def test_slots_are_not_frozen_for_changes_that_would_not_fit(
     assert not first.sharding.is_frozen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source_is_first", [True, False])
 def test_frozen_slots_thaw_if_the_target_runs_out_of_room(
     shards: Shards, monkeypatch: pytest.MonkeyPatch, source_is_first: bool

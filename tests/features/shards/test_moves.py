@@ -73,6 +73,7 @@ def test_values_of_all_types_move_with_their_deadlines(shards: Shards, first: Sh
     assert_replicas_agree(shards)
 
 
+@pytest.mark.slow
 def test_all_slots_move_there_and_back(shards: Shards, first: Shard, second: Shard) -> None:
     first.ask(*(f"SET key{n} {n}" for n in range(3_000)))
     shards.move("0-16383", second)

@@ -72,6 +72,7 @@ def test_move_goes_on_when_the_clocks_agree_again(shards: Shards, first: Shard) 
     shards.wait_for_moves()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later", ["source", "target"])
 def test_move_says_when_a_clock_that_was_ahead_will_agree(shards: Shards, first: Shard, later: str) -> None:
     second = shards.add()

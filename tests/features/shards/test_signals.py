@@ -31,6 +31,7 @@ def _epoch(replies: list[Any]) -> int:
     return int(replies[0].partition(b"cluster_my_epoch:")[2].split()[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fault", "health"), [("pause", b"fail"), ("crash", b"fail"), ("load", b"loading")])
 def test_every_node_shows_a_follower_that_cannot_serve(
     shards: Shards, first: Shard, second: Shard, fault: str, health: bytes

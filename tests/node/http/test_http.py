@@ -7,6 +7,7 @@ import os
 import socket
 from pathlib import Path
 
+import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -184,6 +185,7 @@ def test_hostile_requests_close_only_their_own_connection(watched: Cluster) -> N
     assert get(node, "/livez").text == "ok"
 
 
+@pytest.mark.slow
 def test_without_a_majority_a_node_is_live_but_not_ready(tmp_path: Path) -> None:
     """A restart would not help, so the liveness probe must not cause one (etcd#14497)."""
     settings = {"http": {"enabled": True, "token": TOKEN}}

@@ -259,6 +259,7 @@ def test_without_a_token_keys_are_read_only(watched: Cluster) -> None:
     assert rows(node) == [[OLD]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["forward", "redirect", "readonly"])
 def test_follower_reads_and_edits_in_each_mode(tmp_path: Path, mode: str) -> None:
     """The default mode is that of the other tests. The default user must not limit the token."""

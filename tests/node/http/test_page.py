@@ -73,6 +73,7 @@ def run(page: Page, line: str, reply: str) -> None:
 # -- the frame
 
 
+@pytest.mark.slow
 def test_tabs_have_addresses(page: Page, node: Node) -> None:
     page.log_in(url(node, "/cluster"), TOKEN)
     page.find("#storage", " free of ")
@@ -87,6 +88,7 @@ def test_tabs_have_addresses(page: Page, node: Node) -> None:
     assert page.texts("#cluster-name") == [""], "the default name would repeat that of the product"
 
 
+@pytest.mark.slow
 def test_wrong_token_is_refused(page: Page, node: Node) -> None:
     page.log_in(url(node), TOKEN)
     page.look("sessionStorage.setItem('ironkv-token', 'wröng €')")
@@ -97,6 +99,7 @@ def test_wrong_token_is_refused(page: Page, node: Node) -> None:
     page.find(".node")
 
 
+@pytest.mark.slow
 def test_link_with_the_token_logs_in(page: Page, node: Node) -> None:
     page.log_in(url(node), TOKEN)
     page.look("sessionStorage.clear()")
@@ -170,6 +173,7 @@ def test_query_of_large_documents_shows_their_keys(node: Node, client: Client) -
 # -- keys
 
 
+@pytest.mark.slow
 def test_tree_opens_prefixes_and_values_have_pages(page: Page, node: Node, client: Client) -> None:
     client.call("SELECT", 3)
     client.call("MSET", *(word for n in range(120) for word in (f"shop:user:{n}", "x")), "other", "x")
@@ -363,6 +367,7 @@ def test_overview_shows_change_feeds(page: Page, cluster: Cluster) -> None:
     cluster.write("DEL", "changes", "user:1")
 
 
+@pytest.mark.slow
 def test_overview_shows_a_migration(page: Page, tmp_path: Path) -> None:
     http = {"http": {"enabled": True, "token": TOKEN}}
     with (
@@ -393,6 +398,7 @@ def test_overview_shows_an_archive(page: Page, cluster: Cluster) -> None:
     page.wait("document.getElementById('archives').hidden")
 
 
+@pytest.mark.slow
 def test_leadership_is_transferred_after_a_confirmation(page: Page, cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     to = cluster.followers(leader)[0]

@@ -53,6 +53,7 @@ def test_key_of_another_shard_does_not_break_the_list(sharded: ShardedCluster) -
     assert post(sharded.nodes[0], "/api/types", keys=[b"a", b"b"]).json == [["none", -2], ["string", -1]]
 
 
+@pytest.mark.slow
 def test_console_shows_the_map_and_leads_to_the_owner_of_a_key(sharded: ShardedCluster) -> None:
     first, second = sharded.nodes
     link = "document.querySelector('{} a').href".format

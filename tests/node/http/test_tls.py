@@ -29,6 +29,7 @@ def ask(node: Node, path: str, authority: Authority) -> Any:
         return answer.read().decode()
 
 
+@pytest.mark.slow
 def test_nodes_verify_each_other_and_reload_certificates(tmp_path: Path) -> None:
     old = Authority(tmp_path / "old")
     new = Authority(tmp_path / "new")

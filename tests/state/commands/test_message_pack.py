@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgpack import ExtType, packb
@@ -70,6 +71,7 @@ def test_texts_that_end_early_fail_as_in_redis(oracle: Oracle, value: object, le
     compare(oracle, text[: length % len(text)])
 
 
+@pytest.mark.slow
 def test_every_sign_decodes_as_in_redis(oracle: Oracle) -> None:
     for sign in range(256):
         for turn, body in enumerate((b"\0", b"\x01", b"\x7f", b"\x80\0", b"\xff", b"\x7f\xf0\0\0\0\0\0\0")):

@@ -170,6 +170,7 @@ def test_slot_with_many_keys_is_examined_in_part() -> None:
     assert len(found) > 4 * 100, "other parts are examined each time"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_once", [1, 50])
 def test_hit_rate_is_that_of_exact_lru(at_once: int) -> None:
     """A cache holds a quarter of the keys, and a Zipf distribution chooses the keys that are read."""

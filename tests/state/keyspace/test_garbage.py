@@ -54,6 +54,7 @@ def assert_freed_in_slices(keyspace: Keyspace) -> None:
     assert keyspace.garbage.pending_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STRUCTURES)
 def test_a_value_of_each_type_is_freed_in_slices(name: bytes) -> None:
     local = large(name)

@@ -265,6 +265,7 @@ def test_random_keys_are_about_equally_likely() -> None:
     assert all(60 < count < 145 for count in counts.values()), counts
 
 
+@pytest.mark.slow
 def test_random_keys_are_equally_likely_beside_a_crowded_slot() -> None:
     """The first slot's key was once chosen nearly always, because no other was accepted in 100 tries."""
     database = Keyspace().database(0)

@@ -133,6 +133,7 @@ def fill_memory() -> None:
     assert run(Interpreter("7.2.4"), script, caller=NewStrings(60)) == 1
 
 
+@pytest.mark.slow
 def test_new_strings_in_a_full_memory_do_not_hang_the_process() -> None:
     code = f"from {__name__} import fill_memory; fill_memory()"
     subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[3], timeout=60, check=True)

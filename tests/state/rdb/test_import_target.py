@@ -127,6 +127,7 @@ def _all_of(local: Local) -> dict[tuple[int, bytes], list[Any]]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replace", [False, True])
 @pytest.mark.parametrize("whole_max", [8 << 20, 600])
 @pytest.mark.parametrize("seed", range(6))

@@ -132,6 +132,7 @@ def test_import_outlives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
         assert client.call("PEXPIRETIME", "key:9") == LATER_MS + 9
 
 
+@pytest.mark.slow
 def test_redis_cli_fetches_the_state_from_any_node(cluster: Cluster, tmp_path: Path) -> None:
     program = ANY_REDIS.require().program("cli")
     source = _many_keys()
@@ -208,6 +209,7 @@ def _written_as_by_72(path: Path, local: Local) -> Path:
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["reject", "redirect", "readonly", "forward"])
 def test_import_through_a_follower_finds_the_leader(
     tmp_path: Path, mode: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

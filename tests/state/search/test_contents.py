@@ -106,6 +106,7 @@ def test_deleting_documents_frees_their_vectors() -> None:
     assert index.keys("*=>[KNN 2 @v $q]", "PARAMS 2 q", vector) == "key1 key11"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["TAG", "TAG SORTABLE", "TEXT", "NUMERIC", VECTOR])
 def test_the_size_is_that_of_the_memory(field: str) -> None:
     chance = Random(1)

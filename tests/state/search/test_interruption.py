@@ -62,6 +62,7 @@ def reader(index: SmallIndex, query: str, options: str) -> Callable[[], object]:
     return read
 
 
+@pytest.mark.slow
 def test_no_loop_over_the_documents_delays_an_interruption() -> None:
     count = 800
     index = filled(count)
