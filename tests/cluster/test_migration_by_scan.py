@@ -139,6 +139,59 @@ def test_a_flushall_at_the_source_is_noticed(cluster: Cluster, managed: SourceSe
         assert theirs.call("CONFIG", "GET", "notify-keyspace-events") == [b"notify-keyspace-events", b""]
 
 
+@pytest.mark.parametrize(
+    ("change", "notice"),
+    [
+        ("CONFIG SET notify-keyspace-events Ex", "no longer publishes"),
+        pytest.param("REPLICAOF 127.0.0.1 1", "is a replica", marks=pytest.mark.nightly),
+    ],
+)
+def test_a_source_that_stops_reporting_its_changes_is_noticed(
+    managed: SourceServer, tmp_path: Path, change: str, notice: str
+) -> None:
+    with Cluster(1, parent=tmp_path) as cluster, managed.connect() as theirs, Tool(cluster, managed) as tool:
+        tool.read_until("press Enter")
+        theirs.pipeline([change.split(), ["SET", "unseen", 1]])
+        tool.press_enter()
+        assert "this cluster accepts writes" not in tool.read_until(notice)
+        if change.startswith("CONFIG"):
+            tool.read_until("press Enter")
+            tool.press_enter()
+            assert tool.process.wait(20) == 0
+            assert cluster.write("KEYS", "*") == [b"unseen"]
+            assert theirs.call("CONFIG", "GET", "notify-keyspace-events")[1] == b"xE"  # type: ignore[index]
+
+
+@pytest.mark.nightly
+def test_no_switch_follows_an_abort(
+    managed: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Cluster(1, parent=tmp_path) as cluster, managed.connect() as theirs, Tool(cluster, managed) as tool:
+        tool.read_until("press Enter")
+        assert ctl(cluster, "--abort") == 1, "the tool has locked the source"
+        monkeypatch.delenv("IRONKV_SOURCE_PASSWORD")
+        assert ctl(cluster, "--abort") == 0
+        tool.press_enter()
+        tool.read_until("the migration was aborted")
+        assert theirs.call("SET", "a", 1) == "OK"
+
+
+@pytest.mark.nightly
+def test_hidden_settings_are_tested_again_before_the_switch(tmp_path: Path) -> None:
+    options = "--rename-command", "CONFIG", "CONSOLE", "--notify-keyspace-events", "KA"
+    with (
+        running_source(tmp_path / "redis", *options) as source,
+        Cluster(1, parent=tmp_path) as cluster,
+        source.connect() as theirs,
+        Tool(cluster, source) as tool,
+    ):
+        tool.read_until("press Enter")
+        theirs.call("CONSOLE", "SET", "notify-keyspace-events", "")
+        tool.press_enter()
+        tool.read_until("set notify-keyspace-events to KA")
+        assert tool.process.wait(20) == 1
+
+
 def test_a_source_that_hides_its_settings(
     cluster: Cluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -129,6 +129,14 @@ def test_each_primary_gets_a_shard(
         assert {key: int(at_owner(first, "GET", key)) for key in counts} == counts
         assert sum(at_owner(node.access, "DBSIZE") for node in cluster.nodes) == KEYS + 1 + len(counts)
         assert [at_owner(first, *each.split()) for each in ("INCR a", "INCR b", "FCALL one 1 a")] == [1, 2, 1]
+
+        # An abort that has reached only the first shard leaves the same traces as a switch, but no keys.
+        for node in cluster.nodes:
+            at_owner(node.access, "FLUSHALL")
+        at_owner(first, "FUNCTION", "FLUSH")
+        assert migrate(address).status == 0
+        at_owner(first, "IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
+        assert "shard1 does not follow" in migrate("--finish").err
     with pytest.raises(ErrorReply, match="NOREPLICAS"):
         call(one, "SET", "b", 1)
     assert call(two, "CONFIG", "GET", "min-replicas-to-write")[1] != b"0", "it could be promoted"

@@ -1,4 +1,4 @@
-"""The switch of a migration beside a second one, and a restore of a state from before the switch."""
+"""The switch of a migration beside other operators, and a restore of a state from before the switch."""
 
 from __future__ import annotations
 
@@ -50,6 +50,29 @@ def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
     keyspace = state_of(tmp_path / "new")
     assert (keyspace.migration, keyspace.database(0).find(b"a")) == (None, b"x")
     assert "does not follow" in restored.err
+
+
+def test_abort_is_refused_during_a_switch_and_reports_a_fence(
+    source: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_until_equal = migration_steps._wait_until_equal
+    aborts: list[Ran] = []
+
+    def with_abort(followers: Any) -> None:
+        wait_until_equal(followers)
+        aborts.append(ironkv("migrate", "-p", node.port, "--abort"))
+
+    with Server(parent=tmp_path) as node, source.connect() as client, node.connect() as ours:
+        client.call("SET", "a", "x")
+        assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
+        monkeypatch.setattr(migration_steps, "_wait_until_equal", with_abort)
+        assert ironkv("migrate", "-p", node.port, "--finish").status == 0
+        assert ours.call("GET", "a") == b"x"
+        assert "another `ironkv migrate`" in aborts[0].err
+
+        ours.call("FLUSHALL")
+        assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
+        assert "--release-source" in ironkv("migrate", "-p", node.port, "--abort").out
 
 
 def test_failed_switch_leaves_the_fence_of_an_earlier_one(source: SourceServer) -> None:

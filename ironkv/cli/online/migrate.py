@@ -94,7 +94,7 @@ def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
     if options.source is not None or options.mode == "scan" or not (options.abort or options.finish):
         _url(options)  # wrong usage shows before any connection
     if options.abort:
-        migration_steps.abort(target)
+        migration_steps.abort(target, lambda status: _followed_source(options, status))
         return "aborted"
     if options.mode == "scan":
         _scan(target, options)

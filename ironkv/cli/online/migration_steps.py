@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple
 from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, info, maps
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, info, maps
 from ironkv.admin.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
@@ -39,6 +39,7 @@ from ironkv.cli.online.source_fence import (
     CATCH_UP_S,
     NEAR_BYTES,
     SourceFence,
+    SourceLocked,
     is_fenced,
     lock,
     offset_of,
@@ -393,7 +394,7 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
             lock(client, owner)  # first: `_FollowingShard` then finds a migration that another run has ended
             if status["migration_state"] != "none":
                 followers.append(_FollowingShard(target, primary, client, force=force))
-            elif not is_fenced(client):  # else an earlier switch was interrupted after this shard
+            elif not _was_switched(target, client):
                 raise Refused(f"{target.name} does not follow {primary.address}: run `ironkv migrate SOURCE`")
         members = maps(cluster.call("RAFT", "MEMBERS"))
         replicas = source_replicas.replicas_of(sources, members)
@@ -415,6 +416,14 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
     index_copy.explain_followed(cluster)
     weakest.fence.explain(weakest.source_address)
     source_replicas.explain(replicas, warnings)
+
+
+def _was_switched(target: TargetShard, primary: Client) -> bool:
+    """Return whether an earlier switch was interrupted after a shard that does not follow its primary.
+
+    The fence alone does not show that, because an abort may have emptied the shard since.
+    """
+    return is_fenced(primary) and bool(target.leader.call("DBSIZE") or not primary.call("DBSIZE"))
 
 
 def _wait_for_sentinels(target: TargetShard, source_of: Callable[[Fields], MigrationSource]) -> None:
@@ -543,9 +552,11 @@ def _wait_until_equal(followers: Sequence[_FollowingShard]) -> None:
 # -- abort
 
 
-def abort(cluster: ClusterClient) -> None:
+def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]) -> None:
     """Delete what has arrived at all shards, and stop following. Raises Refused, OSError, ErrorReply."""
-    with _targets(cluster) as found:
+    with _targets(cluster) as found, contextlib.ExitStack() as stack:
+        # A switch that is under way would otherwise go on, and hand the clients a cluster without their keys.
+        fenced = _lock_reachable(_sources(found), source_of, stack)
         following = [each for each in found if each.status()["migration_state"] != "none"]
         if following:
             _discard(found, following)
@@ -555,6 +566,38 @@ def abort(cluster: ClusterClient) -> None:
             raise Refused("there is no migration to abort")
     empty = "all shards are empty" if len(found) > 1 else "the cluster is empty"
     output.line(f"the migration is aborted, and {empty}. The source was not changed")
+    if fenced:
+        output.line("the source still refuses writes since an earlier switch: see --release-source")
+
+
+def _sources(found: Sequence[TargetShard]) -> list[Fields]:
+    """Return the status of each shard that has a source. That of `--mode scan` has only the address."""
+    statuses = [status for each in found if (status := each.status())["migration_state"] != "none"]
+    if statuses or len(found) > 1:
+        return statuses
+    (mark,) = found[0].leader.pipeline([["GET", scan_source.MARK]])
+    return [{"migration_source": mark.decode(errors="replace")}] if isinstance(mark, bytes) else []
+
+
+def _lock_reachable(
+    statuses: Sequence[Fields], source_of: Callable[[Fields], MigrationSource], stack: contextlib.ExitStack
+) -> bool:
+    """Lock the sources that answer, and return whether one of them is fenced. Raises SourceLocked.
+
+    An abort must also work when the source is gone, or its password is not at hand.
+    """
+    owner = secrets.token_hex(8)
+    fenced = False
+    for status in statuses:
+        try:
+            client = stack.enter_context(source_of(status).server.connect(timeout=source_replicas.REACH_S))
+            lock(client, owner)
+            fenced |= is_fenced(client)
+        except SourceLocked:
+            raise
+        except (OSError, ProtocolFault, ValueError):
+            continue
+    return fenced
 
 
 def _discard(found: Sequence[TargetShard], following: Sequence[TargetShard]) -> None:

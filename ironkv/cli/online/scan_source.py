@@ -8,7 +8,8 @@ This is weaker than replication: until the switch, the keys in the cluster come 
 nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
 from INFO how often the source has run them, and begins again after each. Reading and acknowledging in a
 consumer group cause none either, so the switch copies all streams with groups once more. For the same reason
-it compares the search indexes once more.
+it compares the search indexes once more. An application may switch the events off with a CONFIG SET of its
+own, so the tool keeps checking that setting.
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ RETRY_S: Final = 1.0
 GIVE_UP_S: Final = 300.0
 """Maximum seconds without a connection to the source."""
 SHOW_EVERY_S: Final = 2.0
+_EVENTS: Final = "notify-keyspace-events"
 _UNSEEN: Final = ("cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb")
 
 
@@ -59,8 +61,10 @@ class MissedChanges(Exception):
 class Changes:
     """Keys that have changed at the source, from its keyspace events."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, watched: Client | None) -> None:
+        """`watched` is another connection to the source; None if the source hides its settings."""
         self._client = client
+        self._watched = watched
         self._keys: dict[tuple[int, bytes], None] = {}
         client.call("PSUBSCRIBE", "__keyspace@*__:*")
 
@@ -70,19 +74,29 @@ class Changes:
     def receive(self) -> None:
         """Receive the events of all earlier changes. The source sends them before its reply to PING.
 
-        Call this often, because the source drops a subscriber that does not read.
+        Call this often, because the source drops a subscriber that does not read. Raises MissedChanges.
         """
         self._client.send(["PING"])
         while True:
             message: Any = self._client.read()
             if message[0] != b"pmessage":
-                return
+                break
             place, _, key = message[2].partition(b"__:")
             self._keys[int(place.rpartition(b"@")[2]), key] = None
+        if self._watched is not None and not _has_all_events(_event_classes(self._watched) or ""):
+            raise MissedChanges(f"the source no longer publishes all events, because {_EVENTS} was changed")
 
     def add(self, keys: Iterable[tuple[int, bytes]]) -> None:
         """Count these keys as changed. Each has its database first."""
         self._keys |= dict.fromkeys(keys)
+
+    def discard(self, keys: Iterable[tuple[int, bytes]]) -> bool:
+        """Forget that these keys have changed, and return whether all of them had."""
+        wanted = set(keys)
+        found = wanted & self._keys.keys()
+        for each in found:
+            del self._keys[each]
+        return found == wanted
 
     def take(self) -> dict[int, list[bytes]]:
         """Return and forget the changed keys by database."""
@@ -237,7 +251,7 @@ def _attempt(
         fence = SourceFence(source)
         fence.check(force=force)
         with _publishing(source) as is_certain:
-            changes = Changes(events)
+            changes = Changes(events, source if is_certain else None)
             if not is_certain:
                 _probe(source, changes)
             unseen = _unseen(source)
@@ -252,6 +266,8 @@ def _attempt(
                 output.line("Reads work here. To move the writes, press Enter")
                 while not _enter_pressed():
                     copy.catch_up()
+            if not is_certain:
+                _probe(source, changes)
             copy.copy_functions()
             replicas = source_replicas.replicas_of([MigrationSource(access)])
             with source_replicas.fenced(replicas, force=force) as warnings:
@@ -262,6 +278,8 @@ def _attempt(
                     copy.copy_indexes()
                     if _unseen(source) != unseen:
                         raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
+                    fence.check_role(force=force)  # it may have failed over without closing its connections
+                    _check_claim(cluster)
             _write(cluster, 0, [[b"DEL", MARK]])
             # From here on, nothing may be copied again: clients write to the cluster.
             took = time.monotonic() - began
@@ -292,6 +310,16 @@ def _claim(cluster: ClusterClient, address: bytes) -> None:
     _write(cluster, 0, [[b"SET", MARK, address]])
 
 
+def _check_claim(cluster: ClusterClient) -> None:
+    """Raise OSError if the copied keys were deleted, as `--abort` does when it cannot reach the source."""
+    exists, memory = _write(cluster, 0, [[b"EXISTS", MARK], [b"INFO", b"memory"]])
+    may_be_evicted = info(memory)["maxmemory_policy"].startswith("allkeys")
+    if not exists and not may_be_evicted:
+        raise OSError(
+            "the migration was aborted, or the cluster was flushed: run FLUSHALL there, and begin again"
+        )
+
+
 def _write(cluster: ClusterClient, database: int, commands: list[list[Any]]) -> list[Any]:
     """Run commands and return their replies. Raises OSError if one fails."""
     replies = run_batch(cluster, database, commands)
@@ -304,22 +332,33 @@ def _write(cluster: ClusterClient, database: int, commands: list[list[Any]]) -> 
 @contextlib.contextmanager
 def _publishing(source: Client) -> Iterator[bool]:
     """Let the source publish keyspace events during the block. Yield whether it certainly does."""
-    name = "notify-keyspace-events"
-    before = None
-    with contextlib.suppress(ErrorReply):
-        before = mapped(source.call("CONFIG", "GET", name)).get(name)
-    if before is None or ("K" in before and "A" in before):
+    before = _event_classes(source)
+    if before is None or _has_all_events(before):
         yield before is not None
         return
     try:
-        source.call("CONFIG", "SET", name, f"{before}KA")
+        source.call("CONFIG", "SET", _EVENTS, f"{before}KA")
     except ErrorReply as error:
         raise OSError(f"{_NO_EVENTS} ({error})") from None
+    ours = _event_classes(source)
     try:
         yield True
     finally:
         with contextlib.suppress(OSError, ErrorReply):
-            source.call("CONFIG", "SET", name, before)
+            if _event_classes(source) == ours:  # else an application has set what it needs
+                source.call("CONFIG", "SET", _EVENTS, before)
+
+
+def _event_classes(source: Client) -> str | None:
+    """Return the letters of the events that the source publishes; None if it hides its settings."""
+    with contextlib.suppress(ErrorReply):
+        letters: str | None = mapped(source.call("CONFIG", "GET", _EVENTS)).get(_EVENTS)
+        return letters
+    return None
+
+
+def _has_all_events(letters: str) -> bool:
+    return "K" in letters and "A" in letters
 
 
 _NO_EVENTS: Final = "the source must publish keyspace events: set notify-keyspace-events to KA there"
@@ -339,7 +378,7 @@ def _probe(source: Client, changes: Changes) -> None:
         source.call("SELECT", 0)
         failed = [reply for reply in source.pipeline(commands) if isinstance(reply, ErrorReply)]
         changes.receive()
-        if failed or {*keys} - {*changes.take().get(0, ())}:
+        if not changes.discard((0, key) for key in keys) or failed:
             source.call("DEL", *keys)
             raise OSError(f"{_NO_EVENTS} {failed[0] if failed else ''}".strip())
 

@@ -28,8 +28,12 @@ LOCK_NAME: Final = "ironkv-switch-"
 """Beginning of the name of a connection that holds the `lock`."""
 
 
+class SourceLocked(OSError):
+    """Another run of `ironkv migrate` holds the `lock` of a source."""
+
+
 def lock(source: Client, owner: str) -> None:
-    """Keep other switches from a source while this connection is open. Raises OSError if one is under way.
+    """Keep other switches and aborts from a source while this connection is open. Raises SourceLocked.
 
     A switch that fails ends the pause of the source, on which another one would still rely. The lock is the
     name of the connection, so it ends with its process. Of two that begin at once, at least one sees the
@@ -43,8 +47,8 @@ def lock(source: Client, owner: str) -> None:
         lines = listed.decode(errors="replace")
         for address, other in re.findall(rf" addr=(\S+) .*? name={LOCK_NAME}(\w+) ", lines):
             if other != owner:
-                raise OSError(
-                    f"another `ironkv migrate` at {address} is switching this source, so nothing was "
+                raise SourceLocked(
+                    f"another `ironkv migrate` at {address} is working on this source, so nothing was "
                     f"changed. If that program is gone, send CLIENT KILL {address} to the source"
                 )
 
@@ -72,13 +76,17 @@ class SourceFence:
             source.call("CONFIG", "REWRITE")
             self.is_durable = self.may_refuse
 
-    def check(self, *, force: bool) -> None:
-        """Print what the source cannot do. Raises OSError if it can do nothing, unless forced."""
+    def check_role(self, *, force: bool) -> None:
+        """Raise OSError if the source is a replica, unless forced."""
         if not force and info(self.source.pipeline([["INFO", "replication"]])[0]).get("role") == "slave":
             raise OSError(
                 "the source is a replica, so its primary would accept writes after the switch. Use --force, "
                 "and stop all clients of the primary before the switch"
             )
+
+    def check(self, *, force: bool) -> None:
+        """Print what the source cannot do. Raises OSError if it can do nothing, unless forced."""
+        self.check_role(force=force)
         if not (self.may_pause or self.may_refuse or force):
             raise OSError(
                 "the source supports neither CLIENT PAUSE … WRITE nor CONFIG SET min-replicas-to-write, so "
