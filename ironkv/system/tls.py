@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import inspect
 import logging
 import os
 import socket
@@ -143,6 +144,22 @@ def peer_rejection(files: Files, *wanted: str) -> str:
     except ssl.SSLError as error:
         return str(getattr(error, "verify_message", None) or error.reason)
     return "" if is_for(dialler.getpeercert(), *wanted) else f"it is not for {' or '.join(wanted)}"
+
+
+def interrupted_sessions() -> list[object]:
+    """Return the TLS sessions that the caller, a signal handler, has interrupted while they read or write.
+
+    The handler must not write to their transports. uvloop is compiled, so no handler runs within a plain
+    transport. But it calls Python's `ssl` module in the middle of its own changes, and a second write from
+    there would send the first one's data twice, and then abort the connection.
+    """
+    sessions = []
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_globals is vars(ssl) and "self" in frame.f_locals:
+            sessions.append(frame.f_locals["self"])
+        frame = frame.f_back
+    return sessions
 
 
 class PortLimits(NamedTuple):

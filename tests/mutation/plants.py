@@ -1227,6 +1227,13 @@ PLANTS: Final = (
         LONG_READS,
     ),
     Plant(
+        "a busy heartbeat is written to a TLS session that the signal has interrupted",
+        "replication/peers/links.py",
+        "interrupted = interrupted_sessions()",
+        "interrupted = []",
+        ("tests/server/test_tls.py",),
+    ),
+    Plant(
         "U2: a pipeline of medium reads does not wait for the Raft timer",
         "server/reads.py",
         " or budget.is_held)",

@@ -8,13 +8,16 @@ import select
 import signal
 import socket
 import ssl
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import pytest
 import trustme
+import uvloop
 
 from ironkv.admin.client.connection import encode
 from ironkv.admin.local.processes import Process
@@ -259,6 +262,44 @@ def test_nodes_connect_over_tls(authority: Authority) -> None:
         await part(a, b)
 
     run(test)
+
+
+@pytest.mark.parametrize("moment", ["call", "return"])
+def test_a_busy_heartbeat_amid_the_answer_to_a_probe_keeps_the_link(
+    authority: Authority, caplog: pytest.LogCaptureFixture, moment: str
+) -> None:
+    """The signal handler may run within the `ssl` module, while uvloop is writing to the same connection."""
+
+    async def test() -> None:
+        a, b = two()
+        heard: list[int] = []
+        b.links.events.on_busy_heartbeat = lambda peer, term: heard.append(term)
+        await meet(a, b, authority.files("a"), authority.files("b"))
+        await until(lambda: sum(each.probes for end in (a, b) for each in end.links._accepted) == 2, "probes")
+        await until(lambda: len(heard) == 2, "b has the probe of a, and the answer to its own")
+        probing = b.links._probing["a"]
+        probing._ask()
+
+        def as_signal_handler(frame: FrameType, event: str, argument: object) -> None:
+            if event == moment and frame.f_code is ssl.SSLObject.write.__code__:
+                sys.setprofile(None)
+                a.links.send_busy_heartbeat()
+
+        sys.setprofile(as_signal_handler)
+        try:
+            await until(lambda: len(heard) > 2 or probing.closed.done(), "the probe is answered")
+            assert sys.getprofile() is None
+            assert not probing.closed.done()
+            a.links.leads = lambda: 7
+            a.links.send_busy_heartbeat()
+            await until(lambda: 7 in heard or probing.closed.done(), "the next busy heartbeat is heard")
+            assert 7 in heard
+        finally:
+            sys.setprofile(None)
+            await part(a, b)
+
+    uvloop.run(test())
+    assert "Fatal error" not in caplog.text
 
 
 def test_a_node_certificate_for_another_name_is_rejected(

@@ -42,7 +42,7 @@ from ironkv.system.open_files import (
     descriptor_ceiling,
     strangers_allowed,
 )
-from ironkv.system.tls import Port, PortLimits
+from ironkv.system.tls import Port, PortLimits, interrupted_sessions
 
 log = logging.getLogger(__name__)
 
@@ -360,10 +360,11 @@ class Links:
         return probing is not None and peer in self._dialled and probing.probe.check(time.monotonic())
 
     def send_busy_heartbeat(self) -> None:
-        """Send a busy heartbeat to every peer that probes this node."""
+        """Send a busy heartbeat to every peer that probes this node. A signal handler may call this."""
         frame = wire.busy_heartbeat(self.leads())
+        interrupted = interrupted_sessions()  # such a link is receiving a probe, or answering one
         for link in [*self._accepted]:
-            if link.probes:
+            if link.probes and link.transport.get_extra_info("ssl_object") not in interrupted:
                 link.transport.write(frame)
 
     def online(self, peer: str) -> bool:
