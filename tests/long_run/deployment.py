@@ -133,7 +133,7 @@ class Deployment:
                 "ca_cert_file": self._tls.authority,
                 "cluster": True,
             },
-            "raft": {"election_timeout_ms": 1000},  # the machine may be busy with other work
+            "raft": {"heartbeat_ms": 100, "election_timeout_ms": 1000},  # for a machine with other work
             "limits": {"maxmemory": MAXMEMORY},
             "snapshot": {"interval_s": cycle_s, "trailing_log_entries": 100},
         }

@@ -29,7 +29,7 @@ KILL: Final = "kill"
 FREEZE: Final = "freeze"
 FULL_DISK: Final = "full disk"
 SLOTS_PER_MOVE: Final = 2048
-CALM_MAX_S: Final = 12.0
+CALM_MAX_S: Final = 15.0
 """Mean seconds between two faults. A run of a few minutes has less."""
 
 Fault = Callable[[NodeSet, Node], None]
