@@ -75,6 +75,39 @@ def test_abort_is_refused_during_a_switch_and_reports_a_fence(
         assert "--release-source" in ironkv("migrate", "-p", node.port, "--abort").out
 
 
+def test_writes_after_an_early_end_of_the_pause_arrive(
+    source: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check_unchanged = migration_steps._check_unchanged
+    releases: list[Ran] = []
+    address = f"127.0.0.1:{source.port}"
+
+    def with_unpause(pairs: Any) -> None:
+        check_unchanged(pairs)
+        releases.append(ironkv("migrate", "--release-source", address))
+        client.call("CLIENT", "UNPAUSE")
+        client.call("EVAL", "for i = 1, 20000 do redis.call('SET', i, 1) end", 0)
+
+    with Server(parent=tmp_path) as node, source.connect() as client, node.connect() as ours:
+        assert ironkv("migrate", "-p", node.port, address).status == 0
+        monkeypatch.setattr(migration_steps, "_check_unchanged", with_unpause)
+        assert ironkv("migrate", "-p", node.port, "--finish").status == 0
+        assert ours.call("DBSIZE") == 20_000
+        assert "another `ironkv migrate`" in releases[0].err
+
+
+@pytest.mark.nightly
+def test_no_file_is_made_of_a_part_of_the_keys(source: SourceServer, tmp_path: Path) -> None:
+    with Server(parent=tmp_path) as node, source.connect() as client, node.connect() as ours:
+        client.pipeline([["SET", number, 1] for number in range(1_000)])
+        client.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+        ours.call("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", PASSWORD)
+        with pytest.raises(ErrorReply, match="LOADING"):
+            ours.call("SYNC")
+        node.stop()
+        assert "does not have all keys" in ironkv("export", node.data_dir, tmp_path / "dump.rdb").err
+
+
 def test_failed_switch_leaves_the_fence_of_an_earlier_one(source: SourceServer) -> None:
     with source.connect() as client:
         source_fence.SourceFence(client).refuse()

@@ -124,6 +124,10 @@ def run(options: argparse.Namespace) -> int:
         version = _version(machine.keyspace, options)
         if (sharding := machine.keyspace.sharding) is not None:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
+        if (migration := machine.keyspace.migration) is not None and migration.lacks_keys:
+            print(
+                f"warning: the file does not have all keys of Redis at {migration.address}", file=sys.stderr
+            )
         if machine.keyspace.tables.change_feeds.by_stream:
             print("warning: the file has the streams of change feeds, but not their rules", file=sys.stderr)
         catalog = machine.keyspace.tables.indexes

@@ -7,13 +7,15 @@ begins, finishes and aborts a migration, and `scan_source` copies from a server 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
+import secrets
 import ssl
 from typing import Final
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import info, maps
+from ironkv.admin.client.connection import Client, info, maps
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import (
@@ -28,7 +30,7 @@ from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.import_target import client_for_import
 from ironkv.cli.online.migration_steps import Fields
 from ironkv.cli.online.sentinel_source import MigrationSource, SentinelSet, SentinelUrl
-from ironkv.cli.online.source_fence import release
+from ironkv.cli.online.source_fence import lock, release
 from ironkv.state.tables.migration import format_address, parse_address
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
@@ -216,12 +218,21 @@ def _release(source: MigrationSource) -> None:
     if len(servers) == 1:
         servers += source_replicas.replicas_of([source])
     failures: list[OSError] = []
-    for server in servers:
-        try:
-            with server.connect() as client:
+    owner = secrets.token_hex(8)
+    with contextlib.ExitStack() as stack:
+        clients: list[tuple[Access, Client]] = []
+        for server in servers:
+            try:
+                clients.append((server, stack.enter_context(server.connect())))
+            except OSError as error:
+                failures.append(error)
+        for _, client in clients:  # a switch that is under way relies on the pause and on all fences
+            lock(client, owner)
+        for server, client in clients:
+            try:
                 release(client)
-            output.line(f"{format_address(server.host, server.port)} accepts writes again")
-        except OSError as error:
-            failures.append(error)
+                output.line(f"{format_address(server.host, server.port)} accepts writes again")
+            except OSError as error:
+                failures.append(error)
     for failure in failures:
         raise failure

@@ -506,7 +506,7 @@ def _switch(
     _wait_until_near(followers)
     with source_replicas.fenced(replicas, force=force) as warnings:
         began = time.monotonic()
-        with raised([each.fence for each in followers]):
+        with raised([each.fence for each in followers], lambda: _wait_until_equal(followers)):
             _wait_until_equal(followers)
             _check_unchanged(pairs)  # no key can move now, because that is a write
             # A replica without a fence may have been promoted meanwhile, and have writes of its own.

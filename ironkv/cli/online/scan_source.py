@@ -273,7 +273,7 @@ def _attempt(
             with source_replicas.fenced(replicas, force=force) as warnings:
                 copy.catch_up()
                 began = time.monotonic()
-                with raised([fence]):
+                with raised([fence], copy.catch_up):
                     copy.catch_up(to_the_end=True)
                     copy.copy_indexes()
                     if _unseen(source) != unseen:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from ironkv.admin.client.access import Access
@@ -33,7 +33,7 @@ class SourceLocked(OSError):
 
 
 def lock(source: Client, owner: str) -> None:
-    """Keep other switches and aborts from a source while this connection is open. Raises SourceLocked.
+    """Keep other runs of the tool from a source while this connection is open. Raises SourceLocked.
 
     A switch that fails ends the pause of the source, on which another one would still rely. The lock is the
     name of the connection, so it ends with its process. Of two that begin at once, at least one sees the
@@ -140,9 +140,10 @@ class SourceFence:
 
 
 @contextlib.contextmanager
-def raised(fences: Sequence[SourceFence]) -> Iterator[None]:
+def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda: None) -> Iterator[None]:
     """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
 
+    `catch_up` is called once writes are refused, because any client of a source may have ended its pause.
     Raises OSError if the block took so long that a source has accepted writes again.
     """
     began = time.monotonic()
@@ -153,6 +154,7 @@ def raised(fences: Sequence[SourceFence]) -> Iterator[None]:
         expiring = [fence for fence in fences if fence.may_pause and fence.may_refuse]
         for fence in expiring:
             fence.refuse()
+        catch_up()
         if expiring and time.monotonic() - began > PAUSE_MS / 1000:
             raise OSError("the switch took longer than the source delays writes. Try again")
     except BaseException:

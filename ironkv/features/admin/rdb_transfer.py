@@ -45,6 +45,7 @@ SLOW_PAUSE_S: Final = 0.02
 KEEPALIVE_S: Final = 1.0
 """Interval in seconds of the empty lines that a client gets until the file begins, as from Redis."""
 MARK_BYTES: Final = 20
+INCOMPLETE: Final = "LOADING the cluster does not have all keys of the Redis server yet: see INFO migration"
 
 Work: TypeAlias = Callable[[], None]
 
@@ -135,6 +136,10 @@ class RdbTransfer:
 
     def _take_snapshot(self) -> None:
         if self._ended:
+            return
+        migration = self._group.keyspace.migration
+        if migration is not None and migration.lacks_keys:  # nothing in the file would show that
+            self._refuse(CommandError(INCOMPLETE))
             return
         try:
             if not self._group.is_suspect:

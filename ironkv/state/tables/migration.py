@@ -126,6 +126,11 @@ class Migration:
     def address(self) -> str:
         return format_address(self.host, self.port)
 
+    @property
+    def lacks_keys(self) -> bool:
+        """Whether the last transfer is incomplete, also if the migration has stopped."""
+        return not self.replid
+
     def plain(self) -> list[Any]:
         """Return the fields for a snapshot, with texts as bytes."""
         values = [_plain(getattr(self, name)) for name in self.__slots__]
