@@ -19,7 +19,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
 from importlib import import_module
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -189,35 +190,73 @@ class LocalIndex:
             raise
 
 
+class IndexedPrefix:
+    """A prefix of some indexes."""
+
+    __slots__ = ("count", "indexes", "outer", "prefix")
+
+    def __init__(self, prefix: bytes, indexes: list[LocalIndex], outer: IndexedPrefix | None) -> None:
+        self.prefix = prefix
+        self.indexes = indexes
+        self.outer = outer
+        """The longest other prefix with which this one begins."""
+        self.count: int = len(indexes) + (0 if outer is None else outer.count)
+        """Number of indexes of this prefix and of all outer ones. An index may count several times."""
+
+    def outwards(self) -> Iterator[IndexedPrefix]:
+        """Yield this prefix and all outer ones."""
+        each: IndexedPrefix | None = self
+        while each is not None:
+            yield each
+            each = each.outer
+
+    def note(self, key: bytes, has_new_value: bool) -> None:
+        """Make a key with this prefix dirty in all indexes that `count` counts."""
+        for each in self.outwards():
+            for index in each.indexes:
+                index.note(key, has_new_value)
+
+
 class CoveredKeys:
     """The keys that any index covers, as `ObservedKeys`.
 
-    Every write asks this, and no estimate counts that work. So it must not grow with the number of prefixes,
-    of which the definitions may hold hundreds of thousands, nor with that of the indexes. A key is looked up
-    once for each length instead.
+    Every write asks this, and no estimate counts that work. So it must not grow with the prefixes, of which
+    the definitions may hold hundreds of thousands, in thousands of lengths. The keys with one prefix are a
+    range in the order of bytes. So the prefixes divide all keys into ranges, and one binary search suffices.
     """
 
-    __slots__ = ("_by_prefix", "_lengths")
+    __slots__ = ("_longest", "_starts")
 
     def __init__(self, indexes: Iterable[LocalIndex]) -> None:
-        self._by_prefix: dict[bytes, list[LocalIndex]] = {}
+        by_prefix: dict[bytes, list[LocalIndex]] = {}
         for index in indexes:
             for prefix in dict.fromkeys(index.definition.prefixes):
-                self._by_prefix.setdefault(prefix, []).append(index)
-        self._lengths = sorted({*map(len, self._by_prefix)})
+                by_prefix.setdefault(prefix, []).append(index)
+        self._starts = [b""]
+        """First key of each range, in ascending order. A range may be empty."""
+        self._longest: list[IndexedPrefix | None] = [None]
+        """For each range, the longest prefix of its keys."""
+        for prefix in sorted(by_prefix):
+            while (last := self._longest[-1]) is not None and not prefix.startswith(last.prefix):
+                self._end_range(last)
+            self._starts.append(prefix)
+            self._longest.append(IndexedPrefix(prefix, by_prefix[prefix], last))
+        # No key comes behind those of the empty prefix, or of one with only the highest byte.
+        while (last := self._longest[-1]) is not None and last.prefix.rstrip(b"\xff"):
+            self._end_range(last)
+
+    def _end_range(self, ended: IndexedPrefix) -> None:
+        """Begin a range at the first key behind those with a prefix."""
+        head = ended.prefix.rstrip(b"\xff")
+        self._starts.append(head[:-1] + bytes([head[-1] + 1]))
+        self._longest.append(ended.outer)
 
     def __contains__(self, key: Any) -> bool:
-        return key[0] == INDEXED_DATABASE and bool(self.indexes_of(key[1]))
+        return key[0] == INDEXED_DATABASE and self.longest_prefix(key[1]) is not None
 
-    def indexes_of(self, key: bytes) -> dict[bytes, list[LocalIndex]]:
-        """Return the indexes that cover a key, by the prefix with which they do. The lists are no copies."""
-        found = {}
-        for length in self._lengths:
-            if length > len(key):
-                break
-            if (prefix := key[:length]) in self._by_prefix:
-                found[prefix] = self._by_prefix[prefix]
-        return found
+    def longest_prefix(self, key: bytes) -> IndexedPrefix | None:
+        """Return the longest prefix of a key that any index has, or None."""
+        return self._longest[bisect_right(self._starts, key) - 1]
 
 
 class SharedKeys:
@@ -234,7 +273,7 @@ class SharedKeys:
         self._indexer = indexer
         self.keys: dict[bytes, bool] = {}
         """As `LocalIndex.dirty`."""
-        self._prefixes: set[bytes] = set()
+        self._prefixes: dict[bytes, IndexedPrefix] = {}
         self._most_indexes = 0
         """Since `keys` was last empty: the prefixes of its keys, and the most indexes that cover one key."""
 
@@ -245,17 +284,20 @@ class SharedKeys:
 
     def backlog_before(self, index: LocalIndex) -> int:
         """Return `backlog` if an index may have to learn of one of the keys, else 0."""
-        if not self.keys or self._prefixes.isdisjoint(index.definition.prefixes):
+        if not self.keys or self._prefixes.keys().isdisjoint(index.definition.prefixes):
             return 0
         return self.backlog
 
-    def note(self, key: bytes, has_new_value: bool, prefixes: Iterable[bytes], index_count: int) -> None:
-        """Note a key that so many indexes cover with these prefixes."""
+    def note(self, key: bytes, has_new_value: bool, longest: IndexedPrefix) -> None:
+        """Note a key with its longest prefix."""
         if not self.keys:
             self._prefixes.clear()
             self._most_indexes = 0
-        self._prefixes.update(prefixes)
-        self._most_indexes = max(self._most_indexes, index_count)
+        for each in longest.outwards():
+            if self._prefixes.get(each.prefix) is each:
+                break  # the outer ones were added with it
+            self._prefixes[each.prefix] = each
+        self._most_indexes = max(self._most_indexes, longest.count)
         if has_new_value or key not in self.keys:
             self.keys[key] = has_new_value
         self._indexer.unfinished[self] = None
@@ -264,8 +306,8 @@ class SharedKeys:
         """Make one key dirty in its indexes. Return whether any key is left."""
         if self.keys:
             key, has_new_value = next(reversed(self.keys.items()))
-            for index in chain.from_iterable(self._indexer.covered.indexes_of(key).values()):
-                index.note(key, has_new_value)
+            if (longest := self._indexer.covered.longest_prefix(key)) is not None:
+                longest.note(key, has_new_value)
             self.keys.popitem()  # only now, so that an exception loses no change
         return bool(self.keys)
 
@@ -340,14 +382,14 @@ class Indexer(Observer):
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         if database.index != INDEXED_DATABASE or not self._has_scanned:
             return
-        by_prefix = self.covered.indexes_of(key)
-        has_new_value = event not in _DEADLINE_EVENTS
-        if (count := sum(map(len, by_prefix.values()))) > NOTES_MAX:
-            self.shared.note(key, has_new_value, by_prefix, count)
+        longest = self.covered.longest_prefix(key)
+        if longest is None:
             return
-        for indexes in by_prefix.values():
-            for index in indexes:
-                index.note(key, has_new_value)
+        has_new_value = event not in _DEADLINE_EVENTS
+        if longest.count > NOTES_MAX:
+            self.shared.note(key, has_new_value, longest)
+        else:
+            longest.note(key, has_new_value)
 
     def keys_replaced(self, replacement: Replacement) -> None:
         if _concerns_indexes(replacement):

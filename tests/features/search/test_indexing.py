@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import product
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
 import pytest
 
 from ironkv.admin.diagnosis import search_checks
@@ -12,7 +17,7 @@ from ironkv.features.search import indexing
 from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import find
 from ironkv.state.search.contents import IndexContents
-from ironkv.state.search.indexer import LocalIndex
+from ironkv.state.search.indexer import CoveredKeys, LocalIndex
 from ironkv.state.search.postings import Postings
 from tests.features.search.requests import COUNT, CREATE, fill, further_indexes, info, pairs
 from tests.node.exceptions import PlantedMemoryError
@@ -233,3 +238,32 @@ def test_a_write_notes_its_key_once_however_often_a_prefix_is_repeated(
     index = client.node.features.indexing.indexer.indexes[b"i"]
     assert noted.count((index, b"d:", True)) == 1
     assert {key for _, key, _ in noted} == {b"d:"}
+
+
+def test_a_key_is_looked_up_once_however_many_lengths_the_prefixes_have(make_cluster: Maker) -> None:
+    client = make_cluster(1).boot().elect().client()
+    prefixes = " ".join("b" * length for length in range(1, 101))
+    client.ask(f"FT.CREATE i PREFIX 100 {prefixes} SCHEMA t TAG")
+    parts = []
+
+    class Key(bytes):
+        def __getitem__(self, part: Any) -> Any:
+            parts.append(part)
+            return super().__getitem__(part)
+
+    covered = client.node.features.indexing.indexer.covered
+    assert (0, Key(b"b" * 100)) in covered
+    assert (0, Key(b"a" * 100)) not in covered
+    assert len(parts) < 10
+
+
+def test_a_key_finds_all_its_prefixes() -> None:
+    words = [bytes(word) for length in range(4) for word in product(b"\0\1\xfe\xff", repeat=length)]
+    random = Random(0)
+    for _ in range(100):
+        prefixes = random.sample(words, random.randrange(30))
+        covered = CoveredKeys([SimpleNamespace(definition=SimpleNamespace(prefixes=prefixes))])
+        for key in words:
+            longest = covered.longest_prefix(key)
+            found = [] if longest is None else [each.prefix for each in longest.outwards()]
+            assert found == sorted(filter(key.startswith, prefixes), reverse=True)

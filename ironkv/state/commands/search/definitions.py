@@ -195,7 +195,7 @@ cost_of_arguments(5_000, "FT.CREATE", "FT.ALTER")
 def _cost_of_change(sizes: Sizes, args: Args) -> Cost:
     definitions = sizes.db.keyspace.tables.indexes.definitions
     fields = sum(len(each.fields) + len(each.prefixes) for each in definitions.values())
-    return Cost(INDEX_NS * (len(definitions) + 5) + 1_000 * fields, 0, 2_000 + 500 * fields)
+    return Cost(INDEX_NS * (len(definitions) + 5) + 2_000 * fields, 0, 2_000 + 500 * fields)
 
 
 @cost_of("FT.CREATE")
