@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate, chain, compress, count
 from typing import Final
 
@@ -23,6 +23,9 @@ VALUE_GAP: Final = 100
 
 NEXT_TERMS: Final = 100_000
 """New terms that the next documents may bring. One document has at most so many."""
+
+FEW_VARIANTS: Final = 8
+"""Words of one stem up to which they are kept in a tuple."""
 
 _NUMBER_BITS: Final = 32
 _NUMBER_MASK: Final = (1 << _NUMBER_BITS) - 1
@@ -99,7 +102,7 @@ class Postings:
                 return
             yield term
 
-    def variants(self, stem: bytes) -> Sequence[bytes]:
+    def variants(self, stem: bytes) -> Collection[bytes]:
         """Return the words that have this stem and differ from it. Tags have no stems."""
         return ()
 
@@ -235,7 +238,11 @@ class TextPostings(Postings):
         """Create empty postings. Without a language, words have no stems."""
         super().__init__()
         self._language = language
-        self._variants: dict[bytes, tuple[bytes, ...]] = {}
+        self._variants: dict[bytes, tuple[bytes, ...] | dict[bytes, None]] = {}
+        """Words by their stem. A tuple is small, but each change copies it, so many words have a dict.
+
+        Several stemmers remove accents, and so one document can have a hundred thousand words with one stem.
+        """
         self._value_lengths: dict[int, tuple[int, ...]] = {}
         """Number of words in each value, for the documents that have several values."""
 
@@ -247,7 +254,7 @@ class TextPostings(Postings):
     def is_stemmed(self) -> bool:
         return self._language is not None
 
-    def variants(self, stem: bytes) -> Sequence[bytes]:
+    def variants(self, stem: bytes) -> Collection[bytes]:
         return self._variants.get(stem, ())
 
     def recorded_stem(self, word: bytes) -> bytes | None:
@@ -291,15 +298,27 @@ class TextPostings(Postings):
     def _on_new_term(self, term: bytes) -> None:
         super()._on_new_term(term)
         stem = self.recorded_stem(term)
-        if stem is not None:
-            self._variants[stem] = (*self.variants(stem), term)
-            self._counted_bytes += _VARIANT_BYTES
+        if stem is None:
+            return
+        words = self._variants.get(stem, ())
+        if isinstance(words, dict):
+            words[term] = None
+        elif len(words) < FEW_VARIANTS:
+            self._variants[stem] = (*words, term)
+        else:
+            self._variants[stem] = dict.fromkeys((*words, term))
+        self._counted_bytes += _VARIANT_BYTES
 
     def _on_term_gone(self, term: bytes) -> None:
         super()._on_term_gone(term)
         stem = self.recorded_stem(term)
-        if stem is not None:
-            others = tuple(word for word in self._variants.pop(stem) if word != term)
-            if others:
-                self._variants[stem] = others
-            self._counted_bytes -= _VARIANT_BYTES
+        if stem is None:
+            return
+        words = self._variants[stem]
+        if len(words) == 1:
+            del self._variants[stem]
+        elif isinstance(words, dict):
+            del words[term]
+        else:
+            self._variants[stem] = tuple(word for word in words if word != term)
+        self._counted_bytes -= _VARIANT_BYTES

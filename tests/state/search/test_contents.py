@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import tracemalloc
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -128,3 +129,18 @@ def test_the_size_is_that_of_the_memory(field: str) -> None:
         tracemalloc.stop()
     # tracemalloc does not see the containers of bitmaps, nor what the allocator rounds up.
     assert 0.95 * traced <= contents.size_bytes <= 1.6 * traced
+
+
+def test_a_change_does_not_copy_the_many_words_of_one_stem() -> None:
+    words = ["k".join(("", *vowels, "")) for vowels in product("aä", repeat=6)]
+    index = SmallIndex("LANGUAGE german SCHEMA t TEXT", most={"t": " ".join(words[:-1])})
+    postings = index.contents.text_postings[0]
+    stem = words[0].encode()
+    variants = postings.variants(stem)
+    index.put("last", {"t": words[-1]})
+    assert sorted(postings.variants(stem)) == sorted(word.encode() for word in words[1:])
+    index.put("most", None)
+    assert postings.variants(stem) is variants
+    assert list(variants) == [words[-1].encode()]
+    index.put("last", None)
+    assert not postings.variants(stem)
