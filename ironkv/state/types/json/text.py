@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from itertools import accumulate
+from math import isinf
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -29,8 +30,7 @@ INTEGER_MAX: Final = (1 << 64) - 1
 TOO_DEEP: Final = f"ERR recursion limit exceeded: a JSON document may have {DEPTH_MAX} levels"
 _MALFORMED: Final = "ERR expected value: the JSON text is malformed, or a number in it is out of range"
 
-decode: Final = msgspec.json.Decoder().decode
-"""Returns the `Decoded` value of canonical text. Text from a client must pass `canonical` first."""
+_decode: Final = msgspec.json.Decoder().decode
 encode: Final = msgspec.json.Encoder().encode
 """Returns the canonical text of a `Decoded` value."""
 _skip: Final = msgspec.json.Decoder(msgspec.Raw).decode
@@ -57,11 +57,40 @@ _NO_SEPARATORS: Final = _all_but(b"[{,:")
 _AS_DIGITS: Final = _translation({b"0123456789": b"0", b".": b"."})
 _LONG_INTEGER: Final = b"0" * 19
 """The digits of the shortest integer that may be out of range, after `_AS_DIGITS`."""
-_AS_EXPONENTS: Final = _translation({b"0123456789": b"0", b"eE": b"e"})
+_AS_EXPONENTS: Final = _translation({b"0123456789": b"0", b"eE": b"e", b",]} \t\r\n": b","})
+_find_large_exponent: Final = re.compile(rb"e000+,").search
+"""Finds an exponent of three or more digits, after `_AS_EXPONENTS`. A comma stands for the number's end."""
 _EXPONENT_BYTES: Final = 14
 """Maximum bytes by which a number with an exponent grows. `1e15` becomes `1000000000000000.0`."""
 _remove_strings: Final = re.compile(rb'"[^"]*+"?').sub
 _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
+
+
+def decode(text: bytes) -> Decoded:
+    """Return the value of canonical text. Text from a client must pass `canonical` first.
+
+    msgspec takes 25 microseconds for a number such as `1e308`, a hundred times what the estimates allow. So
+    Python reads the floats of a text that has such an exponent. Both round correctly, and so they agree.
+    """
+    if _has_large_exponent(text):
+        return _decode_with_python_floats(text)
+    return _decode(text)
+
+
+def _has_large_exponent(text: bytes) -> bool:
+    marks = text.translate(_AS_EXPONENTS, b"+-")
+    first = marks.find(b"0e000")  # this is much faster than the regular expression
+    return first >= 0 and _find_large_exponent(marks, first) is not None
+
+
+def _finite_float(text: str) -> float:
+    number = float(text)
+    if isinf(number):
+        raise ValueError("the number is out of range")
+    return number
+
+
+_decode_with_python_floats: Final = msgspec.json.Decoder(float_hook=_finite_float).decode
 
 
 def count_values(text: bytes) -> int:
@@ -156,6 +185,8 @@ def check_library() -> None:
     A node with such a version would store other documents than its peers, so it must not start.
     """
     written = canonical(_SAMPLE)
+    if written == _SAMPLE_AS_STORED:
+        written = encode(_decode(written))  # the first time, Python has read the floats
     if written != _SAMPLE_AS_STORED:
         raise Fault(
             f"msgspec {msgspec.__version__} writes JSON in another form than IronKV stores it ({written!r}): "

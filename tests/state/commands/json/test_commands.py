@@ -10,6 +10,7 @@ import sys
 import tracemalloc
 from typing import Any
 
+import msgspec
 import pytest
 
 from ironkv.errors import CommandError, Fault
@@ -331,3 +332,15 @@ def test_restore_reads_version_4(data: bytes, expected: str) -> None:
 def test_restore_refuses_other_data(version: int, data: bytes) -> None:
     with pytest.raises(Corrupt):
         payload.load(dumped(version, data))
+
+
+@pytest.mark.parametrize("number", [b"1e308", b"-1.5E+0300 ", b"2.4703282292062327209e-324", b"-1e-400"])
+def test_numbers_with_large_exponents_avoid_the_slow_way_of_msgspec(
+    number: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expected = text.encode(msgspec.json.decode(b"[%b]" % number))
+    monkeypatch.setattr(text, "_decode", None)
+    assert text.canonical(b"[%b]" % number) == expected
+    assert text.decode(b'{"a":1e308}') == {"a": 1e308}
+    with pytest.raises(CommandError, match="out of range"):
+        text.canonical(b"[1e309]")
