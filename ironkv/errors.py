@@ -71,6 +71,9 @@ class Fault(IronKVError):
     """Durability or state is in doubt, so the node must stop. The message says what to do."""
 
 
+LOCAL_FAILURES: Final = (MemoryError, RecursionError, ImportError)
+"""Exceptions that depend on the node. Other replicas may succeed, so a node that meets one in apply stops."""
+
 LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")
 """Reply while the state is not loaded yet, or may differ from that of the other replicas."""
 NO_PROXY: Final = CommandError(

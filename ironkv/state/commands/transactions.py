@@ -10,7 +10,15 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeAlias
 
-from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable, ReplyError, internal_error
+from ironkv.errors import (
+    LOCAL_FAILURES,
+    CommandError,
+    Fault,
+    NoRoom,
+    NotAvailable,
+    ReplyError,
+    internal_error,
+)
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import Args, Route, check_failed, command, command_named, logged_handler
@@ -113,7 +121,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
         return handler(db, part, now_ms)
     except CommandError as error:
         reply = error.with_traceback(None)
-    except (ExpiryNotLogged, Fault, MemoryError, RecursionError):
+    except (ExpiryNotLogged, Fault, *LOCAL_FAILURES):
         raise
     except Exception as error:
         reply = internal_error(repr(part[0]), error)

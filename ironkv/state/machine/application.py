@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, cast
 
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import LOCAL_FAILURES, CommandError, Fault
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.admin.follow import read_only
 from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
@@ -138,7 +138,7 @@ class Application:
         if isinstance(error, EffectsFailed):
             self.failed_effects += error.count
             return None  # no client gets a reply from a suspect state
-        if isinstance(error, MemoryError | RecursionError) or type(item) is not list:
+        if isinstance(error, LOCAL_FAILURES) or type(item) is not list:
             raise self._fault(error) from error  # other replicas may have succeeded
         if isinstance(error, CommandError):
             check_failed(item)

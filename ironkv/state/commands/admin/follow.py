@@ -20,7 +20,7 @@ from dataclasses import replace
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
-from ironkv.errors import CommandError, Fault, SyntaxFault
+from ironkv.errors import LOCAL_FAILURES, CommandError, Fault, SyntaxFault
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin import (
@@ -405,7 +405,7 @@ def _run(
             return
         try:
             source_commands.apply(db, each, now_ms)
-        except (Fault, MemoryError, RecursionError):
+        except (Fault, *LOCAL_FAILURES):
             raise
         except Exception as error:
             # Every replica has the same code and state, and fails in the same way. So they can all stop the

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from ironkv.errors import Fault
+from ironkv.errors import LOCAL_FAILURES, Fault
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Handler, command_named, logged_handler
 from ironkv.state.keyspace.keyspace import Database
@@ -56,8 +56,8 @@ class EffectsFailed(Exception):
 def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply the effects of a script.
 
-    Raises EffectsFailed after the last effect. Raises Fault, MemoryError and RecursionError at once, because
-    these say nothing about the state.
+    Raises EffectsFailed after the last effect. Raises Fault and `LOCAL_FAILURES` at once, because these
+    say nothing about the state.
     """
     keyspace = db.keyspace
     failed = 0
@@ -71,7 +71,7 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
             # This repeats the first case of `handler_of`, to save a call for each effect.
             handler = handler_of(each) if command is None or command.subcommands else command.handler
             handler(db, each, now_ms)
-        except (Fault, MemoryError, RecursionError):
+        except (Fault, *LOCAL_FAILURES):
             raise
         except Exception as error:
             failed += 1

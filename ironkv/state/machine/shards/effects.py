@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ironkv.errors import Fault
+from ironkv.errors import LOCAL_FAILURES, Fault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.cluster.shards import record_map
@@ -239,7 +239,7 @@ def _store(db: Database, part: Part) -> bool:
         parts.store(db, part.records)
         if piece is not None:
             pieces.store(db, piece)
-    except (MemoryError, RecursionError):
+    except LOCAL_FAILURES:
         raise  # these depend on the node: other replicas may succeed, so continuing would diverge
     except Exception as error:
         log.error(

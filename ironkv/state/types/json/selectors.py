@@ -249,8 +249,11 @@ def _pattern_size(pattern: str) -> int:
 
 
 def _compile(pattern: str) -> Any:
-    """Return a compiled regular expression, or None if it is invalid."""
-    import re2
+    """Return a compiled regular expression, or None if it is invalid. Raises ImportError."""
+    try:
+        import re2
+    except OSError as error:  # such as a lack of file descriptors. Apply must know that only this node fails
+        raise ImportError(f"re2 cannot be loaded: {error}") from error
 
     options = re2.Options()
     options.log_errors = False

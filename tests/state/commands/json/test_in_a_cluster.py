@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import builtins
+import errno
 import tracemalloc
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.cli.offline.append_only import AppendOnlyReading
+from ironkv.errors import Fault
 from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import WRITE, every, find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables import feature_level
 from ironkv.state.types.json import effort
 from ironkv.state.types.value_types import VALUE_TYPES
@@ -225,3 +230,26 @@ def test_a_path_cannot_hold_any_number_of_copies(monkeypatch: pytest.MonkeyPatch
     assert "too much memory" in str(local.do("JSON.GET k $..x"))
     local.do(f'JSON.SET k $ ["{"x" * 100_000}"]')
     assert "too much memory" in str(local.do(f"JSON.GET k $[?(1==$[{'0,' * 50}0])]"))
+
+
+FILTERED_WRITE = [b"JSON.DEL", b"k", b'$[?(@=~"a")]']
+
+
+@pytest.mark.parametrize("error", [ImportError(), OSError(errno.EMFILE, "Too many open files")])
+@pytest.mark.parametrize(
+    "item", [FILTERED_WRITE, [b"EXEC", 0, [FILTERED_WRITE]], [b"EFFECTS", [FILTERED_WRITE]]]
+)
+def test_a_replica_that_cannot_load_re2_stops_instead_of_skipping_the_write(
+    item: list[Any], error: Exception
+) -> None:
+    real_import = builtins.__import__
+
+    def import_all_but_re2(name: str, *others: Any) -> Any:
+        if name == "re2":
+            raise error
+        return real_import(name, *others)
+
+    machine = StateMachine()
+    machine.run(1, 1, [[b"JSON.SET", b"k", b"$", b'["a","b"]']])
+    with mock.patch("builtins.__import__", import_all_but_re2), pytest.raises(Fault, match="ImportError"):
+        machine.run(2, 2, [item])
