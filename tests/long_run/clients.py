@@ -81,6 +81,8 @@ class Connections:
         self._avoided_until: dict[Endpoint, float] = {}
         self.endpoint = endpoints()[0]
         """Where the next request goes."""
+        self.times_ms: deque[float] = deque(maxlen=10_000)
+        """Durations of the newest requests, whatever their outcome. The sampler takes them out."""
 
     def switch(self) -> None:
         """Choose the endpoint of the next requests at random."""
@@ -113,6 +115,7 @@ class Connections:
         endpoint = self.endpoint
         if self._chance.randrange(REQUESTS_PER_CONNECTION) == 0:
             self._disconnect(endpoint)
+        began = time.monotonic()
         try:
             if endpoint not in self._open:
                 self._open[endpoint] = self._access.connect(port=endpoint.port, timeout=endpoint.timeout_s)
@@ -121,6 +124,8 @@ class Connections:
             self._disconnect(endpoint)
             self._avoided_until[endpoint] = time.monotonic() + AVOID_S
             raise failure_of([error]) from None
+        finally:
+            self.times_ms.append(1000 * (time.monotonic() - began))
 
     def _disconnect(self, endpoint: Endpoint) -> None:
         if endpoint in self._open:
@@ -132,11 +137,11 @@ class Connections:
 
 
 class CheckingClient:
-    """A client with its keys. Only `adopt`, `counts` and `write_times_ms` are for other threads."""
+    """A client with its keys. Other threads may give it keys and indexes, and read its counts."""
 
     def __init__(self, name: str, connections: Connections, recorder: Recorder, chance: Random) -> None:
         self.name = name
-        self._connections = connections
+        self.connections = connections
         self._recorder = recorder
         self._chance = chance
         self.keys: list[ModelKey] = []
@@ -144,8 +149,6 @@ class CheckingClient:
         self._has_indexes = False
         self._short_lived = count()
         self.counts = Counter(writes=0, reads=0, queries=0, refused=0, in_doubt=0)
-        self.write_times_ms: deque[float] = deque(maxlen=100_000)
-        """Durations of the newest writes, whatever their outcome. The sampler takes them out."""
 
     def adopt(self, keys: Iterable[ModelKey]) -> None:
         """Create these keys, and use them from then on."""
@@ -156,7 +159,7 @@ class CheckingClient:
 
     def run(self, rest_s: float, over: threading.Event) -> None:
         """Take a turn every `rest_s` seconds on average, until `over` is set."""
-        with contextlib.closing(self._connections):
+        with contextlib.closing(self.connections):
             due = time.monotonic()
             while not over.wait(max(due - time.monotonic(), 0.0)):
                 if self.uncreated:
@@ -167,7 +170,7 @@ class CheckingClient:
                     due = max(due, time.monotonic() - 1.0) + self._chance.expovariate(1 / rest_s)
 
     def _create(self, key: ModelKey) -> None:
-        self._connections.switch()
+        self.connections.switch()
         with self._checking(key):
             self._write(key, 1)
         if key.step or key.step_in_doubt or key.is_spoiled:
@@ -182,19 +185,19 @@ class CheckingClient:
             return
         chance = self._chance
         with self._checking(key):
-            self._connections.switch()
+            self.connections.switch()
             self._read(key)
             if key.step_in_doubt is not None:
                 return
             self._write(key, key.step + chance.choice((1, 1, 1, 2)))
             if self._has_indexes and key.kind.index:
-                self._connections.switch()
+                self.connections.switch()
                 self._query(key)
-            self._connections.switch()
+            self.connections.switch()
             self._read(key)
             if chance.random() < 0.2:  # the end of the run requires that all of these keys are gone
                 name = f"app:short-lived:{self.name}:{next(self._short_lived)}"
-                self._connections.ask(["SET", name, key.element(0), "PX", SHORT_LIFE_MS])
+                self.connections.ask(["SET", name, key.element(0), "PX", SHORT_LIFE_MS])
 
     @contextlib.contextmanager
     def _checking(self, key: ModelKey) -> Iterator[None]:
@@ -202,11 +205,11 @@ class CheckingClient:
         try:
             yield
         except (NotDone, InDoubt) as error:
-            where = self._connections.endpoint.name
+            where = self.connections.endpoint.name
             self._recorder.event(DETAIL, f"{type(error).__name__}: {error}", key=key.name, endpoint=where)
         except Violation as error:
             key.is_spoiled = True
-            self._recorder.violation(f"{key.name} at {self._connections.endpoint.name}: {error}")
+            self._recorder.violation(f"{key.name} at {self.connections.endpoint.name}: {error}")
 
     def _write(self, key: ModelKey, goal: int) -> None:
         """Take a key to a later step, with one command or one transaction."""
@@ -219,9 +222,8 @@ class CheckingClient:
             commands = [["MULTI"], *commands, ["EXEC"]]
         if key.is_in_feed:  # the record may reach its reader before the reply reaches this client
             key.unrecorded.append(goal)
-        began = time.monotonic()
         try:
-            reply = self._connections.ask(*commands)
+            reply = self.connections.ask(*commands)
         except NotDone:
             self.counts["refused"] += 1
             with contextlib.suppress(ValueError):
@@ -231,15 +233,13 @@ class CheckingClient:
             self.counts["in_doubt"] += 1
             key.step_in_doubt = goal
             raise
-        finally:
-            self.write_times_ms.append(1000 * (time.monotonic() - began))
         if reply != expected:
             raise Violation(f"step {goal} has replied {reply!r:.300}, not {expected!r:.300}")
         key.step = goal
         self.counts["writes"] += 1
 
     def _read(self, key: ModelKey) -> None:
-        found = key.kind.decode(self._connections.ask(key.kind.read(key)))
+        found = key.kind.decode(self.connections.ask(key.kind.read(key)))
         self.counts["reads"] += 1
         if found == key.value(key.step):
             return
@@ -256,7 +256,7 @@ class CheckingClient:
         newest = written.numbers(written.step)[-1]
         condition = self._chance.choice((f"@newest:[{newest} {newest}]", f"@words:n{newest}"))
         query = f"@owner:{{{self.name}}} {condition}"
-        total, *names = self._connections.ask(
+        total, *names = self.connections.ask(
             ["FT.SEARCH", written.kind.index, query, "NOCONTENT", "LIMIT", 0, 1000, "TIMEOUT", 0]
         )
         self.counts["queries"] += 1
@@ -276,11 +276,11 @@ class CheckingClient:
         for number, key in enumerate(self.keys):
 
             def is_checked(key: ModelKey = key, writes: bool = number % 20 == 0) -> bool:
-                self._connections.switch()
+                self.connections.switch()
                 with self._checking(key):
                     self._read(key)
                     if key.step:
-                        deadline = self._connections.ask(["PEXPIRETIME", key.name])
+                        deadline = self.connections.ask(["PEXPIRETIME", key.name])
                         must(deadline == (FAR_DEADLINE_MS if key.has_deadline else -1), f"ends at {deadline}")
                     if writes and key.step_in_doubt is None:
                         self._write(key, key.step + 2)
@@ -289,7 +289,7 @@ class CheckingClient:
 
             if not key.is_spoiled:
                 wait_for(is_checked, f"{key.name} is served", LIMIT_S, 0.1)
-        self._connections.close()
+        self.connections.close()
 
 
 class FeedChecker:

@@ -18,7 +18,9 @@ from typing import Final, NamedTuple
 from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, Recording
 
 MB: Final = 1 << 20
-TOLERANCES: Final = {"memory": 3 * MB, "files": 3, "disk": 3 * MB}
+TOLERANCES: Final = {"memory": 1 * MB, "files": 3, "disk": 1 * MB}
+KILLED_MEMORY_TOLERANCE: Final = 3 * MB
+"""The memory of a program that is killed also depends on what each of its processes has happened to do."""
 SAMPLES_MIN: Final = 20
 """Samples that a role needs in each of the two quarters."""
 DURATION_MIN_S: Final = 20 * 60
@@ -40,6 +42,8 @@ class Trend(NamedTuple):
 
     @property
     def is_growth(self) -> bool:
+        if self.measure == "memory" and self.processes > 1:
+            return self.after - self.before > KILLED_MEMORY_TOLERANCE
         return self.after - self.before > TOLERANCES[self.measure]
 
     def __str__(self) -> str:

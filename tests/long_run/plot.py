@@ -75,7 +75,7 @@ class _Chart:
 
     def latency(self) -> None:
         lines = {("slowest", "#c2410c"): max, ("median", "#475569"): median}
-        self._heading("Latency of a write through the first proxy", [*lines])
+        self._heading("Latency of the reads and writes of a client of the first proxy", [*lines])
         decade = 36
         self.bottom += 4.5 * decade
 
@@ -87,7 +87,7 @@ class _Chart:
         for (_, color), statistic in lines.items():
 
             def y_of(samples: list[dict[str, Any]], statistic: Any = statistic) -> float | None:
-                times = [ms for sample in samples for ms in sample["write_times_ms"]]
+                times = [ms for sample in samples for ms in sample["times_ms"]]
                 return y_of_ms(statistic(times)) if times else None
 
             self._line(y_of, color)

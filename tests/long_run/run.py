@@ -190,11 +190,11 @@ class LongRun:
         return counts
 
     def _sample(self) -> None:
-        times = self._clients[0].write_times_ms
+        times = self._clients[0].connections.times_ms
         while not self._over.wait(SAMPLE_EVERY_S):
             self._recorder.sample(
                 programs=self.deployment.measure(),
-                write_times_ms=[round(times.popleft(), 1) for _ in range(len(times))],
+                times_ms=[round(times.popleft(), 1) for _ in range(len(times))],
                 counts=self._counts(),
             )
 

@@ -128,7 +128,7 @@ def recording_of_an_hour(leak_per_hour: int) -> Recording:
         memory = 60 * MB + 20 * MB * (at_s % 150 == 0) + leak_per_hour * at_s // 3600
         node = {"pid": 1, "role": "leader" if leads else "follower", "files": 40 + 10 * leads}
         programs = {"node1": {**node, "memory": memory, "disk": at_s % 60 * MB}}
-        samples.append({"at": at_s, "programs": programs, "write_times_ms": [2.0]})
+        samples.append({"at": at_s, "programs": programs, "times_ms": [2.0]})
     return Recording(events, samples)
 
 
