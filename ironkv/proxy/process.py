@@ -18,6 +18,7 @@ from ironkv.proxy import handover
 from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
 from ironkv.proxy.client_socket import ClientSocket, SocketOwner
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
+from ironkv.proxy.garbage import DepartedClients
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import systemd, tls
@@ -154,6 +155,7 @@ class _ClientConnections:
     transports: set[asyncio.Transport] = field(default_factory=set)
     accepted_at: float = -GRACE_S
     """Time of the event loop at which the last one was accepted."""
+    departed: DepartedClients = field(default_factory=DepartedClients)
 
 
 class _TunedClientSocket(ClientSocket):
@@ -178,6 +180,7 @@ class _TunedClientSocket(ClientSocket):
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.transports.discard(self._transport)
         super().connection_lost(exc)
+        self._connections.departed.add(connected=len(self._connections.transports))
 
     def _close_transport(self) -> None:
         if not self.proxy.is_draining or self.is_half_closed or not self._transport.can_write_eof():

@@ -1003,6 +1003,13 @@ PLANTS: Final = (
         REPETITION[1:],
     ),
     Plant(
+        "the proxy leaves its departed clients to Python's own collection",
+        "proxy/process.py",
+        "        self._connections.departed.add(connected=len(self._connections.transports))\n",
+        "",
+        ("tests/proxy/test_garbage.py",),
+    ),
+    Plant(
         "a stopping proxy resets the connections of clients that still send",
         "proxy/process.py",
         "if not self.proxy.is_draining or self.is_half_closed or not self._transport.can_write_eof():",

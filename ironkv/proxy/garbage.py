@@ -1,0 +1,38 @@
+"""Garbage: frees the memory of clients that have left.
+
+A client, its socket, its links and its subscriptions refer to each other, so only Python's cycle collector
+can free them. That collector counts objects, not bytes. A client has few objects, but its buffers take about
+60 kB with TLS. And a client that has lived for a while is examined only once in tens of thousands of
+connections. So the proxy would grow for hours unless it asked for the collection itself.
+"""
+
+from __future__ import annotations
+
+import gc
+import time
+from typing import Final
+
+DEPARTED_MIN: Final = 16
+"""Number of clients that may leave before a collection is due."""
+TIME_SHARE_MAX: Final = 0.01
+"""Maximum share of the time that the collections take."""
+
+
+class DepartedClients:
+    """Count of the clients that have left since the last collection."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._next_s = 0.0
+        """Monotonic time in seconds before which no collection begins."""
+
+    def add(self, connected: int) -> None:
+        """Count a client that has left, and collect the garbage if that is due."""
+        self._count += 1
+        # A collection also visits the connected clients, and none of them is served meanwhile.
+        if self._count < max(DEPARTED_MIN, connected // 2) or time.monotonic() < self._next_s:
+            return
+        began_s = time.thread_time()
+        gc.collect()
+        self._count = 0
+        self._next_s = time.monotonic() + (time.thread_time() - began_s) / TIME_SHARE_MAX
