@@ -369,7 +369,7 @@ class ProxyClient:
 
     def _continue_wave(self, wave: Wave) -> bool:
         """Let a wave do what it can. Return whether it is over."""
-        if self.socket.ending and wave.is_for_all and _may_block(self._requests[0]):
+        if self.socket.ending and wave.is_blocked:
             self.close()  # as `_leave_blocked`, for WAIT
             return False
         is_over = wave.advance()
@@ -964,11 +964,6 @@ class ProxyClient:
             if self._wave is not None:  # again behind the replies that wait, which the client may cache
                 self._wave.push(wire, None)
             self.socket.flush()
-
-
-def _may_block(args: Args) -> bool:
-    command = command_of(args)
-    return command is not None and "blocking" in command.flags
 
 
 def _name_for_log(args: Args) -> str:

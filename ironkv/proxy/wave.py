@@ -163,6 +163,12 @@ class Wave:
         return share is not None and bool(share.pieces)
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether a shard has said that the request for all shards waits, as WAIT may do for ever."""
+        backends = (share.backend for share in self._shares.values())
+        return self.is_for_all and any(each.in_flight and not each.is_running for each in backends)
+
+    @property
     def last_shard(self) -> ProxyShard:
         """A shard that the wave has used, or the first shard if all of those have left the map."""
         shards = self.proxy.shards.table.shards
