@@ -25,6 +25,17 @@ if TYPE_CHECKING:
 log = logging.getLogger("ironkv.proxy")
 
 MEMORY_MIN: Final = 32 << 20
+FILES_PER_CLIENT: Final = 100
+"""Open files that the proxy asks for, for each client: enough for a subscriber at 33 shards.
+
+A client needs one for its own connection, and up to three for each shard. A running proxy follows its cluster
+to any number of shards, and a limit that it does not use costs nothing.
+"""
+
+
+def clients_allowed(wanted: int) -> int:
+    """Raise the limit on open files. Return how many of `wanted` clients can have a link to a leader."""
+    return max(1, min(wanted, raise_open_files_limit(FILES_PER_CLIENT * wanted) // 2))
 
 
 def _memory(text: str) -> int:
@@ -170,8 +181,7 @@ def run(options: argparse.Namespace) -> int:
     own = [files] if options.tls_port else []
     if options.tls and options.cert:
         own.append(tls.Files(options.cert, options.key or options.cert, options.cacert or ""))
-    # Each client also has a connection to the leader, and a subscriber has two more.
-    maxclients = max(1, min(options.maxclients, raise_open_files_limit(4 * options.maxclients) // 2))
+    maxclients = clients_allowed(options.maxclients)
     if maxclients < options.maxclients:
         log.warning("--maxclients is reduced to %d: raise `ulimit -n` for more", maxclients)
     proxy = ProxyOptions(

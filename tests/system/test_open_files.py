@@ -6,6 +6,7 @@ import resource
 
 import pytest
 
+from ironkv.cli.proxy import clients_allowed
 from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
     OWN_FILES,
@@ -68,3 +69,9 @@ def test_client_port_has_descriptors_for_all_allowed_clients(
     limits[:] = limit, limit
     assert raise_open_files_limit(10_000) == allowed
     assert allowed + PERMANENT_FILES == descriptor_ceiling(CLIENT_PORT_LEAVES)
+
+
+def test_a_proxy_has_files_for_the_links_to_many_shards(limits: list[int]) -> None:
+    files_of_subscriber = 1 + 3 * 4  # with four shards
+    assert clients_allowed(200) == 200
+    assert limits[0] >= 200 * files_of_subscriber + OWN_FILES
