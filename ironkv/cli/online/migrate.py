@@ -30,7 +30,7 @@ from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.import_target import client_for_import
 from ironkv.cli.online.migration_steps import Fields
 from ironkv.cli.online.sentinel_source import MigrationSource, SentinelSet, SentinelUrl
-from ironkv.cli.online.source_fence import lock, release
+from ironkv.cli.online.source_fence import SourceLocked, lock, release
 from ironkv.state.tables.migration import format_address, parse_address
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
@@ -223,11 +223,13 @@ def _release(source: MigrationSource) -> None:
         clients: list[tuple[Access, Client]] = []
         for server in servers:
             try:
-                clients.append((server, stack.enter_context(server.connect())))
+                client = stack.enter_context(server.connect())
+                lock(client, owner)
+                clients.append((server, client))
+            except SourceLocked:  # a switch that is under way relies on the pause and on all fences
+                raise
             except OSError as error:
                 failures.append(error)
-        for _, client in clients:  # a switch that is under way relies on the pause and on all fences
-            lock(client, owner)
         for server, client in clients:
             try:
                 release(client)
