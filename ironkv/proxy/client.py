@@ -611,6 +611,8 @@ class ProxyClient:
         return True
 
     def _push(self, wire: bytes, source: Backend | None) -> None:
+        if self._subscriptions.holds_back(wire):
+            return
         if self._wave is None:
             self.socket.push(wire)
         else:
@@ -960,6 +962,8 @@ class ProxyClient:
     def invalidate(self) -> None:
         if self.state.proto == 3 or self._subscriptions.is_for_invalidations:
             wire = replies.invalidate_all(self.state.proto)
+            if self._subscriptions.holds_back(wire):
+                return
             self.socket.push(wire)
             if self._wave is not None:  # again behind the replies that wait, which the client may cache
                 self._wave.push(wire, None)

@@ -51,7 +51,7 @@ class ClientSubscriptions:
         self._changing: list[SubscriptionLinks] = []
         """The links that take part in the change under way."""
         self._unsent: list[bytes] = []
-        """Confirmations that the client gets when that change is complete."""
+        """Confirmations that the client gets when that change is complete, and messages behind them."""
         self._joined: dict[ProxyShard, int | None] = {}
         """New shards at which the client may have subscribed too late, each with the poll that will tell."""
 
@@ -74,6 +74,16 @@ class ClientSubscriptions:
     def is_for_invalidations(self) -> bool:
         """Whether the client has subscribed to the channel on which RESP2 clients get invalidations."""
         return (b"", INVALIDATE_CHANNEL) in self._names
+
+    def holds_back(self, invalidation: bytes) -> bool:
+        """Keep an invalidation if the client does not have the confirmation of its channel yet.
+
+        A RESP2 client would take it for the reply to its SUBSCRIBE. Return whether it was kept.
+        """
+        if self._state.proto == 3 or not any(INVALIDATE_CHANNEL in wire for wire in self._unsent):
+            return False
+        self._unsent.append(invalidation)
+        return True
 
     def begin(self, args: Args) -> None:
         """Expect the confirmations of a request that changes subscriptions.

@@ -537,3 +537,10 @@ def test_a_half_closed_client_is_served_up_to_a_wait_that_blocks(
     stage.app.end.write_eof()
     stage.shards.advance(300)
     assert (stage.app.take(), stage.app.is_closed) == (replies, True)
+
+
+def test_no_invalidation_precedes_the_confirmation_of_its_channel(stage: Stage) -> None:
+    stage.ask("GET a")  # subscribing replaces this link to the second shard, which empties the cache
+    confirmation, *messages = stage.ask("SUBSCRIBE __redis__:invalidate")
+    assert confirmation == [b"subscribe", b"__redis__:invalidate", 1]
+    assert [b"message", b"__redis__:invalidate", None] in messages
