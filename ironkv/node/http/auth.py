@@ -48,13 +48,24 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
                 )
         elif path.startswith("/api/"):
             _reject_unauthenticated(request, exposed)
-            if not source.is_open():
-                raise web.HTTPForbidden(
-                    text="clients need a password or lack permissions: set http.token to see data here\n"
-                )
+            _reject_unless_open(source)
+            try:
+                return await handler(request)
+            finally:
+                # A node that loads or catches up may not have known its password at the first check, and a
+                # client can hold back the body of its request until the data is there. Without a token no
+                # request changes anything, so it is enough to withhold the response, even if it is an error.
+                _reject_unless_open(source)
         return await handler(request)
 
     return check
+
+
+def _reject_unless_open(source: NodeApi) -> None:
+    if not source.is_open():
+        raise web.HTTPForbidden(
+            text="clients need a password or lack permissions: set http.token to see data here\n"
+        )
 
 
 def _reject_unauthenticated(request: web.Request, exposed: bool) -> None:

@@ -25,6 +25,7 @@ class Hung:
     silent = 0.0
     id = "node1"
     data_dir = Path("/nowhere")
+    has_password = False
 
     def call(self, work: Callable[[], Any]) -> Future[Any]:
         return Future()
@@ -33,7 +34,7 @@ class Hung:
         raise AssertionError("nobody may ask for them on another thread")
 
     def is_open(self) -> bool:
-        return True
+        return not self.has_password
 
     def silent_s(self) -> float:
         return self.silent
@@ -105,6 +106,37 @@ def test_remote_callers_cannot_read_data_without_a_token() -> None:
     try:
         assert status_of(f"http://127.0.0.1:{port}/api/keys")[0] == 403
         assert status_of(f"http://127.0.0.1:{port}/livez")[0] == 200
+    finally:
+        serving.stop()
+
+
+@pytest.mark.parametrize(
+    ("path", "body"), [(b"command", b'{"line": "GET card"}'), (b"value", b'{"key": "", "db": 0}')]
+)
+def test_request_that_began_before_the_password_was_known_gets_no_data(
+    path: bytes, body: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A loading node does not know its password yet, and the client decides when its request is complete."""
+    node = Hung()
+    reply: Future[tuple[bytes, int]] = Future()
+    reply.set_result((b"+none\r\n", 0))  # for TYPE this means 404, which tells something about the key, too
+    running: Future[object] = Future()
+    running.set_result(reply)
+    monkeypatch.setattr(node, "call", lambda work: Future() if work == node.stats else running)
+    (port,) = free_ports(1)
+    serving = HttpServer(HttpSection(port=port), node)
+    serving.start()
+    try:
+        with socket.create_connection(("127.0.0.1", port), 30) as client:
+            client.sendall(
+                b"POST /api/%b HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+                b"Content-Length: %d\r\n\r\n" % (path, len(body))
+            )
+            wait_for(lambda: serving._asking, "the request has begun")
+            assert status_of(f"http://127.0.0.1:{port}/livez")[0] == 200  # so the first check has passed
+            node.has_password = True
+            client.sendall(body)
+            assert client.recv(4096).startswith(b"HTTP/1.1 403 ")
     finally:
         serving.stop()
 
