@@ -80,6 +80,26 @@ def test_keys_and_flags_of_requests_are_those_of_redis(oracle: Oracle, line: str
     ]
 
 
+@pytest.mark.parametrize("name", ["store", "STOREDIST", "by", "streams", "group"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GEORADIUS a 1 2 3 m STORE {}",
+        "GEORADIUS a 1 2 3 m STOREDIST {} ASC",
+        "GEORADIUS a 1 2 3 m STORE b STORE {}",
+        "GEORADIUSBYMEMBER a store 3 m STORE {} COUNT 1",
+        "SORT a STORE {} ALPHA",
+        "XREADGROUP GROUP streams streams STREAMS a {} 0 0",
+    ],
+)
+def test_key_that_is_named_like_an_option_is_found(line: str, name: str) -> None:
+    """Shards, moves and permissions know nothing of a key that is missing here."""
+    args = line.format(name).encode().split()
+    command = ROWS[args[0].decode()]
+    assert command.key_args(args) == [b"a", name.encode()]
+    assert name.encode() in dict(keys_and_uses(command, args))
+
+
 @pytest.mark.parametrize(
     "line", ["EVAL x 2 a", "EVAL x many a", "EVAL x -1 a", "LMPOP 9 a LEFT", "XREAD a b"]
 )

@@ -185,10 +185,14 @@ def _parse_radius(args: Args, center: GeoPoint | bytes, at: int) -> GeoSearch:
 
 def radius_keys(args: Args) -> list[bytes]:
     """Return the source key and the key of the last STORE or STOREDIST."""
-    stored = [
-        args[at + 1 : at + 2] for at in range(5, len(args)) if args[at].upper() in (b"STORE", b"STOREDIST")
-    ]
-    return args[1:2] + (stored[-1] if stored else [])
+    stored: list[bytes] = []
+    at = 5
+    while at < len(args) - 1:
+        if args[at].upper() in (b"STORE", b"STOREDIST"):
+            at += 1  # the key may itself be named like one of these options
+            stored = [args[at]]
+        at += 1
+    return args[1:2] + stored
 
 
 # -- searching
