@@ -220,6 +220,14 @@ def test_a_source_without_dump_is_refused_at_once(
     assert cluster.write("DBSIZE") == 0
 
 
+@pytest.mark.slow
+def test_a_source_with_only_one_database_is_copied(cluster: Cluster, tmp_path: Path) -> None:
+    with running_source(tmp_path / "redis", "--databases", "1") as source, source.connect() as client:
+        client.call("SET", "a", 1)
+        assert ctl(cluster, "--mode", "scan", "--finish", f"redis://127.0.0.1:{source.port}") == 0
+    assert cluster.write("KEYS", "*") == [b"a"]
+
+
 def test_a_slow_switch_is_undone(managed: SourceServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source_fence, "PAUSE_MS", 50)
     with managed.connect() as client:

@@ -129,7 +129,8 @@ class ScanCopy:
         if max(counts, default=0) >= DATABASES:
             raise OSError(f"the source uses database {max(counts)}, IronKV has {DATABASES} databases")
         for database in counts:
-            for keys in self._scan(lambda *words: self._source.call(*words), database):
+            self._source.call("SELECT", database)
+            for keys in self._scan(self._source.call):
                 self._copy(database, keys)
                 done += len(keys)
                 if time.monotonic() - shown_at >= SHOW_EVERY_S:
@@ -140,15 +141,16 @@ class ScanCopy:
             def scan(*words: bytes, database: int = database) -> Any:
                 return _write(self._cluster, database, [[*words]])[0]
 
-            for keys in self._scan(scan, database):
+            # Many managed services have only database 0, so the source is not asked for an unused one.
+            for keys in filter(None, self._scan(scan)):
+                self._source.call("SELECT", database)
                 there = self._source.pipeline([["EXISTS", key] for key in keys])
                 only_here = [key for key, found in zip(keys, there, strict=True) if found == 0]
                 self._copy(database, [key for key in only_here if (database, key) != (0, MARK)])
 
-    def _scan(self, call: Callable[..., Any], database: int) -> Iterator[list[bytes]]:
+    def _scan(self, call: Callable[..., Any]) -> Iterator[list[bytes]]:
         cursor = b"0"
         while True:
-            self._source.call("SELECT", database)
             cursor, keys = call(b"SCAN", cursor, b"COUNT", b"%d" % BATCH_KEYS)
             yield keys
             self._changes.receive()
