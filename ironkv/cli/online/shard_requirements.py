@@ -50,7 +50,10 @@ def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterat
     if absent := [node.id for node in nodes if node not in there]:
         yield f"Start {', '.join(absent)}, or let it finish loading: every node must be checked."
     if any(node.config.get("cluster.enabled") == "no" for node in there):
-        yield "Set cluster.enabled = true, and restart the node: a shard is a cluster, if only of one node."
+        yield (
+            "A shard is a cluster, if only of one node. Stop the writes, run `ironkv backup` and "
+            "`ironkv restore --joinable`, and start the new directory with cluster.enabled = true."
+        )
     newest = leader_of(there)
     if newest is not None and newest.number("raft_feature_level") < SHARDS and not _reaches_level(leader):
         yield f"Upgrade all nodes, and wait until INFO shows raft_feature_level:{SHARDS}."
