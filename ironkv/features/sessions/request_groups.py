@@ -66,6 +66,7 @@ class RecordedGroup(State):
             self._interrupt()
 
     def on_leave(self, client: Client) -> None:
+        self.recorder.release()
         self._groups.remove(self)
 
 

@@ -75,6 +75,8 @@ class SessionManager(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._recorded = RecordedGroups()
+        self._copied_by_user: dict[bytes, int] = {}
+        """Bytes of large replies that the recorders have copied for unfinished groups."""
         self._fences: dict[bytes, dict[bytes, int]] = {}
         """Number of the highest resumed group, by session and user."""
         self._active_at_ms: dict[bytes, float] = {}
@@ -276,7 +278,9 @@ class SessionManager(Feature):
             return CommandError("ERR the run is invalid, or was resumed already")
         for recorded in earlier:  # the sender reuses their lane, so it no longer waits for them
             recorded.interrupt()
-        recorder = Recorder(ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit)
+        recorder = Recorder(
+            ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit, self._copied_by_user
+        )
         self._recorded.add(client, ticket, recorder, interrupt)
         if count > GROUP_MAX:
             client.enter(DividedGroup())

@@ -43,6 +43,12 @@ An attempt comes last, because a blocking command suspends its client.
 
 LOGGED_REPLIES: Final = 2
 """Number of replies of the maximum size that the leader puts into the log for one request group."""
+IN_FLIGHT_BYTES: Final = 16 << 20
+"""Bytes of large replies that the leader copies for all unfinished request groups of one user.
+
+Each copy is copied again into an entry, into frames and into the journal, and no admission covers a read. So
+a hundred pipelines that read some megabytes in front of a write would exhaust the memory of the leader.
+"""
 SMALL: Final = 256
 """Bytes up to which a reply is kept even if a `_ReplyBudget` is spent. Changing it needs a feature level.
 
@@ -97,12 +103,24 @@ class Recorder:
     """
 
     __slots__ = (
-        "_answered", "_assigned", "_budget", "_charged", "_count", "_limit", "_logged", "_owed", "_proto",
-        "_ticket", "_unlogged", "memory", "user",
+        "_answered", "_assigned", "_budget", "_charged", "_copied", "_copied_by_user", "_count",
+        "_first_user", "_limit", "_logged", "_owed", "_proto", "_ticket", "_unlogged", "memory", "user",
     )  # fmt: skip
 
-    def __init__(self, ticket: Ticket, user: bytes, proto: int, count: int, reply_limit: int) -> None:
-        """Prepare to record the first `count` replies. A kept one has at most `reply_limit` bytes."""
+    def __init__(
+        self,
+        ticket: Ticket,
+        user: bytes,
+        proto: int,
+        count: int,
+        reply_limit: int,
+        copied_by_user: dict[bytes, int],
+    ) -> None:
+        """Prepare to record the first `count` replies. A kept one has at most `reply_limit` bytes.
+
+        All recorders of a node share `copied_by_user`, in which they count towards `IN_FLIGHT_BYTES`. The
+        caller must call `release` if the group ends before its last reply.
+        """
         self._ticket = ticket
         self.user = user
         """User of the group, in the form of `state.tables.sessions.KeptGroup.user`."""
@@ -110,6 +128,10 @@ class Recorder:
         self._count = count
         self._limit = reply_limit
         self._budget = _ReplyBudget(LOGGED_REPLIES * reply_limit)
+        self._first_user = user
+        self._copied_by_user = copied_by_user
+        self._copied = 0
+        """Bytes that this group has added to `_copied_by_user`."""
         self._answered = 0
         """Number of replies that the client has got."""
         self._assigned = 0
@@ -144,7 +166,19 @@ class Recorder:
             self.memory += NOTED_BYTES + len(wire or b"")
             self._charged = 0  # a batch that was charged has ended without a receipt
         self._answered += 1
+        if self._copied and self._answered >= self._count:
+            self.release()
         return self._answered >= self._count
+
+    def release(self) -> None:
+        """Stop counting this group towards `IN_FLIGHT_BYTES`."""
+        if self._copied:
+            self._copied_by_user[self._first_user] -= self._copied
+            if not self._copied_by_user[self._first_user]:
+                del self._copied_by_user[self._first_user]
+            self._copied = 0
+        # A batch may still ask for the receipt of a client that has left. Nothing would release those bytes.
+        self._copied_by_user = {}
 
     def take_charge(self) -> int:
         """Return the bytes of saved replies with which no batch is charged yet, and count them as charged.
@@ -157,7 +191,13 @@ class Recorder:
         return charge
 
     def _encoded(self, reply: Reply) -> Kept:
-        return self._budget.encoded(reply, self._proto, self._limit)
+        copied = self._copied_by_user.get(self._first_user, 0)
+        left = max(IN_FLIGHT_BYTES, LOGGED_REPLIES * self._limit) - copied
+        wire = self._budget.encoded(reply, self._proto, min(self._limit, max(left, SMALL)))
+        if wire is not None and len(wire) > SMALL:
+            self._copied_by_user[self._first_user] = copied + len(wire)
+            self._copied += len(wire)
+        return wire
 
     def _next_position(self) -> int:
         """Return the position of the first reply in the batch that is being proposed."""

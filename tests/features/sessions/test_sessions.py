@@ -243,6 +243,33 @@ def test_entry_holds_no_more_replies_than_replicas_can_keep(
     assert 20_000 < cluster.leader().group.keyspace.tables.sessions.bytes < 30_000
 
 
+def test_groups_of_one_user_share_a_limit_for_large_replies(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(receipts, "IN_FLIGHT_BYTES", 0, raising=False)
+    sender = Sender(cluster)
+    cluster.leader().client().ask("SETRANGE big 1499999 x", "ACL SETUSER other on >p ~* +@all")
+    term = cluster.leader().core.term
+
+    def begin(lane: int, client: Client) -> Client:
+        client.ask(f"IRONKV SESSION-RUN {sender.session} {term} {lane} {lane + 1} 2", "GET big")
+        return client
+
+    def is_kept(lane: int, client: Client) -> bool:
+        client.ask("INCR n")
+        [[value, count]] = client.ask(f"IRONKV SESSION-RESUME {sender.session} {lane} {lane + 1}")
+        assert count is not None
+        return value is not None
+
+    other = sender.client()
+    other.ask("AUTH other p")
+    clients = [begin(lane, sender.client()) for lane in range(3)] + [begin(3, other)]
+    assert [is_kept(lane, clients[lane]) for lane in (1, 2, 3)] == [True, False, True]
+    clients[0].connection.kill()
+    later = {lane: begin(lane, sender.client()) for lane in (4, 5)}
+    assert all(is_kept(lane, client) for lane, client in later.items()), "ended groups count no longer"
+
+
 def test_replies_that_wait_for_a_receipt_count_as_memory_of_the_client(cluster: Cluster) -> None:
     sender = Sender(cluster)
     client = sender.client()
