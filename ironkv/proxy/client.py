@@ -17,6 +17,7 @@ import re
 import secrets
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -535,7 +536,7 @@ class ProxyClient:
         elif "blocking" in command.flags:
             lookup = last_entries_request(command, args)
             if lookup is not None and not self.is_blocked:
-                self._backend.ask_for_first(lookup, self._on_last_entries)
+                self._backend.ask_for_first(lookup, partial(self._on_last_entries, args))
                 return False
             args = self._with_remaining_timeout(command, args)
         if command.not_repeated and not is_queued:
@@ -565,10 +566,12 @@ class ProxyClient:
             return args
         return with_less_time(command, args, waited_ms)
 
-    def _on_last_entries(self, wire: bytes) -> None:
+    def _on_last_entries(self, xread: Args, wire: bytes) -> None:
         """Replace each `$` of the first request, an XREAD, by the id of its stream's last entry."""
+        if not self._requests or self._requests[0] is not xread:
+            return  # its slot has moved meanwhile, and the new owner has answered sooner
         if wire[0] != ERROR:  # after an error, the XREAD is sent as it is, and usually gets the same error
-            self._requests[0] = with_last_ids(self._requests[0], wire)
+            self._requests[0] = with_last_ids(xread, wire)
         self._blocked_at = self._proxy.network.now()
 
     def _leave_blocked(self) -> None:

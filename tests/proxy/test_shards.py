@@ -544,3 +544,17 @@ def test_no_invalidation_precedes_the_confirmation_of_its_channel(stage: Stage) 
     confirmation, *messages = stage.ask("SUBSCRIBE __redis__:invalidate")
     assert confirmation == [b"subscribe", b"__redis__:invalidate", 1]
     assert [b"message", b"__redis__:invalidate", None] in messages
+
+
+@pytest.mark.parametrize("following", [[], ["BLPOP {a}q 0"]])
+def test_a_late_lookup_for_xread_concerns_no_other_request(stage: Stage, following: list[str]) -> None:
+    stage.ask("XADD a 1-1 f v")
+    links = [end for end in stage.proxy.hold(stage.second) if end.peer.protocol.id >= FIRST_ID]
+    stage.proxy.release([end for end in stage.proxy.ends_at(stage.second) if end not in links])
+    assert stage.ask("XREAD BLOCK 100 STREAMS a $") == []  # the reply to the lookup is on its way
+    stage.shards.move(A, stage.first)
+    assert stage.ask("PING", ms=1000) == [None, b"PONG"]
+    stage.app.send(*following)
+    stage.proxy.release(links)
+    stage.shards.advance(1000)
+    assert (stage.app.take(), stage.app.is_closed) == ([], False)
