@@ -558,3 +558,18 @@ def test_a_late_lookup_for_xread_concerns_no_other_request(stage: Stage, followi
     stage.proxy.release(links)
     stage.shards.advance(1000)
     assert (stage.app.take(), stage.app.is_closed) == ([], False)
+
+
+def test_the_proxy_leaves_a_shard_that_has_stopped_serving(stage: Stage) -> None:
+    """Otherwise it would never look for the nodes that have replaced it, and subscribers would not notice."""
+    subscriber = stage.proxy.client()
+    stage.ask("SUBSCRIBE news", app=subscriber)
+    tracker = stage.proxy.proxy.shards.all[1].tracker
+    stage.shards.passes = lambda envelope, to: False
+    stage.shards.advance(4_000)
+    stage.first.ask(b"SHARDS REJOIN shard2 %b 7" % stage.second.token)
+    assert tracker.leader is not None
+    stage.shards.passes = lambda envelope, to: True
+    stage.shards.advance(2_000)
+    assert (tracker.leader, tracker.nodes(), subscriber.is_closed) == (None, {}, True)
+    assert "has stopped serving" in tracker.problems()

@@ -158,6 +158,10 @@ class SlotGate(Gate):
     def _verdict_when_stopped(self, error: NotAvailable, command: Command, args: Args) -> Verdict:
         if command.name == "EXEC":
             return partial(self._discard, error)
+        if command.name == "IRONKV|LEADER":
+            return partial(_end_poll, error)
+        if command.name == "IRONKV|FEED":  # the messages of its shard are published elsewhere now
+            return error
         if needs_slots(command, args) or command.for_all_shards or command.route is WRITE:
             return error
         return command
@@ -209,6 +213,17 @@ class SlotGate(Gate):
         if self._held is not None:
             return SLOT_IS_MOVING if self._refuses else None
         return command
+
+
+def _end_poll(error: NotAvailable, client: Client, command: Command, args: Args) -> bool:
+    """Refuse the poll of a proxy, and close its connection. This is a `Step`.
+
+    The proxy must take a stopped node for lost, or it would never look for the nodes that have replaced it.
+    After a mere error, it would keep the node's last answer.
+    """
+    client.refuse(command, args, error)
+    client.close_after_replies()
+    return True
 
 
 def needs_slots(command: Command, args: Args) -> bool:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached, is_routed
+from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.shards.contact import Contact
 from ironkv.features.shards.coordinator import Coordinator
 from ironkv.features.shards.directory import Directory
@@ -261,6 +262,10 @@ class ShardNode:
         self.directory.ignore_all()
         self._polls.clear()  # this also ends a round of `poll` that is under way
         self._neighbours.tracking.invalidate_all()
+        # A proxy must not carry a subscriber over to another history, whose messages have other positions.
+        for client in self._clients.by_id.values():
+            if client.state(SubscriptionLinkState) is not None:
+                client.close_after_replies()
         self.own.wake()
 
     def _on_freezing(self) -> None:
