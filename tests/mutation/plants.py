@@ -1450,7 +1450,7 @@ PLANTS: Final = (
     Plant(
         "a query leaves the dirty keys to the next slice",
         "state/commands/search/views.py",
-        "while index.dirty:",
+        "while index.has_dirty_key():",
         "while False:",
         QUERIES,
     ),

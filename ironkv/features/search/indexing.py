@@ -259,7 +259,6 @@ class Indexing(Feature, Observer):
                 index = self.indexer.indexes[definition.name]
                 if command.shows_progress and not index.is_built:
                     continue
-                index.note_expired()
                 if not self._is_ready(index):
                     self._suspend(client, request, definition.name, _timeout_ms(args))
                     return False
@@ -267,7 +266,7 @@ class Indexing(Feature, Observer):
         return True
 
     def _is_ready(self, index: LocalIndex) -> bool:
-        backlog = len(index.dirty) + self.indexer.shared.backlog_before(index)
+        backlog = len(index.dirty) + index.count_expired() + self.indexer.shared.backlog_before(index)
         return index.is_built and backlog <= self._backlog_max
 
     def _suspend(self, client: Client, request: Args, name: bytes, timeout_ms: float) -> None:
@@ -284,7 +283,7 @@ class Indexing(Feature, Observer):
             raise NotBuilt(name)
         self._waiting[client] = waiting
         client.suspend(waiting)
-        self.group.wake()  # `note_expired` may have found work
+        self.group.wake()  # `count_expired` may have found work
 
     def _resume_queries(self) -> None:
         """Resume the clients whose index is ready or gone, or whose time is up. They check all again."""

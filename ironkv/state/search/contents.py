@@ -134,6 +134,18 @@ class IndexContents:
             return []
         return [key for _, key in self._by_deadline.irange(maximum=(now_ms + 1,))]
 
+    def count_due(self, now_ms: int) -> int:
+        """Return the number of the keys of `due`, without visiting them."""
+        count: int = self._by_deadline.bisect_left((now_ms + 1,))
+        return count
+
+    def first_due(self, now_ms: int) -> bytes | None:
+        """Return one of the keys of `due`, or None."""
+        if not self._deadlines:
+            return None
+        deadline_ms, key = self._by_deadline[0]
+        return key if deadline_ms <= now_ms else None
+
     def tag_count(self, name: bytes) -> int:
         """Return the number of different terms in the field with this name, or 0."""
         position = field_position(self.definition, name)

@@ -131,11 +131,24 @@ class LocalIndex:
             self.dirty[key] = has_new_value
         self._unfinished[self] = None
 
-    def note_expired(self) -> None:
-        """Make the keys dirty that have expired, or have expired fields. Their event may come much later."""
-        if self.contents is not None:
-            for key in self.contents.due(self._database.keyspace.stamp_ms):
+    def count_expired(self) -> int:
+        """Return the number of documents that have expired or have expired fields, and give them turns.
+
+        Their events may come much later. Each query asks this, and all documents may share one deadline. So
+        the keys are not visited here, but become dirty one by one (`has_dirty_key`).
+        """
+        count = 0 if self.contents is None else self.contents.count_due(self._database.keyspace.stamp_ms)
+        if count:
+            self._unfinished[self] = None
+        return count
+
+    def has_dirty_key(self) -> bool:
+        """Return whether a key is dirty. If none is, first make one dirty whose deadline has passed."""
+        if not self.dirty and self.contents is not None:
+            key = self.contents.first_due(self._database.keyspace.stamp_ms)
+            if key is not None:
                 self.note(key, True)
+        return bool(self.dirty)
 
     def step(self) -> bool:
         """Index one dirty key, and one key of the scan. Return whether any work is left.
@@ -146,7 +159,7 @@ class LocalIndex:
             self.index_dirty_key()
         if not self.is_built:
             self._scan()
-        return bool(self.dirty) or not self.is_built
+        return self.has_dirty_key() or not self.is_built
 
     def index_dirty_key(self) -> None:
         """Index one of the dirty keys. There must be one."""

@@ -102,6 +102,30 @@ def test_a_backlog_holds_back_only_the_writers_of_indexed_keys(
     assert not cluster.leader().server.clients.gates
 
 
+def test_a_query_leaves_many_expired_documents_to_the_slices(
+    make_cluster: Maker, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If each query went through all of them, 200 clients would stop a leader for longer than an election."""
+    monkeypatch.setattr("ironkv.state.machine.state_machine.PURGE_MAX", 0)
+    monkeypatch.setattr(indexing, "BACKLOG_KEYS", 10)
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+    client.ask(CREATE)
+    fill(client, 51)
+    client.ask(*(f"PEXPIRE d:{number} 100" for number in range(50)))
+    cluster.advance(200)
+    client.ask("SET a 1")
+    request.getfixturevalue("slowly")
+    listed = []
+    due = IndexContents.due
+    monkeypatch.setattr(IndexContents, "due", lambda *call: listed.extend(keys := due(*call)) or keys)
+    waiting = [cluster.leader().client().send(COUNT) for _ in range(5)]
+    assert info(client)["search_waiting_queries"] == "5"
+    cluster.advance(1_000)
+    assert [each.take() for each in waiting] == [[[1]]] * 5
+    assert not listed
+
+
 def test_many_indexes_of_one_prefix_do_not_multiply_the_cost_of_a_write(
     make_cluster: Maker, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -115,8 +115,7 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
         shared = _shared_keys(keyspace)
         while shared.backlog_before(index):
             shared.step()
-        index.note_expired()
-        while index.dirty:
+        while index.has_dirty_key():
             index.index_dirty_key()
         contents = index.ensure_contents()
         changed = [*dict.fromkeys([*contents.due(keyspace.now_ms), *_keys_of_draft(keyspace, definition)])]
