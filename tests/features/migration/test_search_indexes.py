@@ -23,7 +23,7 @@ from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.commands.search.schema import parse_create
 from ironkv.state.rdb import file
 from ironkv.state.tables import feature_level
-from ironkv.state.tables.indexes import IndexDefinition
+from ironkv.state.tables.indexes import IndexDefinition, create_command
 from ironkv.state.tables.migration import Migration, Phase
 from ironkv.testing import Server, wait_for
 from tests.features.migration.redis_with_modules import (
@@ -61,6 +61,15 @@ def test_definition_is_rebuilt_from_ft_info() -> None:
         "title TEXT WEIGHT 2.5 NOSTEM tags TAG SEPARATOR \n "
         "v VECTOR HNSW 10 TYPE FLOAT32 DIM 4 DISTANCE_METRIC COSINE M 8 EF_CONSTRUCTION 100 INDEXMISSING"
     )
+
+
+def test_field_may_have_the_name_of_an_option() -> None:
+    text = "a TEXT SORTABLE weight NUMERIC b TAG SORTABLE separator TAG c TEXT NOINDEX phonetic TEXT"
+    definition = created(f"FT.CREATE i SCHEMA {text}")
+    assert [each.name for each in definition.fields] == b"a weight b separator c phonetic".split()
+    assert parse_create(create_command(definition)) == definition
+    attributes = [attribute("title", "title", "TEXT", "WEIGHT", "1"), attribute("weight", "w", "NUMERIC")]
+    assert len(definition_from(BOOKS._replace(attributes=attributes).info()).fields) == 2
 
 
 @pytest.mark.parametrize(

@@ -43,6 +43,7 @@ ELEMENT_BYTES: Final = {"FLOAT32": 4, "FLOAT64": 8, "FLOAT16": 2, "BFLOAT16": 2,
 
 _SHOWN_OPTIONS: Final = (b"NOFREQS", b"NOFIELDS", b"NOOFFSETS", b"NOHL", b"MAXTEXTFIELDS")
 _UNSUPPORTED_OPTIONS: Final = (b"FILTER", b"TEMPORARY", b"LANGUAGE_FIELD", b"SCORE_FIELD", b"PAYLOAD_FIELD")
+_BEHIND_IDENTIFIER: Final = (b"AS", *(each.encode() for each in FieldType))
 _COMMON_FLAGS: Final = (b"SORTABLE", b"UNF", b"NOINDEX", b"INDEXMISSING")
 _FLAGS_OF: Final = {
     FieldType.TEXT: (*_COMMON_FLAGS, b"NOSTEM", b"WITHSUFFIXTRIE", b"INDEXEMPTY"),
@@ -72,6 +73,12 @@ class _SchemaReader:
     def keyword(self) -> bytes:
         """The next argument in upper case; empty at the end."""
         return self._args[self._position][:32].upper() if self else b""
+
+    @property
+    def is_at_field(self) -> bool:
+        """Whether the next argument begins a field, because AS or a type follows it."""
+        following = self._args[self._position + 1 : self._position + 2]
+        return any(word[:32].upper() in _BEHIND_IDENTIFIER for word in following)
 
     def skip(self, keyword: bytes) -> bool:
         """Take the next argument if it is this keyword, and return whether it was."""
@@ -256,6 +263,8 @@ def _parse_field_options(reader: _SchemaReader, field_type: FieldType) -> dict[s
         if keyword in _FLAGS_OF[field_type]:
             reader.skip(keyword)
             given[FIELD_FLAGS[keyword]] = True
+        elif reader.is_at_field:  # such as `weight NUMERIC`. No option has AS or a type as its value.
+            return given
         elif field_type is FieldType.TEXT and reader.skip(b"WEIGHT"):
             given["weight"] = reader.number("weight")
         elif field_type is FieldType.TEXT and keyword == b"PHONETIC":
