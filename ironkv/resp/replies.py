@@ -411,6 +411,8 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
 
 COLLECTIONS: Final = frozenset((list, dict, Members, Pairs, Keyed, PreEncoded))
 """Types of replies that may be large without being one string."""
+COMPOSITES: Final = COLLECTIONS | {tuple, ByProtocol}
+"""The same, and the types that may contain such a reply, whatever their own length is."""
 
 
 def append(out: list[bytes], reply: Reply, proto: int) -> None:

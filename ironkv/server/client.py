@@ -424,7 +424,7 @@ class Client(RequestSender):
         elif kind is replies.Status:
             self.out.append(reply.wire)
             return 0
-        elif kind in replies.COLLECTIONS:
+        elif kind in replies.COMPOSITES:
             pieces: list[bytes] = []
             try:
                 replies.ENCODERS[kind](pieces, reply, self.proto)

@@ -26,7 +26,7 @@ from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
-from ironkv.resp.replies import OK, Reply
+from ironkv.resp.replies import OK, PreEncoded, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
@@ -94,7 +94,7 @@ class Cursors(Feature):
 
     def _open(self, client: Client, request: Args, result: PagedResult) -> Reply:
         """Return the first page with the id of the next one. Raises CommandError if there is no room."""
-        page = result.take_page()
+        page = _next_page(client, result)
         if not result:
             return page, 0
         self._close_idle()
@@ -137,7 +137,7 @@ class Cursors(Feature):
             raise CommandError(f"Cursor not found, id: {id_}")
         # The cursor comes back only with its page. After an exception, it might lack some rows.
         self._close(cursor)
-        page = cursor.result.take_page(count)
+        page = _next_page(client, cursor.result, count)
         if not cursor.result:
             return page, 0
         self._by_id[cursor.first_id] = cursor
@@ -204,6 +204,14 @@ class Cursors(Feature):
         every = self._all()
         yield "search_cursors", len(every)
         yield "search_used_memory_cursors", _size_of(every)
+
+
+def _next_page(client: Client, result: PagedResult, count: int = 0) -> Reply:
+    """Take a page, and encode it while the time counts as that of a read.
+
+    A transaction would otherwise encode the pages of all its cursors at its end, where no limit applies.
+    """
+    return PreEncoded(result.take_page(count), client.proto)
 
 
 def _size_of(cursors: Collection[AggregationCursor]) -> int:

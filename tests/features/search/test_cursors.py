@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 import pytest
 
 from ironkv.features.search import cursors
+from ironkv.interruption import reader_of
+from ironkv.resp.replies import ENCODERS, ByProtocol
+from ironkv.server.client import Client as ServedClient
 from ironkv.state.search.aggregation import pages
 from tests.features.search.requests import CREATE, fill, info
 from tests.node.virtual import Client, Cluster, Maker
@@ -96,6 +100,42 @@ def test_pages(leader: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     page, id_ = one(leader, read(one(leader, OPEN)[1]))
     assert page[b"results"] == [{b"extra_attributes": {b"n": b"1"}, b"values": []}]
     assert 0 < id_ < 2**53
+
+
+def test_a_page_counts_the_memory_of_its_reply(leader: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pages, "PAGE_BYTES_MAX", 1_000)
+    page, _ = one(leader, "FT.AGGREGATE i * WITHCURSOR")
+    assert page == [2, [], []]
+
+
+@pytest.mark.parametrize("request_", [OPEN, "FT.CURSOR READ i {}", "JSON.TYPE doc $.*"])
+def test_a_reply_of_any_form_counts_as_output(
+    leader: Client, request_: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a client that never reads is not paused, and its pipeline fills the memory."""
+    leader.ask("JSON.SET doc $ [1,2,3]")
+    request_ = request_.format(one(leader, OPEN)[1])
+    sizes = []
+    answer = ServedClient.answer
+    monkeypatch.setattr(ServedClient, "answer", lambda *call: sizes.append(size := answer(*call)) or size)
+    leader.ask(request_)
+    assert sum(sizes) > 20
+
+
+def test_a_transaction_encodes_its_pages_while_its_time_is_measured(
+    leader: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_measured = []
+    encode = ENCODERS[ByProtocol]
+
+    def noted(*call: Any) -> None:
+        is_measured.append(reader_of(sys._getframe()) is not None)
+        encode(*call)
+
+    id_ = one(leader, OPEN)[1]
+    monkeypatch.setitem(ENCODERS, ByProtocol, noted)
+    leader.ask("MULTI", OPEN, read(id_), "EXEC")
+    assert is_measured == [True, True]
 
 
 def test_del_and_errors(client: Client) -> None:

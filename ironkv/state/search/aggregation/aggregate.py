@@ -8,7 +8,13 @@ from typing import Final
 
 from ironkv.resp.replies import Reply
 from ironkv.state.search.aggregation.execution import PipelineRow, PipelineRun
-from ironkv.state.search.aggregation.pages import FinishedRow, PagedResult, finished_size, rows_reply
+from ironkv.state.search.aggregation.pages import (
+    REPLY_ROW_BYTES,
+    FinishedRow,
+    PagedResult,
+    finished_size,
+    rows_reply,
+)
 from ironkv.state.search.aggregation.request import SCORE, AggregateRequest
 from ironkv.state.search.aggregation.values import PropertyValue, in_reply, size_of
 from ironkv.state.search.matching import Matches
@@ -16,8 +22,6 @@ from ironkv.state.search.view import IndexView
 
 ROW_NS: Final = 2_000
 """Work of one match, and of one row of the result."""
-REPLY_ROW_BYTES: Final = 700
-"""Further memory of a row while it is part of a reply, in the forms for both protocols and encoded."""
 
 
 def aggregate(view: IndexView, request: AggregateRequest) -> Reply:

@@ -13,7 +13,9 @@ from ironkv.state.search.results import results_map
 from ironkv.state.tables.indexes import IndexDefinition
 
 PAGE_BYTES_MAX: Final = 16 << 20
-"""Memory of the rows from which a page ends, whatever COUNT says. Nothing can interrupt its encoding."""
+"""Memory of a reply from which its page ends, whatever COUNT says. Nothing can interrupt its encoding."""
+REPLY_ROW_BYTES: Final = 700
+"""Further memory of a row while it is part of a reply, in the forms for both protocols and encoded."""
 
 FinishedRow: TypeAlias = tuple[Any, ...]
 """Names and values in turns. A value is a string, None, or a tuple of these."""
@@ -74,7 +76,7 @@ class PagedResult:
         self._count = count or self._count
         page: list[FinishedRow] = []
         size = 0
-        while self._rows and len(page) < self._count and size < PAGE_BYTES_MAX:
+        while self._rows and len(page) < self._count and size + REPLY_ROW_BYTES * len(page) < PAGE_BYTES_MAX:
             page.append(self._rows.popleft())
             size += finished_size(page[-1])
         self.size_bytes -= size
