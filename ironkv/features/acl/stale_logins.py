@@ -4,6 +4,10 @@ As in Redis, a connection outlives a change of its user's password. That is only
 change in time. A node with old users accepts a revoked password, or none at all. And if it gets the current
 users in one step, it never sees that a user was deleted and created again. Either connection would keep the
 rights of its user for good.
+
+New rules apply to every further request, but do not end a MONITOR or CLIENT TRACKING. A node with an empty
+directory lets anybody begin these, because its default user may do everything. So a connection is also closed
+if its user turns out to be restricted.
 """
 
 from __future__ import annotations
@@ -51,15 +55,17 @@ class StaleLogins(Observer):
             self._close()
 
     def _close(self) -> None:
-        """Close the connections of the users that have lost a way to log in by the newest change."""
+        """Close the connections of the users that have lost a way to log in, or have become restricted."""
         for client in [*self._clients.by_id.values()]:
             if not client.authenticated or isinstance(client, ConsoleClient):
                 continue
             before = self._before.get(client.user)
             after = self._after.get(client.user)
-            if before is not None and after is not None and _accepts_less(before, after):
+            if before is None or after is None:
+                continue
+            if _accepts_less(before, after) or (before.unrestricted and not after.unrestricted):
                 log.info(
-                    "closing %s: a password of user %s was revoked while this node was out of date",
+                    "closing %s: user %s lost a password or rights while this node was out of date",
                     client.address,
                     decode_text(client.user),
                 )

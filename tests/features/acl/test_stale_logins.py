@@ -33,6 +33,24 @@ def test_login_without_the_password_ends_when_the_node_catches_up(
     assert node.client().ask("AUTH pw", "PING") == [b"OK", b"PONG"]
 
 
+@pytest.mark.parametrize("watching", ["MONITOR", "HELLO 3; CLIENT TRACKING ON BCAST"])
+def test_stranger_stops_watching_when_an_empty_node_learns_the_rules(
+    make_cluster: Maker, watching: str
+) -> None:
+    cluster = make_cluster().boot()
+    cluster.elect().client().send("ACL SETUSER default resetkeys ~public:* -@all +get")
+    cluster.advance(300)
+    follower = cluster.followers()[0]
+    cluster.crash(follower.id)
+    shutil.rmtree(follower.settings.node.data_dir)
+    node = cluster.boot(follower.id).nodes[follower.id]
+    stranger = node.client()
+    assert stranger.send(*watching.split("; ")).take()[-1] == b"OK"
+    cluster.advance(1_000)
+    assert stranger.transport.aborted
+    assert node.client().ask("GET public:a") == [None]
+
+
 def test_node_with_a_new_disk_forwards_although_another_voter_is_away(make_cluster: Maker) -> None:
     cluster = make_cluster(5, on_follower_write="forward").boot()
     cluster.elect()
