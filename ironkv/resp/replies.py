@@ -411,8 +411,8 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
 
 COLLECTIONS: Final = frozenset((list, dict, Members, Pairs, Keyed, PreEncoded))
 """Types of replies that may be large without being one string."""
-COMPOSITES: Final = COLLECTIONS | {tuple, ByProtocol}
-"""The same, and the types that may contain such a reply, whatever their own length is."""
+COMPOSITES: Final = COLLECTIONS | {tuple, ByProtocol, Verbatim, BigNumber}
+"""The same, and the types that may contain such a reply or a long text. Their size counts as output."""
 
 
 def append(out: list[bytes], reply: Reply, proto: int) -> None:

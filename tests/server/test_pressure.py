@@ -62,6 +62,18 @@ def test_unread_large_replies_pause_reading_from_the_client(client: Client, comm
     assert client.ask("PING") == [b"PONG"]
 
 
+def test_unread_text_replies_pause_the_pipeline(client: Client) -> None:
+    """Otherwise all replies are computed at once, and even a client that reads is evicted for them."""
+    client.ask("CLIENT SETNAME " + "x" * 50_000)
+    client.transport.stuck = True
+    client.send(*["CLIENT INFO"] * 100)
+    assert client.transport.buffered <= 3 * OUT_SLICE
+    assert max(each.memory for each in client.node.server.clients.all) <= 3 * OUT_SLICE
+    while client.transport.buffered:
+        drain(client)
+    assert len(client.take()) == 100
+
+
 def test_unread_large_replies_after_a_write_are_bounded(client: Client) -> None:
     value = set_big(client)
     client.transport.stuck = True
