@@ -32,6 +32,7 @@ from ironkv.state.commands.search.views import DOCUMENT_NS, NotBuilt
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.search.indexer import LocalIndex, import_engine, indexer_of, is_engine_imported
+from ironkv.state.tables.migration import Phase
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 
@@ -40,7 +41,7 @@ log = logging.getLogger(__name__)
 SLICE_NS: Final = 5_000_000
 """Time of one slice. A document is never divided, so a large one takes longer."""
 HURRIED_SLICE_NS: Final = 25_000_000
-"""Time of a slice on a follower that is behind. It cannot slow the writers, so it applies more slowly."""
+"""Time of a slice on a node that is behind, but cannot slow the writers. It applies more slowly instead."""
 SLICE_STEPS: Final = 1_000
 """Maximum steps of one slice."""
 PAUSE_S: Final = 0.0
@@ -51,6 +52,8 @@ MEMORY_CHECK_NS: Final = 25_000_000
 """Time of indexing between two looks at the machine's memory. It adds a few megabytes."""
 RESERVE_SHARE: Final = 0.25
 """Share of the machine's reserve that indexing may take. Writes end earlier, so their keys get indexed."""
+QUERY_RESERVE_SHARE: Final = 0.5
+"""Share of that reserve that a query may take. It gives the memory back, and must work on a full node."""
 BACKLOG_NS: Final = 50_000_000
 """Work for the dirty keys above which writers and queries wait."""
 BACKLOG_KEYS: Final = 2_000
@@ -117,6 +120,7 @@ class Indexing(Feature, Observer):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self.indexer = indexer_of(self.keyspace)
+        self.indexer.limit_queries(_free_for_query)
         self._gate = IndexBacklog(self.indexer)
         self._waiting: dict[Client, WaitingQuery] = {}
         """The clients that are suspended for an index."""
@@ -201,7 +205,11 @@ class Indexing(Feature, Observer):
 
     def _index_for_a_while(self) -> None:
         indexer = self.indexer
-        is_hurried = not self.group.leading and indexer.backlog > self._backlog_max
+        # The writers of a migration are the source's clients. Holding back its stream would fill the source's
+        # buffer, and cause a new transfer.
+        migration = self.keyspace.migration
+        slows_writers = self.group.leading and (migration is None or migration.phase is Phase.STOPPED)
+        is_hurried = not slows_writers and indexer.backlog > self._backlog_max
         limit_ns = HURRIED_SLICE_NS if is_hurried else SLICE_NS
         began_ns = perf_counter_ns()
         steps = 0
@@ -343,6 +351,11 @@ def _status_of(index: LocalIndex) -> IndexStatus:
         size_bytes=0 if contents is None else contents.size_bytes,
         built_share=index.scanned_share,
     )
+
+
+def _free_for_query() -> int:
+    available = machine_memory.available_bytes(process_memory.unused)
+    return available + int(QUERY_RESERVE_SHARE * machine_memory.RESERVE)
 
 
 def _try_import() -> None:

@@ -20,7 +20,7 @@ from __future__ import annotations
 import os
 import sys
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -359,7 +359,13 @@ class Indexer(Observer):
         self._has_scanned = False
         """Whether a step has run since all scans began. Until then, the scans will find every change."""
         self.covered = CoveredKeys(())
+        self.free_bytes: Callable[[], int] | None = None
+        """Measures the memory that one query may take. Only a running node has such a limit."""
         self.table_changed(Tables.indexes)
+
+    def limit_queries(self, free_bytes: Callable[[], int]) -> None:
+        """Refuse queries that need more bytes than `free_bytes` returns. Any thread may call it."""
+        self.free_bytes = free_bytes
 
     # -- while an entry is applied
 

@@ -340,6 +340,7 @@ class _SearchReply:
                 f"ERR the reply would take more than {REPLY_BYTES_MAX >> 20} MB: "
                 "ask for less with LIMIT, RETURN or NOCONTENT"
             )
+        self._view.check_room(self._size)
 
 
 def tag_values(view: IndexView, name: bytes) -> Reply:

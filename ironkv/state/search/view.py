@@ -8,28 +8,41 @@ one index of the right values.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from pyroaring import BitMap
 
+from ironkv.errors import CommandError
 from ironkv.state.search.contents import IndexContents
 from ironkv.state.types.values import Value
+
+UNCHECKED_BYTES: Final = 1 << 20
+"""Memory that a query may always take. Asking the machine costs as much as a small query."""
 
 
 class IndexView:
     """An index for one query. The view is valid only until the keys or the contents change."""
 
-    __slots__ = ("definition", "layers", "read", "total_length", "visible")
+    __slots__ = ("_free_bytes", "_room", "definition", "layers", "read", "total_length", "visible")
 
     def __init__(
-        self, contents: IndexContents, read: Callable[[bytes], Value | None], changed: Iterable[bytes] = ()
+        self,
+        contents: IndexContents,
+        read: Callable[[bytes], Value | None],
+        changed: Iterable[bytes] = (),
+        free_bytes: Callable[[], int] | None = None,
     ) -> None:
         """Create the view without changing `contents`.
 
         `read` returns the live value of a key, or None if the key is missing or has another type than the
         index. Its exceptions pass through the query. `changed` has the keys with a prefix of the index for
-        which `contents` may be wrong.
+        which `contents` may be wrong. `free_bytes` measures the memory that the machine has for the query.
         """
+        self._free_bytes = free_bytes
+        self._room: float | None = None
+        """Bytes that the query may take; None until they are measured."""
         self.definition = contents.definition
         self.read = read
         self.total_length = contents.total_length
@@ -53,6 +66,20 @@ class IndexView:
             self.layers.append(apart)
             self.visible.append(apart.numbers)
             self.total_length += apart.total_length
+
+    def check_room(self, size: int) -> None:
+        """Raise CommandError unless the machine has room for a query that takes `size` bytes in all.
+
+        A short request can make hundreds of megabytes, for which the system would kill a node in a container.
+        """
+        if size <= UNCHECKED_BYTES:
+            return
+        if self._room is None:
+            self._room = math.inf if self._free_bytes is None else self._free_bytes()
+        if size > self._room:
+            raise CommandError(
+                "OOM the node has too little free memory for this query: ask for fewer or smaller values"
+            )
 
     def __len__(self) -> int:
         """Return the number of documents."""

@@ -19,9 +19,11 @@ from ironkv.cli.online.import_target import client_for_import
 from ironkv.features.migration import importer
 from ironkv.features.migration.source import Received, SourceLink
 from ironkv.features.migration.stream import ReplicationStream, Unusable
+from ironkv.features.search import indexing
 from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.commands.search.schema import parse_create
 from ironkv.state.rdb import file
+from ironkv.state.search.indexer import import_engine
 from ironkv.state.tables import feature_level
 from ironkv.state.tables.indexes import IndexDefinition, create_command
 from ironkv.state.tables.migration import Migration, Phase
@@ -260,6 +262,24 @@ def test_indexes_of_a_transfer_must_fit_into_the_memory(
     monkeypatch.setattr(admission, "machine_holds", lambda _, cost: not cost.memory)
     post(cluster, EffectKind.FOLLOW, 0, REPLID, 0, [b"FT.CREATE a SCHEMA x TAG".split()], 0)
     assert status(cluster.leader())["migration_error"] == importer.NO_MEMORY
+
+
+def test_leader_hurries_to_index_what_it_cannot_slow(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import_engine()
+    monkeypatch.setattr(SourceLink, "run", lambda link: None)
+    cluster = make_cluster(1)
+    cluster.boot().elect()
+    cluster.advance(1_000).leader().client().ask("IRONKV FOLLOW a 1")
+    cluster.advance(2_000)
+    post(cluster, EffectKind.BEGIN, TOKEN)
+    link_of(cluster).token = TOKEN
+    post(cluster, EffectKind.FOLLOW, 0, REPLID, 0, [b"FT.CREATE a SCHEMA x TAG".split()], 0)
+    for name, value in {"BACKLOG_KEYS": 2, "SLICE_NS": 1, "HURRIED_SLICE_NS": 10**10, "PAUSE_S": 0.1}.items():
+        monkeypatch.setattr(indexing, name, value)
+    post(cluster, EffectKind.COMMANDS, 0, 1, 0, [[b"HSET", b"%d" % each, b"x", b"1"] for each in range(20)])
+    assert cluster.leader().features.indexing.status().documents == 20
 
 
 # -- the tools

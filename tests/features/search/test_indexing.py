@@ -238,6 +238,21 @@ def test_indexing_pauses_while_the_machine_is_full(
     assert client.take() == [[5]]
 
 
+@pytest.mark.parametrize("query", ["FT.AGGREGATE i * LOAD 1 long", "FT.SEARCH i *"])
+def test_a_query_takes_no_more_memory_than_the_machine_has(
+    client: Client, query: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.ask(CREATE)
+    for number in range(3):
+        client.call(b"HSET", b"d:%d" % number, b"long", b"x" * 300_000)
+    monkeypatch.setattr("ironkv.state.search.view.UNCHECKED_BYTES", 100_000)
+    with monkeypatch.context() as patch:
+        patch.setattr(machine_memory, "available_bytes", lambda *_: -machine_memory.RESERVE)
+        assert str(client.ask(query)[0])[:4] == "-OOM"
+        assert client.ask(COUNT) == [[3]]
+    assert client.ask(query)[0][0] == 3
+
+
 def test_postings_announce_the_memory_of_their_next_table(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ironkv.state.search.postings.NEXT_TERMS", 100)
     postings = Postings()

@@ -30,8 +30,8 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.search.indexer import (
     DraftChanges,
+    Indexer,
     LocalIndex,
-    SharedKeys,
     document_at,
     indexer_of,
     new_contents,
@@ -112,7 +112,7 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
         contents = new_contents(definition)
     else:
         # These loops may be interrupted, but no single call in them.
-        shared = _shared_keys(keyspace)
+        shared = _indexer(keyspace).shared
         while shared.backlog_before(index):
             shared.step()
         while index.has_dirty_key():
@@ -122,11 +122,12 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
 
     from ironkv.state.search.view import IndexView  # only now that there are contents, see `import_engine`
 
-    return IndexView(contents, partial(document_at, indexed, definition.on), changed)
+    read = partial(document_at, indexed, definition.on)
+    return IndexView(contents, read, changed, _indexer(keyspace).free_bytes)
 
 
-def _shared_keys(keyspace: Keyspace) -> SharedKeys:
-    return indexer_of(keyspace.below if isinstance(keyspace, Draft) else keyspace).shared
+def _indexer(keyspace: Keyspace) -> Indexer:
+    return indexer_of(keyspace.below if isinstance(keyspace, Draft) else keyspace)
 
 
 def _keys_of_draft(keyspace: Keyspace, definition: IndexDefinition) -> list[bytes]:
@@ -169,4 +170,4 @@ def cost_of_view(sizes: Sizes, name: bytes) -> Cost:
         keys = min(len(keyspace.database(INDEXED_DATABASE)), SEARCHED_KEYS_MAX)
         return Cost(5_000_000 + 100 * keys + DOCUMENT_NS * min(keys, APART_MAX))
     documents = len(index.dirty) + len(_keys_of_draft(keyspace, definition))
-    return Cost(DOCUMENT_NS * documents + NOTE_NS * _shared_keys(keyspace).backlog_before(index))
+    return Cost(DOCUMENT_NS * documents + NOTE_NS * _indexer(keyspace).shared.backlog_before(index))

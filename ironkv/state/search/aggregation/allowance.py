@@ -7,6 +7,7 @@ some seconds, but that is too late for memory, and a setting may remove that lim
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from ironkv.errors import CommandError
@@ -20,9 +21,11 @@ WORK_MAX_NS: Final = 30_000_000_000
 class Allowance:
     """What one pipeline has needed so far. The methods that add something raise CommandError at a limit."""
 
-    __slots__ = ("_held_bytes", "_row_bytes", "_work_ns")
+    __slots__ = ("_check_room", "_held_bytes", "_row_bytes", "_work_ns")
 
-    def __init__(self) -> None:
+    def __init__(self, check_room: Callable[[int], None]) -> None:
+        """Begin with nothing. `check_room` is `IndexView.check_room`."""
+        self._check_room = check_room
         self._held_bytes = 0
         self._row_bytes = 0
         self._work_ns = 0
@@ -60,3 +63,4 @@ class Allowance:
                 f"ERR this aggregation would take more than {MEMORY_MAX >> 20} MB: "
                 "use a narrower query, or ask for fewer or smaller values"
             )
+        self._check_room(self._held_bytes + self._row_bytes)

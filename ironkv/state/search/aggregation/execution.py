@@ -48,7 +48,7 @@ class PipelineRun:
         self.definition = view.definition
         self.dialect = dialect
         self.match_count = match_count
-        self.allowance = Allowance()
+        self.allowance = Allowance(view.check_room)
         self._view = view
         self._root = root
         self._total: int | None = None
