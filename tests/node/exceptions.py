@@ -70,6 +70,17 @@ class Countdown:
                 raise self._error  # this also ends the profiling
 
 
+@contextlib.contextmanager
+def no_countdown() -> Iterator[None]:
+    """Suspend the running countdown, if there is one."""
+    notice = sys.getprofile()
+    sys.setprofile(None)
+    try:
+        yield
+    finally:
+        sys.setprofile(notice)
+
+
 def marked(name: bytes) -> bytes:
     """Return a spelling of a command's name that only requests for `raising_in_marked_requests` have."""
     return name[:1].lower() + name[1:].upper()

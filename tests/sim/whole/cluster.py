@@ -23,7 +23,7 @@ from unittest import mock
 from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
 from tests import versions
-from tests.node.exceptions import Unexpected
+from tests.node.exceptions import Unexpected, no_countdown
 from tests.sim.checks import Violation, must
 from tests.sim.whole import (
     administration,
@@ -340,7 +340,9 @@ class Cluster:
                 # The connection leads to the stale incarnation, so it breaks. The next one starts anew.
                 sender.later(chance.expovariate(1 / weather.delay), lambda: self._hello(sender, receiver))
                 return
-            sender.meet(to, receiver.incarnation)
+            # A real handshake ends in a later turn of the event loop, beyond the sender's planted exception.
+            with no_countdown():
+                sender.meet(to, receiver.incarnation)
         incarnations = (sender.incarnation, receiver.incarnation)
         life = sender.life
         for _ in range(2 if chance.random() < weather.repeat else 1):
