@@ -43,6 +43,8 @@ class _Chart:
 
     def _heading(self, title: str, legend: Sequence[tuple[str, str]]) -> None:
         self.bottom += 30
+        # The white band interrupts the dashed lines, which would otherwise cross the words.
+        self.parts.append(f'<rect y="{self.bottom - 14}" width="{WIDTH}" height="20" fill="white"/>')
         self.parts.append(label(LEFT, self.bottom, title, size=13))
         x = float(RIGHT)
         for name, color in reversed(legend):
@@ -122,8 +124,8 @@ class _Chart:
         middle = (began + self._recording.time_of(FAULTS_END)) / 2
         for at_s, text in ((began, "the upgrade is over, and all features are on"), (middle, "second half")):
             x = self._x(at_s)
-            self.parts.append(
-                f'<path d="M{x:.1f} 54V{self.bottom + 38}" stroke="{GREY}" stroke-dasharray="4"/>'
+            self.parts.insert(
+                0, f'<path d="M{x:.1f} 54V{self.bottom + 38}" stroke="{GREY}" stroke-dasharray="4"/>'
             )
             self.parts.append(label(x + 5, self.bottom + 36, text, size=11, color=GREY))
         minutes = int(self._end_s // 60)
