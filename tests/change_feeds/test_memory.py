@@ -52,6 +52,7 @@ def client(leader: VirtualNode, records: RecordGauge) -> Client:
     return connected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "write",
     [

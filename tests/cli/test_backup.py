@@ -148,6 +148,7 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_every_flipped_or_missing_byte_is_detected(file: Path, tmp_path: Path) -> None:
     data = file.read_bytes()
     damaged = tmp_path / "damaged"

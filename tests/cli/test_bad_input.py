@@ -113,6 +113,7 @@ def test_every_subcommand_is_tried() -> None:
     assert PARSERS.keys() - {"archive", "cluster", "config", "proxy", "serve"} == LINES.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LINES)
 def test_odd_values_of_every_argument(name: str, run: Run, port: int) -> None:
     words = line(name, port)

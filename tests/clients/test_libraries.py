@@ -85,6 +85,7 @@ def crew(
 
 
 # tests/applications runs Celery, RQ and BullMQ with each change.
+@pytest.mark.slow
 @pytest.mark.parametrize("name", chosen(PYTHON, in_ci=["redis_py", "django_cache", "page_cache"]))
 def test_python_program_succeeds(name: str, crew: Crew) -> None:
     crew.outcome(name)

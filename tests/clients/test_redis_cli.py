@@ -147,6 +147,7 @@ def test_transaction_can_be_typed_line_by_line(cli: Ask) -> None:
     assert said.split() == ["OK", "QUEUED", "QUEUED", "1", "1", "1"]
 
 
+@pytest.mark.slow
 def test_redis_benchmark_completes_its_default_tests(port: int, tmp_path: Path) -> None:
     """redis-benchmark stops at the first error."""
     command = [

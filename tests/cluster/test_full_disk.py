@@ -84,6 +84,7 @@ def test_only_writes_that_add_data_are_refused_at_the_reserve(node: Node) -> Non
     wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
 
 
+@pytest.mark.slow
 def test_deletes_free_space_although_the_snapshots_have_no_free_pages(disk: Path) -> None:
     settings = {**SETTINGS, "snapshot": {"after_journal_bytes": "1gb"}}
     with Server(parent=disk, settings=settings) as node:

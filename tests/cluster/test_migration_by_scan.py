@@ -100,6 +100,7 @@ def has_keys(cluster: Cluster, count: int) -> bool:
     return isinstance(keys, int) and keys >= count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
 def test_changes_of_consumer_groups_arrive_without_events(tmp_path: Path, wanted: Release) -> None:
     with (
@@ -121,6 +122,7 @@ def test_changes_of_consumer_groups_arrive_without_events(tmp_path: Path, wanted
             assert not differences(ours, theirs)
 
 
+@pytest.mark.slow
 def test_a_flushall_at_the_source_is_noticed(cluster: Cluster, managed: SourceServer) -> None:
     with managed.connect() as theirs, Tool(cluster, managed) as tool:
         theirs.call("SET", "old", 1)

@@ -110,6 +110,7 @@ def says(node: Node) -> str:
         return ""
 
 
+@pytest.mark.slow
 def test_node_returns_after_all_others_were_replaced() -> None:
     """The nodes that contact it are not in its log.
 
@@ -271,6 +272,7 @@ def test_join_with_the_id_of_a_running_member_is_refused(cluster: Cluster) -> No
     assert {name: each["port"] for name, each in members(leader).items()} == addresses
 
 
+@pytest.mark.slow
 def test_config_file_may_omit_members_but_not_disable_the_cluster(cluster: Cluster) -> None:
     """The log names the members, so the file need not. But a member cannot restart as a single node."""
     follower = cluster.followers()[0]

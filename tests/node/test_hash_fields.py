@@ -120,6 +120,7 @@ def test_expiry_of_a_field_counts_as_a_change_of_a_watched_hash(
     assert client.ask("EXEC", "EXISTS a") == [None, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "writes",
     [

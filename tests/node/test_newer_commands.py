@@ -49,6 +49,7 @@ def replies(client: Client, way: str) -> dict[str, object]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["plain", "transaction", "script"])
 def test_newer_commands_reply_alike_everywhere(make_cluster: Maker, way: str) -> None:
     cluster = make_cluster(on_follower_write="forward").boot()

@@ -45,6 +45,7 @@ def get(url: str) -> str:
     return ""
 
 
+@pytest.mark.slow
 def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "authority")
     [port] = free_ports(1)

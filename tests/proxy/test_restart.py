@@ -195,6 +195,7 @@ def test_no_sockets_are_taken_from_another_user(monkeypatch: pytest.MonkeyPatch)
             handover.Predecessor.find(name)
 
 
+@pytest.mark.slow
 def test_nodes_list_a_proxy_and_do_not_count_its_polls(proxies: Proxies) -> None:
     proxies.replace()
     wait_for(proxies.listed, "the proxy runs", pause=0.2)

@@ -144,6 +144,7 @@ def test_a_client_within_its_limit_is_never_limited(cluster: Cluster, app: Appli
         cluster.advance(500)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["busy", "maxclients", "pause"])
 @pytest.mark.parametrize("lasts_ms", [1000, 4000])
 def test_a_refusal_is_tried_again_within_the_timeout(cluster: Cluster, obstacle: str, lasts_ms: int) -> None:

@@ -12,6 +12,7 @@ from ironkv.storage import wal
 from tests.node.virtual import Maker
 
 
+@pytest.mark.slow
 def test_slow_follower_needs_only_one_snapshot_under_load(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -182,6 +182,7 @@ def forgetting(request: pytest.FixtureRequest) -> Iterator[None]:
                 at_owner(node.access, "IRONKV", "FORGET-ARCHIVE", name)
 
 
+@pytest.mark.slow
 def test_uploader_follows_a_node_through_a_backup_file_and_a_recovery(tmp_path: Path) -> None:
     """The cluster between the two is never archived, and the last one is accepted for its grandparent."""
     url = f"file://{tmp_path}/archive"

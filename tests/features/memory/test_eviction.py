@@ -177,6 +177,7 @@ def test_limit_close_to_the_memory_in_use(
         assert keys_of(leader) > count - 20, "no more is evicted than necessary"
 
 
+@pytest.mark.slow
 def test_rare_measurements_suffice(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
     """The estimate learns how many bytes a logged byte adds: first 3, then 0, for keys that exist."""
     gauge.interval_ms = 1_500.0
@@ -423,6 +424,7 @@ def test_idle_times_and_frequencies_are_those_of_redis(oracle: Oracle, leader: V
     both(b"CONFIG", b"SET", b"lfu-decay-time", b"-1")
 
 
+@pytest.mark.slow
 def test_hit_rate_is_that_of_redis(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge, oracle: Oracle
 ) -> None:

@@ -9,6 +9,7 @@ from tests.node.virtual import Maker
 DELETE = "EVAL return(redis.call('DEL','k')) 0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["node1", "node2"])
 @pytest.mark.parametrize(
     "chunks",

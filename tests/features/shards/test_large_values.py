@@ -232,6 +232,7 @@ def test_target_refuses_a_part_of_a_higher_feature_level(shards: Shards) -> None
 # -- failures
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "text"), [(PlantedMemoryError(), "lacks the memory"), (Planted("bad"), "Planted('bad')")]
 )

@@ -143,6 +143,7 @@ def test_each_client_is_sent_to_its_kind_of_port(shards: Shards, first: Shard, s
         assert [int(message[2].split()[-1]) for message in client.take()] == [successor + shift] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("head", "error"),
     [

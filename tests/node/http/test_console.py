@@ -42,6 +42,7 @@ def test_page_loads_nothing_from_other_hosts(watched: Cluster) -> None:
         assert get(node, name).status == 404
 
 
+@pytest.mark.slow
 def test_nodes_ask_each_other_at_their_own_addresses(tmp_path: Path) -> None:
     """In containers, an announced address is valid for clients only."""
     cluster = Cluster(parent=tmp_path, settings={**CALM, "http": {"enabled": True, "token": TOKEN}})

@@ -215,6 +215,7 @@ def test_data_of_clients_is_never_markup(page: Page, node: Node, client: Client)
     assert client.call("EXISTS", key) == 1
 
 
+@pytest.mark.slow
 def test_editor_keeps_all_other_bytes(page: Page, node: Node, client: Client) -> None:
     key = b"\xff\x00&#%\\"
     client.call("SET", key, "", "EX", 3_600)
@@ -231,6 +232,7 @@ def test_editor_keeps_all_other_bytes(page: Page, node: Node, client: Client) ->
         assert (client.call("GET", key), client.call("PEXPIRETIME", key)) == (value + b"!", deadline)
 
 
+@pytest.mark.slow
 def test_json_document_is_created_shown_and_edited(page: Page, node: Node, client: Client) -> None:
     client.call("SELECT", 8)
     page.log_in(url(node, "/keys#db=8"), TOKEN)
@@ -252,6 +254,7 @@ def test_json_document_is_created_shown_and_edited(page: Page, node: Node, clien
     assert client.call("TTL", "doc") != -1
 
 
+@pytest.mark.slow
 def test_key_is_created_edited_expired_and_deleted(page: Page, node: Node, client: Client) -> None:
     client.call("SELECT", 9)
     page.log_in(url(node, "/keys#db=9"), TOKEN)

@@ -29,6 +29,7 @@ def said(capsys: pytest.CaptureFixture[str], node: Node, *words: str) -> tuple[i
     return main([*words, "-p", str(node.port)]), capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_any_node_shows_all_shards(sharded: ShardedCluster, capsys: pytest.CaptureFixture[str]) -> None:
     for node in sharded.nodes:
         status, text = said(capsys, node, "status")

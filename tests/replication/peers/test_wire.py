@@ -68,6 +68,7 @@ def test_raft_messages_survive_encoding(mail: list[Message], wall_ms: float, clu
 
 
 @given(st.text(max_size=50), st.text(max_size=50), number, number)
+@pytest.mark.slow
 def test_hello_survives_encoding(cluster: str, node: str, incarnation: int, level: int) -> None:
     (body,) = cut(wire.hello(cluster, node, incarnation, b"", level), trusted=False)
     assert wire.parse(body, "", "b") == Hello(wire.VERSION, cluster, node, incarnation, b"", level)

@@ -52,6 +52,7 @@ def do(line: str, proto: int = 2) -> Any:
 # -- INFO and DOCS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("proto", [2, 3])
 def test_command_info_is_that_of_redis(oracle: Oracle, proto: int) -> None:
     def check(row: Command) -> None:

@@ -125,6 +125,7 @@ def test_scans_return_every_field_that_stays(
     assert always <= found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 600])
 def test_random_fields_are_about_equally_likely(size: int) -> None:
     local = Local(now_ms=1)

@@ -24,6 +24,7 @@ def peak_bytes(local: Local, request: str) -> int:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["ACKED", "DELREF"])
 def test_trimming_a_stream_lists_the_ids_of_one_block_at_a_time(option: str) -> None:
     """Every node applies the trim, so all of them would run out of memory."""

@@ -104,6 +104,7 @@ def table(rng: random.Random, depth: int) -> str:
     return f"{{{', '.join(parts)}}}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_random_results_reply_as_in_redis(oracle: Oracle, seed: int) -> None:
     rng = random.Random(seed)

@@ -255,6 +255,7 @@ def _random_keys(database: Database, times: int) -> Counter[bytes | None]:
     return Counter(database.random_key(choose) for _ in range(times))
 
 
+@pytest.mark.slow
 def test_random_keys_are_about_equally_likely() -> None:
     database = Keyspace().database(0)
     names = [b"{x}%d" % n for n in range(9)] + [b"y"]

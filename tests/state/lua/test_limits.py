@@ -227,6 +227,7 @@ def test_errors_in_a_long_script_are_fast() -> None:
     assert time.process_time() - began < 5, "it took half a minute"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", in_turn([*SCRIPTS], 0, parts_in_ci=3))
 def test_a_hostile_script_does_not_end_its_process(name: str) -> None:
     """Each script runs in its own process, which a flaw in C would end."""

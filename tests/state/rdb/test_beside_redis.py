@@ -32,6 +32,7 @@ def _made_alike(oracle: Oracle, local: Local, commands: list[list[bytes]]) -> No
         local.ask(command)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("maker", MAKERS)
 @pytest.mark.parametrize("size", SIZES)
 def test_payloads_are_exchanged_with_redis(oracle: Oracle, maker: Any, size: int) -> None:

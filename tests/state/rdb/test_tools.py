@@ -67,6 +67,7 @@ def _json(capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 def test_file_is_imported_into_a_node_and_exported_again(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -101,6 +101,7 @@ def test_setting_chooses_who_loads_field_deadlines(
         _check_refuses(other, path)
 
 
+@pytest.mark.slow
 def test_stopped_node_is_exported(
     node: Node, ours: Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -75,6 +75,7 @@ def test_no_loop_over_the_documents_delays_an_interruption() -> None:
         assert wait.longest[0] < count, wait.longest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", REQUESTS)
 def test_an_interrupted_query_changes_nothing(request_: tuple[str, str]) -> None:
     index = filled(8)

@@ -151,6 +151,7 @@ def test_a_snapshot_restores_the_state(disk: Disk) -> None:
     assert (newest.index, newest.keys, newest.membership) == (2, 304, (1, told))
 
 
+@pytest.mark.slow
 def test_checks_and_snapshots_do_not_disturb_each_other(disk: Disk) -> None:
     """Despite writes meanwhile, a check gives the digest of its entry and a snapshot has the whole state."""
     fill(disk)

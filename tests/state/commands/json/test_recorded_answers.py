@@ -66,6 +66,7 @@ def differences(ask: Ask) -> Iterator[list[str]]:
                     yield command
 
 
+@pytest.mark.slow
 def test_a_node_gives_the_recorded_answers(node: VirtualNode) -> None:
     clients = {2: node.client(), 3: node.client()}
     clients[3].ask("HELLO 3")
