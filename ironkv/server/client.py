@@ -218,14 +218,16 @@ class Client(RequestSender):
     def enter(self, state: S) -> S:
         """Put the client into a state. It replaces one of the same class without `State.on_leave`."""
         self._states[type(state)] = state
-        self.renew_gates()
+        if state.listens or isinstance(state, Gate):
+            self.renew_gates()
         return state
 
     def leave(self, kind: type[S]) -> S | None:
         """End the client's state of this class, and return it; None if there is none."""
         state = self._states.pop(kind, None)
         if state is not None:
-            self.renew_gates()
+            if state.listens or isinstance(state, Gate):
+                self.renew_gates()
             state.on_leave(self)
         return state  # type: ignore[return-value]
 

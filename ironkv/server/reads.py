@@ -135,8 +135,10 @@ class Reads:
                     reply = self.open_cursor.current(client, args, reply)
                 else:
                     reply = PreEncoded(reply, client.proto)
-            elif type(reply) in COLLECTIONS and (len(reply) >= ENCODED_FROM or self.budget.is_held):
-                reply = PreEncoded(reply, client.proto)
+            elif type(reply) in COLLECTIONS:
+                # A session keeps the encoded reply, and would otherwise measure and encode it a second time.
+                if len(reply) >= ENCODED_FROM or self.budget.is_held or client.in_session:
+                    reply = PreEncoded(reply, client.proto)
             elif command.cost is not None and type(reply) is bytes:
                 is_too_long = len(reply) > self._admission.limits.reply_bytes
                 if is_too_long and not client.no_evict:  # the client would be disconnected

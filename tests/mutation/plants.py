@@ -802,8 +802,8 @@ PLANTS: Final = (
     Plant(
         "a run that arrives after its resumption still happens",
         "features/sessions/sessions.py",
-        "max([fence, ",
-        "max([0, ",
+        "newest = self._fences.get(ticket.session, {}).get(client.user, 0)",
+        "newest = 0",
         SESSIONS,
     ),
     Plant(

@@ -148,7 +148,8 @@ class RemoteConnection(Connection):
         except Exception:  # a chunk may be lost, and later replies would be taken for its replies
             self.abandon()
             raise
-        self.schedule_flush()
+        if self.out or not self.pending:  # otherwise the batch that delivers the replies schedules the flush
+            self.schedule_flush()
         self.server.group.wake()
 
     @property
@@ -187,7 +188,7 @@ class RemoteConnection(Connection):
         super().answer_encoded(wire)
 
     def deliver(self, settled: list[Reply], skipped: int = 0) -> None:
-        if settled[0] is OK or not any(isinstance(reply, NotAvailable) for reply in settled):
+        if settled[0] is OK or NotAvailable not in map(type, settled):
             if self._refused:
                 self._has_reply_behind_refusal = True
             super().deliver(settled, skipped)
@@ -389,7 +390,7 @@ class RemoteConnections(Feature):
         flags: int,
         database: int,
         proto: int,
-        client_info: tuple[bytes, bytes, str],
+        client_info: tuple[bytes, bytes, str] | tuple[()],
         requests: Message,
         record: tuple[tuple[bytes, int, int], int, int] | None = None,
     ) -> None:
@@ -411,10 +412,12 @@ class RemoteConnections(Feature):
             self._remotes[peer, number] = remote
         if client_info:
             remote.user, remote.name, remote.address = client_info
+        if client_info or flags & NEW:
+            # The client's node has checked the permissions, but its users may be out of date. From here on,
+            # each change of a user renews the guard, as for any client.
+            self._authorizer.renew_guard(remote)
         remote.db_index = database
         remote.proto = proto
-        # The client's node has checked the permissions, but its users may be out of date.
-        self._authorizer.renew_guard(remote)
         remote.leave(DividedGroup)
         remote.names_index = record is not None
         if record is not None:

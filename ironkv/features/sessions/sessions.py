@@ -271,8 +271,9 @@ class SessionManager(Feature):
         if ticket.session in self._ending:
             return NO_SESSION
         earlier = self._recorded.in_lane(ticket, client.user)
-        fence = self._fences.get(ticket.session, {}).get(client.user, 0)
-        newest = max([fence, *(recorded.ticket.number for recorded in earlier)])
+        newest = self._fences.get(ticket.session, {}).get(client.user, 0)
+        for recorded in earlier:
+            newest = max(newest, recorded.ticket.number)
         is_valid = 0 <= ticket.lane < LANES and count > 0 and not client.in_session
         if ticket.number <= newest or not is_valid:
             return CommandError("ERR the run is invalid, or was resumed already")

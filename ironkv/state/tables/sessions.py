@@ -170,24 +170,29 @@ class Sessions:
         A group whose writes are spread over several entries gets one call for each. Nothing is kept if the
         session has ended, or if a newer group has taken the lane, because nobody can ask for the replies.
         """
+        place = ticket[:2]
         group = self.newest(ticket)
         if ticket.session not in self.reply_limits or (group is not None and group.number > ticket.number):
             return
         if group is not None:
-            self._remove(ticket[:2])
-        if group is None or group.number < ticket.number:
-            group = KeptGroup(ticket.number, user, stamp_ms, 0, [])
-        elif is_fair and user != group.user:
-            if names_in(user)[0] != names_in(group.user)[0]:  # the replies of two senders must not mix
-                group = KeptGroup(ticket.number, user, stamp_ms, 0, [])
-            group.user = user
+            self._remove(place)
+            # The replies of two senders must not mix.
+            is_foreign = is_fair and user != group.user and names_in(user)[0] != names_in(group.user)[0]
+            if group.number < ticket.number or is_foreign:
+                group = None
         # If the replies in front of `first` were dropped meanwhile, None stands for each of them.
-        added = [*[None] * (first - len(group.replies)), *replies]
-        group.bytes += _size(added) - _size(group.replies[first:])
-        group.replies[first:] = added
-        group.count = len(group.replies)
-        group.stamp_ms = stamp_ms
-        self._add(ticket[:2], group)
+        if group is None:
+            added = [*[None] * first, *replies]
+            group = KeptGroup(ticket.number, user, stamp_ms, len(added), added)
+        else:
+            if is_fair:
+                group.user = user
+            added = [*[None] * (first - len(group.replies)), *replies]
+            group.bytes += _size(added) - _size(group.replies[first:])
+            group.replies[first:] = added
+            group.count = len(group.replies)
+            group.stamp_ms = stamp_ms
+        self._add(place, group)
         if self.openers.get(ticket.session, user) != user:
             self.shared.add(ticket.session)
 

@@ -175,6 +175,8 @@ class Permissions:
 
     def _prefixes(self, command: Command) -> tuple[bytes, ...]:
         specs = key_specs(command)
+        if command.heads_group:  # open to every user, and in front of each request group of a proxy
+            return (b"",)
         if command.subcommands or command.find_keys is not None or "|" in command.name:
             return ()
         if not specs and command.maximum == 1:  # such as MULTI, which names no key and no channel
