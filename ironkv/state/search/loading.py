@@ -14,6 +14,7 @@ from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.json.effort import Effort
 from ironkv.state.types.json.nodes import text_of
 from ironkv.state.types.json.path_parser import compile_path
+from ironkv.state.types.json.paths import MATCH_BYTES
 from ironkv.state.types.json.text import Decoded, count_values, decode, encode
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.values import Value
@@ -127,7 +128,7 @@ class LoadedDocument:
             return self.select(identifier)
         is_large = value.size > DECODED_BYTES_MAX or identifier == b"$"
         if self._dialect == ARRAYS_DIALECT:
-            texts = self._texts(value, identifier) if is_large else [*map(encode, self.select(identifier))]
+            texts = self._texts(value, identifier) if is_large else self._encoded(value, identifier)
             return [b"[%b]" % b",".join(texts)] if texts else []
         if not is_large:
             return [_shown(match) for match in self.select(identifier)[:1]]
@@ -157,6 +158,15 @@ class LoadedDocument:
         if path == b"$":
             return [document.text()]
         return [text_of(node) for _, node in compile_path(path).find(document, self._meter(document))]
+
+    def _encoded(self, document: JsonDocument, path: bytes) -> list[bytes]:
+        """Return what `_texts` returns, for a small document. `[0,0][0,0]…` repeats a value without limit."""
+        effort = self._meter(document)
+        texts = []
+        for match in self.select(path):
+            texts.append(encode(match))
+            effort.hold(MATCH_BYTES + len(texts[-1]))
+        return texts
 
     def _meter(self, document: JsonDocument) -> Effort:
         if self._effort is None:
