@@ -23,7 +23,8 @@ from ironkv.errors import CommandError
 from ironkv.state.commands.costs.model import FREE, UNCHANGED, UNKNOWN, Cost, Growth, Sizes
 from ironkv.state.commands.json.reads import parse_get
 from ironkv.state.commands.table import Args, cost_of, cost_of_arguments, growth_of
-from ironkv.state.types.json.document import CHUNK_BYTES, JsonDocument
+from ironkv.state.types.json.document import CHUNK_BYTES, JsonDocument, Location
+from ironkv.state.types.json.editing import BRANCH_BYTES, count_branches
 from ironkv.state.types.json.effort import Effort, TooMuchEffort
 from ironkv.state.types.json.nodes import MEMBER_BYTES, MEMBER_NS, SCAN_BYTE_NS, Node, count_values_in
 from ironkv.state.types.json.path_parser import PARSE_BYTE_NS, compile_path
@@ -68,6 +69,8 @@ class _PathTrial(Struct):
     """Length of the longest location."""
     nodes: Sequence[Node] | None = None
     """The matched values, if the path has run."""
+    locations: Sequence[Location] = ()
+    """Their locations, likewise."""
     repeats: int = 0
     """Number of pairs of matches with the same location, as from `[0,0]`."""
     resplitting_ns: int = 0
@@ -118,8 +121,9 @@ def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
     cost = Cost(PATH_NS + effort.work_ns, 0, held + _splitting_bytes(path, effort))
     trial = _PathTrial(cost, len(matches), sum(map(len, nodes)), sum(lengths), max(lengths, default=0), nodes)
     trial.resplitting_ns = effort.resplitting_ns
+    trial.locations = [location for location, _ in matches]
     if len(matches) > 1:
-        occurrences = Counter(location for location, _ in matches)
+        occurrences = Counter(trial.locations)
         trial.repeats = sum(count * (count - 1) // 2 for count in occurrences.values())
     return trial
 
@@ -249,19 +253,23 @@ def _changing(
         # Each container on the way to a match is rewritten, with all that the write has added within it.
         memory = added * trial.count
         rewritten = _document_bytes(sizes, key) + memory
+        branches = count_branches(trial.locations)
     else:
+        branches = 0
         memory = 0
         rewritten = added + min(_document_bytes(sizes, key), 4 * SMALL_BYTES) + (trial.size if added else 0)
     work = (
         2 * trial.cost.work
         + LEVEL_NS * trial.levels // (4 if path.selectors else 1)
+        + LEVEL_NS * max(0, branches - trial.count)
         + (PATH_NS + match_ns) * max(1, trial.count)
         + SCAN_BYTE_NS * (trial.depth + 1) * rewritten
         + trial.resplitting_ns
         # A value that matches again is opened again, with all that its earlier matches have added to it.
         + MEMBER_NS // 2 * added * trial.repeats
     )
-    return _parsing_paths([text]) + Cost(work, memory, trial.cost.scratch + 3 * rewritten), trial
+    scratch = trial.cost.scratch + 3 * rewritten + BRANCH_BYTES * branches
+    return _parsing_paths([text]) + Cost(work, memory, scratch), trial
 
 
 def _is_estimated_set(args: Args) -> bool:

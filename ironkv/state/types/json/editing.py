@@ -16,6 +16,9 @@ from ironkv.state.types.json.text import Decoded, encode, trimmed
 DOCUMENT_BYTES_MAX: Final = 512 << 20
 """Maximum bytes of a document, as of a string."""
 
+BRANCH_BYTES: Final = 350
+"""Memory that `edited` needs for each value at a location, and for each container on the way there."""
+
 NodeChange: TypeAlias = Callable[[int, Node | None], Node | None]
 """(position among the locations, present value) -> new value. None is a missing or a removed value."""
 
@@ -61,6 +64,20 @@ def edited(
         return node
 
     return visit({0: trunk}, 0, root)
+
+
+def count_branches(locations: Iterable[Location]) -> int:
+    """Return an upper bound of the values that are at these locations or on the way to them."""
+    count = 0
+    previous: Location = ()
+    for location in locations:
+        count += len(location)
+        for member, earlier in zip(location, previous, strict=False):
+            if member != earlier:
+                break
+            count -= 1
+        previous = location
+    return count
 
 
 def outermost(locations: Iterable[Location]) -> list[Location]:

@@ -48,13 +48,20 @@ class JsonPath(Struct, frozen=True):
             effort.hold(len(node))
             return [start]
         matches: list[PathMatch] = []
+        names: dict[str, str] = {}
         run = PathRun(partial(load, document.root, effort), effort)
         for place in run.select(self.selectors, load(node, effort)):
             value = place[0]
             node = value if type(value) is SplitContainer else encode(value)
             members = []
             while place[1] is not None:
-                members.append(place[2])
+                member = place[2]
+                # Each visit of a block decodes its names again. The locations would keep all these copies,
+                # and a write would compare them letter by letter, many times for each match.
+                if type(member) is str and (first := names.setdefault(member, member)) is not member:
+                    effort.spend(len(member))
+                    member = first
+                members.append(member)
                 place = place[1]
             location = (*prefix, *reversed(members))
             effort.spend(STEP_NS * (2 + len(location) // 4) + ENCODE_BYTE_NS * len(node))

@@ -45,10 +45,15 @@ PATTERN_SIZE_MAX: Final = 2_000
 """Maximum `_pattern_size` of a regular expression.
 
 RE2 has a limit of its own, in bytes of memory. That one may differ between versions and processors, and then
-a write would have different results on the replicas. This limit is far below it.
+a write would have different results on the replicas. This limit is far below it, except for a class of
+hundreds of letters that is repeated hundreds of times.
 """
 UNICODE_CLASS_SIZE: Final = 40
 """Factor for the size of an expression with a class such as `\\pL`, which compiles to a large program."""
+INSTRUCTIONS_PER_UNIT: Final = 8
+"""Instructions of a compiled program that count as one unit of size. So many match any one letter."""
+INVALID_FACTOR: Final = 10
+"""Factor for the work of compiling an expression that RE2 refuses, perhaps only at its own limit."""
 COMPILE_NS: Final = 10_000
 MATCH_BYTE_NS: Final = 5
 """Work for each unit of an expression's size: to compile it, and for each byte that it searches."""
@@ -210,7 +215,14 @@ class PathRun:
             if size > PATTERN_SIZE_MAX:
                 raise CommandError("ERR the regular expression in this path is too large")
             self.effort.spend(COMPILE_NS * (size + 10))
-            self._compiled = pattern, size, _compile(pattern)
+            compiled = _compile(pattern)
+            # The text does not show the size of a program. A repeated class of many letters takes 30 times
+            # the work that was just counted, or 10 times until RE2 gives up.
+            full_size = INVALID_FACTOR * size
+            if compiled is not None:
+                full_size = max(size, compiled.programsize // INSTRUCTIONS_PER_UNIT)
+            self.effort.spend(COMPILE_NS * (full_size - size))
+            self._compiled = pattern, size if compiled is None else full_size, compiled
         _, size, compiled = self._compiled
         data = text.encode()
         self.effort.spend(10 * STEP_NS + MATCH_BYTE_NS * size * len(data))

@@ -249,6 +249,17 @@ def test_a_regular_expression_takes_linear_time_and_has_a_size_limit() -> None:
     assert "too large" in str(local.do('JSON.DEL k $[?(@=~"(\\\\pL{99}){9}")]'))
 
 
+def test_a_regular_expression_is_charged_with_the_size_of_its_program() -> None:
+    db = holding('["a"]').keyspace.database(0)
+
+    def work(letters: str) -> int:
+        args = [b"JSON.DEL", b"k", f'$[?(@=~"[{letters}]{{50}}")]'.encode()]
+        return cost_of_state(find(args), Sizes(db, 10**10), args).work
+
+    different = "".join(chr(0x10000 + 1_031 * number) for number in range(400))
+    assert work(different) > 5 * work(different[0] * 400)
+
+
 # -- large documents
 
 

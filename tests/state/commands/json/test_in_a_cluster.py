@@ -223,6 +223,31 @@ def test_a_write_needs_room_for_a_copy_on_each_level(write: str) -> None:
     assert 5_000_000 < peak < cost.scratch
 
 
+@pytest.mark.parametrize(
+    ("document", "path"),
+    [
+        (f"[{','.join(['[' * LEVELS + '1' + ']' * LEVELS] * 30)}]", "$[*]" + "[0]" * LEVELS),
+        (f'[{{"é{"n" * 16_000}":1}},"{"x" * 1_000}"]', f"$[{'0,' * 100}0].*"),
+    ],
+    ids=["many deep matches", "one long name many times"],
+)
+def test_a_write_needs_room_for_the_ways_to_its_matches(
+    document: str, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(effort, "WORK_FLOOR_NS", 500_000_000)
+    local = Local(1_000)
+    args = f"JSON.SET k {path} 2".encode().split()
+    local.do(f"JSON.SET k $ {document}")
+    cost = cost_of_state(find(args), Sizes(local.db, UNKNOWN), args)
+    tracemalloc.start()
+    try:
+        local.reply(args)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < cost.scratch + 200_000  # and a few opened blocks
+
+
 def test_a_path_cannot_hold_any_number_of_copies(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(effort, "HELD_FLOOR", 1_000_000)
     local = Local(1_000)
