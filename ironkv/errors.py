@@ -84,6 +84,10 @@ OUT_OF_MEMORY: Final = NoRoom("OOM command not allowed when used memory > 'maxme
 """Reply to commands that add data while the leader's memory is full."""
 MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: the leader's machine has too little free memory")
 """Reply to a write that the leader could not hold, whatever `maxmemory` is."""
+NO_ROOM_FOR_QUERY: Final = (
+    "OOM the node has too little free memory for this query: ask for fewer or smaller values"
+)
+"""Reply to a search query for which this node's machine lacks the memory."""
 
 
 def internal_error(command: str, error: BaseException) -> CommandError:

@@ -2,7 +2,7 @@
 
 `replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
 The node then sends its peers a busy heartbeat, and a leader ends any read that has blocked it for too long.
-Other nodes end only queries and JSON reads.
+Other nodes end only queries and JSON reads. Every node ends a query that has taken its free memory.
 """
 
 from __future__ import annotations
@@ -11,9 +11,10 @@ import time
 from types import FrameType
 
 from ironkv.features.scripts.runner import Runner, TakesLong
+from ironkv.features.search.indexing import free_for_query
 from ironkv.interruption import interrupt, reader_of
 from ironkv.replication.batch import RUNNING
-from ironkv.server.read_timer import ReadInterrupted
+from ironkv.server.read_timer import QueryLacksMemory, ReadInterrupted
 from ironkv.server.server import Server
 
 
@@ -66,7 +67,8 @@ class BusySignal:
         `command`.
         """
         timer = self._reads.timer
-        timer.count(reader.f_locals["client"].id, reader.f_locals["command"], elapsed_s)
+        command = reader.f_locals["command"]
+        timer.count(reader.f_locals["client"].id, command, elapsed_s)
         self._reads.budget.hold()
         # The heartbeats cover the time that a read needs to end and to free its memory. They stop if the
         # reads cannot be ended, so that the followers replace this leader after all.
@@ -74,6 +76,10 @@ class BusySignal:
             self._group.links.send_busy_heartbeat()
         if timer.is_up:
             interrupt(frame, ReadInterrupted)
+        elif command.queries_index and free_for_query() < 0:
+            # A query counts its rows and its reply, but not its clauses or the texts by which it sorts. These
+            # can take hundreds of megabytes before its time is up.
+            interrupt(frame, QueryLacksMemory)
 
 
 def _is_open_ended(reader: FrameType | None) -> bool:

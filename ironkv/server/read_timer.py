@@ -33,6 +33,10 @@ class ReadInterrupted(BaseException):
     """Ends a read whose time is up. It is a BaseException, so that no handler takes it for its own error."""
 
 
+class QueryLacksMemory(ReadInterrupted):
+    """Ends a query that has taken the free memory of the machine."""
+
+
 class ReadTimer:
     """Time that reads have taken since the last turn of the Raft timer, or in one transaction."""
 

@@ -14,7 +14,7 @@ from functools import partial
 from time import perf_counter_ns
 from typing import Final
 
-from ironkv.errors import CommandError, internal_error
+from ironkv.errors import NO_ROOM_FOR_QUERY, CommandError, internal_error
 from ironkv.interruption import runs_reads
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.ticks import Ticks
@@ -24,7 +24,7 @@ from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.extension_point import ExtensionPoint
-from ironkv.server.read_timer import ReadInterrupted, ReadTimer
+from ironkv.server.read_timer import QueryLacksMemory, ReadInterrupted, ReadTimer
 from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.reply_future import WouldBlock
@@ -143,6 +143,9 @@ class Reads:
                 is_too_long = len(reply) > self._admission.limits.reply_bytes
                 if is_too_long and not client.no_evict:  # the client would be disconnected
                     raise CommandError("OOM this reply exceeds maxmemory-clients: raise the setting")
+        except QueryLacksMemory:
+            command.usage.failed += 1
+            reply = CommandError(NO_ROOM_FOR_QUERY)
         except ReadInterrupted:
             command.usage.failed += 1
             reply = self.timer.error()

@@ -120,7 +120,7 @@ class Indexing(Feature, Observer):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self.indexer = indexer_of(self.keyspace)
-        self.indexer.limit_queries(_free_for_query)
+        self.indexer.limit_queries(free_for_query)
         self._gate = IndexBacklog(self.indexer)
         self._waiting: dict[Client, WaitingQuery] = {}
         """The clients that are suspended for an index."""
@@ -353,7 +353,8 @@ def _status_of(index: LocalIndex) -> IndexStatus:
     )
 
 
-def _free_for_query() -> int:
+def free_for_query() -> int:
+    """Return the bytes that a query may still take from the machine."""
     available = machine_memory.available_bytes(process_memory.unused)
     return available + int(QUERY_RESERVE_SHARE * machine_memory.RESERVE)
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from pyroaring import BitMap
 
-from ironkv.errors import CommandError
+from ironkv.errors import NO_ROOM_FOR_QUERY, CommandError
 from ironkv.state.search.contents import IndexContents
 from ironkv.state.types.values import Value
 
@@ -77,9 +77,7 @@ class IndexView:
         if self._room is None:
             self._room = math.inf if self._free_bytes is None else self._free_bytes()
         if size > self._room:
-            raise CommandError(
-                "OOM the node has too little free memory for this query: ask for fewer or smaller values"
-            )
+            raise CommandError(NO_ROOM_FOR_QUERY)
 
     def __len__(self) -> int:
         """Return the number of documents."""

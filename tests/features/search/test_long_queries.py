@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from ironkv.features.memory import machine_memory
 from ironkv.state.search.evaluation import Evaluator
 from tests.features.search.requests import COUNT, CREATE
 from tests.node.virtual import Client, Maker, VirtualNode
@@ -52,6 +53,18 @@ def test_a_query_ends_after_twice_the_limit_for_reads(
     assert "limits.max_read_work_ms" in error
     for setting in (3_001, 0):
         assert ask(client, f"CONFIG SET limits.max_read_work_ms {setting}", COUNT) == [b"OK", [0]]
+
+
+@pytest.mark.parametrize("role", ["leader", "single"])
+def test_a_query_ends_once_it_has_taken_the_free_memory(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    node = node_with_role(make_cluster, role)
+    client = node.client()
+    slow_queries(monkeypatch, node, 0.2)
+    assert ask(client, COUNT) == [[0]]
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda *_: -machine_memory.RESERVE)
+    assert str(ask(client, COUNT)[0]).startswith("-OOM")
 
 
 def test_json_reads_of_a_pipeline_take_turns_and_those_of_a_transaction_share_the_time(
