@@ -18,6 +18,8 @@ NO_LIMIT: Final = 1 << 62
 WORK_FLOOR_NS: Final = 500_000_000
 WORK_PER_BYTE_NS: Final = 2_000
 """Work that paths may always take, and what each byte of their documents adds to that."""
+CALL_NS_MAX: Final = 500_000_000
+"""Maximum work of one call into C. Meanwhile the node can neither end a read nor send a heartbeat."""
 HELD_FLOOR: Final = 32 << 20
 HELD_PER_BYTE: Final = 4
 """Bytes that the matches and the reply may always take, and what each byte of the documents adds to that."""
@@ -74,6 +76,12 @@ class Effort:
         self.work_ns += work_ns
         if self.work_ns > self.work_max_ns:
             raise TooMuchEffort("work")
+
+    def spend_in_one_call(self, work_ns: int) -> None:
+        """Count work that cannot be interrupted, before it is done. Raises TooMuchEffort."""
+        if work_ns > CALL_NS_MAX and self.work_max_ns != NO_LIMIT:
+            raise TooMuchEffort("work")
+        self.spend(work_ns)
 
     def hold(self, size: int) -> None:
         """Count bytes that stay in use. Raises TooMuchEffort."""

@@ -225,7 +225,7 @@ class PathRun:
             self._compiled = pattern, size if compiled is None else full_size, compiled
         _, size, compiled = self._compiled
         data = text.encode()
-        self.effort.spend(10 * STEP_NS + MATCH_BYTE_NS * size * len(data))
+        self.effort.spend_in_one_call(10 * STEP_NS + MATCH_BYTE_NS * size * len(data))
         return compiled is not None and compiled.search(data) is not None
 
 

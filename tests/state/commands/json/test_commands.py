@@ -249,6 +249,13 @@ def test_a_regular_expression_takes_linear_time_and_has_a_size_limit() -> None:
     assert "too large" in str(local.do('JSON.DEL k $[?(@=~"(\\\\pL{99}){9}")]'))
 
 
+def test_one_search_with_a_regular_expression_cannot_take_seconds() -> None:
+    """No signal is handled during a search, so a leader would lose its place."""
+    local = holding(f'["{"b" * 200_000}","{"x" * 1_000_000}"]')
+    assert "too much work" in str(local.do('JSON.GET k $[?(@<"c"&&@=~"a[ab]{990}c")]'))
+    assert local.do('JSON.GET k $[?(@=~"a[ab]{9}c")]') == b"[]"
+
+
 def test_a_regular_expression_is_charged_with_the_size_of_its_program() -> None:
     db = holding('["a"]').keyspace.database(0)
 
