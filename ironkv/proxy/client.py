@@ -83,9 +83,10 @@ class ProxyClient:
     """
 
     __slots__ = (
-        "_backend", "_backends", "_blocked_at", "_can_send_at_once", "_followed", "_held_at", "_id",
-        "_is_target", "_is_withdrawn", "_opened_at", "_own_reply", "_proxy", "_request_bytes", "_requests",
-        "_stuck_at", "_subscriptions", "_token", "_waiting_choice", "_wave", "_wire", "socket", "state",
+        "_backend", "_backends", "_blocked_at", "_can_send_at_once", "_followed", "_has_unparsed_subscribe",
+        "_held_at", "_id", "_is_target", "_is_withdrawn", "_opened_at", "_own_reply", "_proxy",
+        "_request_bytes", "_requests", "_stuck_at", "_subscriptions", "_token", "_waiting_choice", "_wave",
+        "_wire", "socket", "state",
     )  # fmt: skip
 
     def __init__(
@@ -120,6 +121,8 @@ class ProxyClient:
         """Approximate bytes of the requests that were last parsed."""
         self._can_send_at_once = False
         """Whether the client is idle, so that a plain read needs no further check. `advance` sets this."""
+        self._has_unparsed_subscribe = False
+        """Whether a SUBSCRIBE may be among the input that has not joined the queue yet."""
 
         # The first request in the queue.
         self._own_reply: bytes | None = None
@@ -208,6 +211,7 @@ class ProxyClient:
         # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
         # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).
         if _has_subscribe(data, 0, SEARCHED) and self.state.is_logged_in and not self.socket.closing:
+            self._has_unparsed_subscribe = True
             proxy.begin_subscribing(self)
         return False
 
@@ -247,11 +251,15 @@ class ProxyClient:
             if self._backends.are_paused:
                 self._backends.resume()
             if self._backend.in_flight:
+                if not self._backend.is_running:  # a SUBSCRIBE behind a blocked command may never come
+                    self._proxy.end_subscribing(self)
                 if socket.ending and self.is_blocked:
                     self._leave_blocked()
                 return
             if self._subscriptions.is_changing:
                 return
+            if self._proxy.subscribing and not (self._requests or self._has_unparsed_subscribe):
+                self._proxy.end_subscribing(self)  # a busy client may not come to rest for seconds
 
             # 3. Refill the queue, but not before a leader has accepted the client. Until then the parser
             # would refuse large requests, because nobody knows whether the client needs a password.
@@ -334,6 +342,8 @@ class ProxyClient:
         requests, self._wire = self.socket.parse()
         if not requests:  # only a part of a request has arrived, so its deadline has not begun
             self._stuck_at = None
+        if self._has_unparsed_subscribe:
+            self._has_unparsed_subscribe = self.socket.has_input or not self.socket.parser.idle
         self._requests += requests
         self._request_bytes = parsed_earlier + len(self._wire)
 

@@ -68,6 +68,33 @@ def test_write_does_not_overtake_an_earlier_subscribe(proxy: VirtualProxy, app: 
     assert publisher.take() == [1]
 
 
+@pytest.mark.parametrize("requests", [("SUBSCRIBE a", "BLPOP list 0"), ("BLPOP list 0", "SUBSCRIBE a")])
+def test_writes_do_not_wait_for_a_blocked_subscriber(
+    proxy: VirtualProxy, app: Application, requests: tuple[str, ...]
+) -> None:
+    writer = proxy.client()
+    app.ask("HELLO 3")
+    app.send(*requests)
+    assert writer.ask("INCR n") == [1]
+
+
+def test_writes_do_not_wait_for_the_later_requests_of_a_subscriber(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    """A library that sends all requests of a process on one connection may never leave it idle."""
+    writer = proxy.client()
+    writer.ask("INCR n")
+    app.ask("HELLO 3")
+    request_link = proxy.ends_to("node2")[-2]
+    app.end.write(encode([b"SUBSCRIBE", b"a"]))
+    proxy.mute("node1")
+    app.send("GET k")
+    request_link.is_cut = True
+    proxy.cluster.advance(2_000)
+    assert app.take() == [[b"subscribe", b"a", 1]]
+    assert writer.ask("INCR n") == [2]
+
+
 @pytest.mark.parametrize("proto", [2, 3])
 def test_confirmation_is_seen_however_long_it_is(proxy: VirtualProxy, app: Application, proto: int) -> None:
     name = b"x" * 2 * link.HOLD_MAX
