@@ -3,10 +3,10 @@
 The proxy gives each of its clients a secret token. The client's id is derived from the token, so CLIENT ID
 stays the same through a failover, and CLIENT UNBLOCK or a REDIRECT of invalidations still finds the client.
 
-A watch moves with the client. An attached client's WATCH gets the reply `+OK term index expires_at_ms`: the
-keys are unchanged up to that entry, and none expires before that time (0: never). At the next leader, the
-proxy repeats the WATCH and passes these numbers to IRONKV WATCHED-SINCE, which searches the later entries for
-the keys.
+A watch moves with the client. An attached client's WATCH gets the reply `+OK term index expires_at_ms log`:
+the keys are unchanged up to that entry, and none expires before that time (0: never). At the next leader, the
+proxy repeats the WATCH and passes these words to IRONKV WATCHED-SINCE, which searches the later entries for
+the keys. `log` is the cluster id, because a restored cluster has other entries with the same term and index.
 
 A proxy sends these commands within IRONKV RESTORE (`restoration`). One of version 0.3 sends them in a plain
 pipeline, with MULTI and the queued commands at its end. The node closes such a connection when it refuses the
@@ -28,6 +28,7 @@ from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
 from ironkv.repetition import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.replication.item_keys import may_have_touched
+from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import OK, Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
@@ -35,6 +36,7 @@ from ironkv.server.server import Server
 from ironkv.server.states import State
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.tables.feature_level import WATCHED_LOGS
 
 FIRST_ID: Final = 1 << 52
 """Lowest id of an attached client.
@@ -80,8 +82,11 @@ class _ResumedByPipeline(State):
 class Attachment(Feature):
     """IRONKV ATTACH and WATCHED-SINCE."""
 
-    def __init__(self, server: Server, authorizer: Authorizer, transactions: Transactions) -> None:
+    def __init__(
+        self, server: Server, authorizer: Authorizer, transactions: Transactions, lineage: Lineage
+    ) -> None:
         super().__init__(server)
+        self._lineage = lineage
         self._accounts = authorizer.accounts
         self._transactions = transactions
         transactions.reply_to_watch.provide(self._position)
@@ -139,15 +144,21 @@ class Attachment(Feature):
             return OK
         group = self.group
         expires_at_ms = self._transactions.watches.expires_at_ms(watch)
-        return Status(b"OK %d %d %d" % (group.driver.applied_term, group.machine.applied, expires_at_ms))
+        text = b"OK %d %d %d" % (group.driver.applied_term, group.machine.applied, expires_at_ms)
+        if self.keyspace.feature_level >= WATCHED_LOGS:
+            text += b" " + self._lineage.cluster_id.encode()
+        return Status(text)
 
     @serves("IRONKV|WATCHED-SINCE")
     def watched_since(self, client: Client, args: Args) -> Reply:
-        """IRONKV WATCHED-SINCE term index expires-at: fail the watch if a key may have changed since."""
-        term, index, expires_at_ms = map(integer, args[2:])
+        """IRONKV WATCHED-SINCE term index expires-at [log]: fail the watch if a key may have changed."""
+        if len(args) > 6:
+            raise SyntaxFault
+        term, index, expires_at_ms = map(integer, args[2:5])
+        is_other_log = len(args) == 6 and args[5] != self._lineage.cluster_id.encode()
         watching = client.state(Watching)
         # Without a watch, this node has lost the lead, and has forwarded WATCH.
-        if watching is None or len(watching.watch.keys) > WATCHED_MAX:
+        if watching is None or is_other_log or len(watching.watch.keys) > WATCHED_MAX:
             self._transactions.fail_watch(client)
         elif not watching.watch.dirty:  # so a client that may not send WATCH starts no search
             watch = watching.watch

@@ -164,7 +164,7 @@ class Features:
         self.migration = RedisImporter(server, scripts, pubsub)
         self.sentinel_connections = SentinelConnections(server)
         self.connection = ConnectionCommands(server, authorizer)
-        self.attachment = Attachment(server, authorizer, transactions)
+        self.attachment = Attachment(server, authorizer, transactions, self.lineage)
         self.client_list = ClientList(server, authorizer.accounts)
         self.config = ConfigCommands(server, authorizer.accounts)
         self.command_logs = CommandLogs(server)

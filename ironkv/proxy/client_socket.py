@@ -238,7 +238,7 @@ class ClientSocket(asyncio.Protocol):
             was_idle = parser.idle
             self._input_bytes -= len(chunk)
             requests = parser.feed(chunk)
-            if was_idle and parser.idle and parser.error is None:
+            if requests and was_idle and parser.idle and parser.error is None:
                 wire = chunk
             else:
                 wire = b""

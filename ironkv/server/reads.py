@@ -88,7 +88,8 @@ class Reads:
         try:
             reply = self.execute(client, command, database, args, keyspace.now_ms, budget)
         except ExpiryNotLogged:
-            if not self._group.leading or command.blocks:  # a deferred read cannot block
+            # A deferred read cannot block, and a read on a draft is not tracked.
+            if not self._group.leading or command.blocks or (command.is_cached and client.next_reply_is_kept):
                 self.wait_for_tick(client)
                 return False
             if client.next_reply_is_kept:

@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.errors import NoRoom
 from tests.node.virtual import Cluster, Maker
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.proxy.virtual import FIRST_PORT, Application, VirtualProxy
 
 DROP_ALL = [b"invalidate", None]
 
@@ -84,6 +84,28 @@ def test_a_watch_fails_in_doubt(proxy: VirtualProxy, app: Application, before: l
     app.ask(*before)
     proxy.fail_over()
     assert app.ask("MULTI", "SET n 5", "EXEC")[-1] is None
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_watch_continues_only_in_its_own_log(make_cluster: Maker, is_replaced: bool) -> None:
+    """A cluster that is restored at the same address has other entries with the same terms and indexes."""
+    cluster = make_cluster(1).boot()
+    cluster.elect()
+    proxy = VirtualProxy(cluster)
+    app = proxy.client()
+    app.ask("SET k 1", "WATCH k")
+    proxy.kill("node1")
+    if is_replaced:
+        cluster.path /= "other"
+    proxy.routes[FIRST_PORT] = lambda: None  # type: ignore[assignment, return-value]
+    writer = cluster.boot().elect().client()
+    for _ in range(5):
+        writer.ask("INCR other")
+    proxy.routes.clear()
+    cluster.advance(500)
+    app.send("MULTI", "INCR k", "EXEC")
+    cluster.advance(500)
+    assert app.take()[-1] == (None if is_replaced else [2])
 
 
 def test_a_cache_is_emptied_and_tracked_again(proxy: VirtualProxy, app: Application) -> None:
@@ -239,6 +261,23 @@ def test_reads_of_a_recorded_group_are_tracked(
     assert app.take() == [[b"invalidate", [b"k"]]]
 
 
+def test_a_recorded_read_of_a_key_that_has_just_expired_is_tracked(
+    cluster: Cluster, app: Application
+) -> None:
+    """An entry in flight logs the expiry, so its invalidation comes before the reply."""
+    other = cluster.leader().client()
+    app.ask("HELLO 3", "CLIENT TRACKING ON", "SET k 1 PX 10")
+    cluster.automatic_disk = False
+    cluster.now += 12
+    other.ask("SET other 1")
+    app.send("GET k", "SET b 1")
+    cluster.automatic_disk = True
+    cluster.advance(50)
+    other.ask("SET k 2")
+    received = app.take()
+    assert [b"invalidate", [b"k"]] in received[received.index(None) :]
+
+
 @pytest.mark.parametrize("fails_over", [False, True])
 def test_client_caching_concerns_the_clients_next_request(
     cluster: Cluster, proxy: VirtualProxy, app: Application, fails_over: bool
@@ -249,6 +288,17 @@ def test_client_caching_concerns_the_clients_next_request(
     app.ask("GET k", "SET b 1")
     cluster.leader().client().ask("SET k 2")
     assert app.take() == [[b"invalidate", [b"k"]]]
+
+
+@pytest.mark.parametrize("empty", [b"\r\n", b"*0\r\n"])
+def test_a_read_behind_an_empty_request_is_sent_again(
+    proxy: VirtualProxy, app: Application, empty: bytes
+) -> None:
+    app.raw(empty)
+    proxy.mute("node2")
+    app.send("GET k")
+    proxy.fail_over()
+    assert app.take() == [None]
 
 
 def test_a_long_pause_is_no_loss_of_the_leader(cluster: Cluster) -> None:

@@ -160,7 +160,7 @@ declare(
 )
 declare(
     "IRONKV|WATCHED-SINCE",
-    5,
+    -5,
     "noscript stale no_auth no_multi skip_monitor @transaction +direct_only +needs_connection "
     "+restores_connection",
 )

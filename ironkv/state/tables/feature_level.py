@@ -79,6 +79,8 @@ PRESENCE: Final = 4
 """Level of nodes that tell each other that they run and are ready (`replication.presence`)."""
 GROUPED_TRANSACTIONS: Final = 4
 """Level from which a forwarded request group may hold transactions beside other requests."""
+WATCHED_LOGS: Final = 4
+"""Level from which the position of a proxy's watch names its log (`features.attachment`)."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 
