@@ -335,9 +335,8 @@ class Runner:
         encoded = None
         # A new leader may have admitted the request before it applied the freeze of the slot.
         if (sharding := db.keyspace.sharding) is not None:
-            refusal = slot_fence.refusal(
-                sharding, original.write if isinstance(original, Transaction) else original
-            )
+            write = original.write if isinstance(original, Transaction) else original
+            refusal = slot_fence.refusal(sharding, write, db.keyspace.feature_level)
             if refusal is not None:
                 return ScriptResult(self, call, refusal, context, None)
         value: Reply

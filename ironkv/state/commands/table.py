@@ -23,7 +23,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
 from ironkv.resp.quoting import c_text
@@ -153,6 +153,18 @@ LONG_REQUEST: Final = 256
 """Number of arguments from which every request is estimated, also if its row has no `cost`."""
 
 
+class FormerKeys(NamedTuple):
+    """The way in which the keys of a write were found below a feature level.
+
+    A shard applies a write only if it serves the keys. So the keys are part of the result of an entry, and a
+    correction of `Command.find_keys` must not change that result while older nodes apply the same log.
+    """
+
+    below_level: int
+    find: Callable[[Args], Sequence[bytes]]
+    """Returns the keys of any request, also of a malformed one."""
+
+
 class Command(Traits):
     """Row of the command table."""
 
@@ -170,6 +182,7 @@ class Command(Traits):
         "find_keys",
         "find_prefixes",
         "flags",
+        "former_keys",
         "grown_keys",
         "grows",
         "handler",
@@ -214,6 +227,7 @@ class Command(Traits):
         check: Check | None = None,
         unchecked_size: int = 0,
         find_keys: Callable[[Args], Sequence[bytes]] | None = None,
+        former_keys: FormerKeys | None = None,
         key_flags: str = "",
         key_flags_of: Callable[[Args], str] | None = None,
         key_specs: str = "",
@@ -256,6 +270,8 @@ class Command(Traits):
         self.check = check
         self.find_keys = find_keys
         """Finds the keys of commands that (first, last, step) cannot describe."""
+        self.former_keys = former_keys
+        """WRITE: how an older version found its keys. None if `find_keys` has never changed."""
         self.find_prefixes: FindPrefixes | None = None
         """With `uses_index`: finds the prefixes that it uses. None if it reads the index that it names."""
         self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
@@ -406,6 +422,7 @@ def command(
     check: Check | None = None,
     unchecked_size: int = 0,
     find_keys: Callable[[Args], Sequence[bytes]] | None = None,
+    former_keys: FormerKeys | None = None,
     key_flags: str = "",
     key_flags_of: Callable[[Args], str] | None = None,
     key_specs: str = "",
@@ -434,6 +451,7 @@ def command(
             check=check,
             unchecked_size=unchecked_size,
             find_keys=find_keys,
+            former_keys=former_keys,
             key_flags=key_flags,
             key_flags_of=key_flags_of,
             key_specs=key_specs,

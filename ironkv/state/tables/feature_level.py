@@ -81,6 +81,8 @@ GROUPED_TRANSACTIONS: Final = 4
 """Level from which a forwarded request group may hold transactions beside other requests."""
 WATCHED_LOGS: Final = 4
 """Level from which the position of a proxy's watch names its log (`features.attachment`)."""
+GEO_DESTINATIONS: Final = 4
+"""Level from which a shard that applies GEORADIUS finds a destination that is named like the option STORE."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -401,7 +401,9 @@ def _run(
         if type(each) is int:
             db = keyspace.database(each)
             continue
-        if keyspace.sharding is not None and _stops_at_foreign(db, current, named_keys([each])):
+        if keyspace.sharding is not None and _stops_at_foreign(
+            db, current, named_keys([each], keyspace.feature_level)
+        ):
             return
         try:
             source_commands.apply(db, each, now_ms)

@@ -25,11 +25,12 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.sharding import Sharding
 
 
-def serves_all(sharding: Sharding, writes: Iterable[Any]) -> bool:
+def serves_all(sharding: Sharding, writes: Iterable[Any], level: int) -> bool:
     """Return whether all writes of an entry may be applied. `writes` are in the form of the log.
 
     This is the usual case, and the entry is then applied with the ordinary handlers. One check at the start
     of the entry is enough, because whatever changes the served slots is the last item of its entry.
+    `level` is the feature level of the state.
     """
     served = sharding.served
     for write in writes:
@@ -38,7 +39,7 @@ def serves_all(sharding: Sharding, writes: Iterable[Any]) -> bool:
             if command is not None and command.has_one_key:
                 if not served[slot_of(write[1])]:
                     return False
-            elif refusal(sharding, write) is not None:
+            elif refusal(sharding, write, level) is not None:
                 return False
         elif write:  # an integer selects a database, and a shard has only database 0
             return False
@@ -55,7 +56,7 @@ def fenced(find_handler: Callable[[bytes], Handler | None]) -> Callable[[bytes],
         assert db.keyspace.sharding is not None
         if db.index and write[0] != EFFECTS:
             return CommandError(ONE_DATABASE)
-        error = refusal(db.keyspace.sharding, write)
+        error = refusal(db.keyspace.sharding, write, db.keyspace.feature_level)
         if error is not None:
             return error
         unfenced = find_handler(write[0]) or logged_handler(write)
@@ -64,12 +65,12 @@ def fenced(find_handler: Callable[[bytes], Handler | None]) -> Callable[[bytes],
     return lambda name: handler
 
 
-def refusal(sharding: Sharding, write: list[Any]) -> ReplyError | None:
+def refusal(sharding: Sharding, write: list[Any], level: int) -> ReplyError | None:
     """Return the error for a write or a transaction that must not be applied, or None if it may be."""
     parts = write[2] if write[0] == EXEC else [write]
     if any(type(part) is int and part for part in parts):
         return CommandError(ONE_DATABASE)
-    for slot in map(slot_of, named_keys(parts)):
+    for slot in map(slot_of, named_keys(parts, level)):
         if not sharding.served[slot]:
             return refusal_of_slot(sharding, slot)
     return None
