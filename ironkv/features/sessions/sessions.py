@@ -39,7 +39,7 @@ from ironkv.server.states import Step
 from ironkv.state.commands.scripting.effects import SESSION_END, SESSION_OPEN
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.machine.items import Deferred, Effects
-from ironkv.state.machine.receipts import Recorder
+from ironkv.state.machine.receipts import CopiedReplies, Recorder
 from ironkv.state.tables.feature_level import FAIR_SESSIONS, SESSIONS
 from ironkv.state.tables.sessions import GROUP_MAX, LANES, Ticket, names_in
 
@@ -75,8 +75,7 @@ class SessionManager(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._recorded = RecordedGroups()
-        self._copied_by_user: dict[bytes, int] = {}
-        """Bytes of large replies that the recorders have copied for unfinished groups."""
+        self._copied = CopiedReplies()
         self._fences: dict[bytes, dict[bytes, int]] = {}
         """Number of the highest resumed group, by session and user."""
         self._active_at_ms: dict[bytes, float] = {}
@@ -280,7 +279,7 @@ class SessionManager(Feature):
         for recorded in earlier:  # the sender reuses their lane, so it no longer waits for them
             recorded.interrupt()
         recorder = Recorder(
-            ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit, self._copied_by_user
+            ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit, self._copied
         )
         self._recorded.add(client, ticket, recorder, interrupt)
         if count > GROUP_MAX:

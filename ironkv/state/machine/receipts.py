@@ -87,6 +87,33 @@ class _ReplyBudget:
         return True
 
 
+class CopiedReplies:
+    """Account of the large replies that the recorders of one node have copied (`IN_FLIGHT_BYTES`).
+
+    Recorders read the two mappings directly, so that a group with only small replies calls no method here.
+    Only `add` and `remove` change them.
+    """
+
+    __slots__ = ("by_group", "by_user")
+
+    def __init__(self) -> None:
+        self.by_group: dict[Recorder, int] = {}
+        """Bytes of each unfinished request group that has a large reply."""
+        self.by_user: dict[bytes, int] = {}
+        """Sum of these bytes for each user who has such a group."""
+
+    def add(self, group: Recorder, size: int) -> None:
+        """Count a reply of `size` bytes for a group and its user."""
+        self.by_group[group] = self.by_group.get(group, 0) + size
+        self.by_user[group.first_user] = self.by_user.get(group.first_user, 0) + size
+
+    def remove(self, group: Recorder) -> None:
+        """Stop counting a group. Raises KeyError if it is not in `by_group`."""
+        self.by_user[group.first_user] -= self.by_group.pop(group)
+        if not self.by_user[group.first_user]:
+            del self.by_user[group.first_user]
+
+
 class Recorder:
     """Replies of one request group on the leader, until the last recorded one is answered.
 
@@ -103,8 +130,8 @@ class Recorder:
     """
 
     __slots__ = (
-        "_answered", "_assigned", "_budget", "_charged", "_copied", "_copied_by_user", "_count",
-        "_first_user", "_limit", "_logged", "_owed", "_proto", "_ticket", "_unlogged", "memory", "user",
+        "_answered", "_assigned", "_budget", "_charged", "_copied", "_count", "_is_released", "_limit",
+        "_logged", "_owed", "_proto", "_ticket", "_unlogged", "first_user", "memory", "user",
     )  # fmt: skip
 
     def __init__(
@@ -114,12 +141,12 @@ class Recorder:
         proto: int,
         count: int,
         reply_limit: int,
-        copied_by_user: dict[bytes, int],
+        copied: CopiedReplies,
     ) -> None:
         """Prepare to record the first `count` replies. A kept one has at most `reply_limit` bytes.
 
-        All recorders of a node share `copied_by_user`, in which they count towards `IN_FLIGHT_BYTES`. The
-        caller must call `release` if the group ends before its last reply.
+        All recorders of a node share the account `copied`. The caller must call `release` if the group ends
+        before its last reply.
         """
         self._ticket = ticket
         self.user = user
@@ -128,10 +155,10 @@ class Recorder:
         self._count = count
         self._limit = reply_limit
         self._budget = _ReplyBudget(LOGGED_REPLIES * reply_limit)
-        self._first_user = user
-        self._copied_by_user = copied_by_user
-        self._copied = 0
-        """Bytes that this group has added to `_copied_by_user`."""
+        self.first_user: Final = user
+        """User who has begun the group, and for whom its large replies count."""
+        self._copied = copied
+        self._is_released = False
         self._answered = 0
         """Number of replies that the client has got."""
         self._assigned = 0
@@ -166,19 +193,15 @@ class Recorder:
             self.memory += NOTED_BYTES + len(wire or b"")
             self._charged = 0  # a batch that was charged has ended without a receipt
         self._answered += 1
-        if self._copied and self._answered >= self._count:
+        if self._answered >= self._count and self in self._copied.by_group:
             self.release()
         return self._answered >= self._count
 
     def release(self) -> None:
         """Stop counting this group towards `IN_FLIGHT_BYTES`."""
-        if self._copied:
-            self._copied_by_user[self._first_user] -= self._copied
-            if not self._copied_by_user[self._first_user]:
-                del self._copied_by_user[self._first_user]
-            self._copied = 0
-        # A batch may still ask for the receipt of a client that has left. Nothing would release those bytes.
-        self._copied_by_user = {}
+        self._is_released = True
+        if self in self._copied.by_group:
+            self._copied.remove(self)
 
     def take_charge(self) -> int:
         """Return the bytes of saved replies with which no batch is charged yet, and count them as charged.
@@ -191,12 +214,12 @@ class Recorder:
         return charge
 
     def _encoded(self, reply: Reply) -> Kept:
-        copied = self._copied_by_user.get(self._first_user, 0)
+        copied = self._copied.by_user.get(self.first_user, 0)
         left = max(IN_FLIGHT_BYTES, LOGGED_REPLIES * self._limit) - copied
         wire = self._budget.encoded(reply, self._proto, min(self._limit, max(left, SMALL)))
-        if wire is not None and len(wire) > SMALL:
-            self._copied_by_user[self._first_user] = copied + len(wire)
-            self._copied += len(wire)
+        # A batch may still ask for the receipt of a client that has left. Nothing would release those bytes.
+        if wire is not None and len(wire) > SMALL and not self._is_released:
+            self._copied.add(self, len(wire))
         return wire
 
     def _next_position(self) -> int:
