@@ -27,7 +27,7 @@ class AllPaused(Gate):
     blocks = True
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        return command if command.name == "IRONKV|LEADER" else None
+        return command if command.is_poll else None
 
 
 class WritesPaused(Gate):

@@ -158,9 +158,9 @@ class SlotGate(Gate):
     def _verdict_when_stopped(self, error: NotAvailable, command: Command, args: Args) -> Verdict:
         if command.name == "EXEC":
             return partial(self._discard, error)
-        if command.name == "IRONKV|LEADER":
+        if command.is_poll:
             return partial(_end_poll, error)
-        if command.name == "IRONKV|FEED":  # the messages of its shard are published elsewhere now
+        if command.opens_subscription_link:  # the messages of its shard are published elsewhere now
             return error
         if needs_slots(command, args) or command.for_all_shards or command.route is WRITE:
             return error

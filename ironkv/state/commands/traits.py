@@ -97,7 +97,13 @@ class Traits:
     of_proxy: bool = False
     """LOCAL: whether the proxy sends it by itself, so that it does not use up the rate limits of clients."""
     is_poll: bool = False
-    """LOCAL: whether the proxy sends it all the time, so that the statistics of commands leave it out."""
+    """LOCAL: whether the proxy sends it all the time, to find the leader.
+
+    The statistics of commands leave it out, and no pause delays it. A shard that has stopped serving closes
+    the connection, so that the proxy takes the node for lost.
+    """
+    opens_subscription_link: bool = False
+    """LOCAL: whether it promises the proxy all published messages, which a stopped shard no longer gets."""
     not_repeated: bool = False
     """LOCAL: whether the proxy must not send it to the next leader if its reply is lost."""
     direct_only: bool = False
