@@ -624,9 +624,9 @@ class ProxyClient:
         return True
 
     def _push(self, wire: bytes, source: Backend | None) -> None:
-        if self._subscriptions.holds_back(wire):
-            return
-        if self._wave is None:
+        if self._subscriptions.must_hold_invalidations:
+            self._subscriptions.hold(wire)
+        elif self._wave is None:
             self.socket.push(wire)
         else:
             self._wave.push(wire, source)
@@ -975,7 +975,8 @@ class ProxyClient:
     def invalidate(self) -> None:
         if self.state.proto == 3 or self._subscriptions.is_for_invalidations:
             wire = replies.invalidate_all(self.state.proto)
-            if self._subscriptions.holds_back(wire):
+            if self._subscriptions.must_hold_invalidations:
+                self._subscriptions.hold(wire)
                 return
             self.socket.push(wire)
             if self._wave is not None:  # again behind the replies that wait, which the client may cache

@@ -75,15 +75,17 @@ class ClientSubscriptions:
         """Whether the client has subscribed to the channel on which RESP2 clients get invalidations."""
         return (b"", INVALIDATE_CHANNEL) in self._names
 
-    def holds_back(self, invalidation: bytes) -> bool:
-        """Keep an invalidation if the client does not have the confirmation of its channel yet.
+    @property
+    def must_hold_invalidations(self) -> bool:
+        """Whether a RESP2 client still lacks the confirmation of the channel for invalidations.
 
-        A RESP2 client would take it for the reply to its SUBSCRIBE. Return whether it was kept.
+        The client would take an invalidation for the reply to its SUBSCRIBE.
         """
-        if self._state.proto == 3 or not any(INVALIDATE_CHANNEL in wire for wire in self._unsent):
-            return False
+        return self._state.proto != 3 and any(INVALIDATE_CHANNEL in wire for wire in self._unsent)
+
+    def hold(self, invalidation: bytes) -> None:
+        """Keep an invalidation until the client has got the confirmations that wait."""
         self._unsent.append(invalidation)
-        return True
 
     def begin(self, args: Args) -> None:
         """Expect the confirmations of a request that changes subscriptions.
