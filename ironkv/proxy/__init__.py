@@ -42,7 +42,7 @@ What all clients share:
     link                is a connection to a node
     reply_counter       counts the replies in a chunk that can be passed on as it is
     process             serves the ports, and handles TLS and signals
-    garbage             frees the memory of clients that have left
+    departed_clients    frees the memory of clients that have left
     sockets             opens the listening sockets, or inherits them
     handover            passes them to the proxy that replaces this one
     http                serves probes and metrics

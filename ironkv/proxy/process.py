@@ -18,7 +18,7 @@ from ironkv.proxy import handover
 from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
 from ironkv.proxy.client_socket import ClientSocket, SocketOwner
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
-from ironkv.proxy.garbage import DepartedClients
+from ironkv.proxy.departed_clients import DepartedClients
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import systemd, tls

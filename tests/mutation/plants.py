@@ -1007,7 +1007,7 @@ PLANTS: Final = (
         "proxy/process.py",
         "        self._connections.departed.add(connected=len(self._connections.transports))\n",
         "",
-        ("tests/proxy/test_garbage.py",),
+        ("tests/proxy/test_departed_clients.py",),
     ),
     Plant(
         "a stopping proxy resets the connections of clients that still send",

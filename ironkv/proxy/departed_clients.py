@@ -1,4 +1,4 @@
-"""Garbage: frees the memory of clients that have left.
+"""Departed clients: frees the memory of clients that have left.
 
 A client, its socket, its links and its subscriptions refer to each other, so only Python's cycle collector
 can free them. That collector counts objects, not bytes. A client has few objects, but its buffers take about
@@ -27,7 +27,7 @@ class DepartedClients:
         """Monotonic time in seconds before which no collection begins."""
 
     def add(self, connected: int) -> None:
-        """Count a client that has left, and collect the garbage if that is due."""
+        """Count a client that has left, and run the cycle collector if that is due."""
         self._count += 1
         # A collection also visits the connected clients, and none of them is served meanwhile.
         if self._count < max(DEPARTED_MIN, connected // 2) or time.monotonic() < self._next_s:

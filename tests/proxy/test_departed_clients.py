@@ -9,7 +9,7 @@ import socket
 
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.core import ProxyOptions
-from ironkv.proxy.garbage import DEPARTED_MIN
+from ironkv.proxy.departed_clients import DEPARTED_MIN
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.process import ProxyPorts, _ProxyProcess
 from tests.replication.peers.test_links import run, until
