@@ -173,7 +173,10 @@ class _PolledNode(LinkOwner):
             return
         if self._is_stranger(answer):
             self.answer = None
-            self.problem = f"this is not the cluster's {self.address.node}"
+            if self._may_be_starting(answer):
+                self.problem = "has not loaded or joined its cluster yet"
+            else:
+                self.problem = f"this is not the cluster's {self.address.node}"
         elif not (answer.map_report.is_first or self._tracker.shard_key):
             self._tracker.on_map_report(answer.map_report)  # the map leads to the first shard
             self.answer = None
@@ -192,6 +195,18 @@ class _PolledNode(LinkOwner):
         if self._tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint
             return answer.node != self.address.node or answer.map_report.shard != self._tracker.shard_key
         return answer.node != self.address.node or self._cluster not in (0, answer.cluster)
+
+    def _may_be_starting(self, answer: _PollAnswer) -> bool:
+        """Return whether an answer has the member's id, and names no cluster or shard instead of another one.
+
+        A node that restarts learns both from its snapshot or its log. Until then its answers do not count,
+        but the operator must not be sent looking for a stranger.
+        """
+        if answer.node != self.address.node or answer.leader:
+            return False
+        if self._tracker.shard_key:
+            return not answer.map_report.shard
+        return not answer.cluster
 
     def describe(self) -> str:
         """Return why this node is not the proxy's leader, for the log."""

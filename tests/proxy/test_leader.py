@@ -9,6 +9,7 @@ import pytest
 
 from ironkv.errors import CommandError
 from ironkv.proxy.link import NodeAddress
+from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Cluster
 from tests.proxy.virtual import VirtualProxy
 
@@ -34,9 +35,20 @@ def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, fiel
         return reply
 
     handlers["IRONKV|LEADER"] = as_a_stranger
-    leader = VirtualProxy(cluster).proxy.shards.first.tracker.leader
-    assert leader is not None
-    assert leader.id == "node2"
+    tracker = VirtualProxy(cluster).proxy.shards.first.tracker
+    assert tracker.leader is not None
+    assert tracker.leader.id == "node2"
+    assert "this is not the cluster's node3" in tracker.problems()
+
+
+def test_a_member_that_restarts_is_not_called_a_stranger(cluster: Cluster) -> None:
+    tracker = VirtualProxy(cluster).proxy.shards.first.tracker
+    node = cluster.nodes["node3"]
+    node.load_again()
+    node.group.machine.membership = StateMachine().membership  # as before its snapshot is loaded
+    cluster.advance(200)
+    assert "7002: has not loaded or joined its cluster yet" in tracker.problems()
+    assert "node3" not in tracker.nodes()
 
 
 def test_a_rate_limit_is_no_lost_leader(cluster: Cluster) -> None:
