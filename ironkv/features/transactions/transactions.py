@@ -164,11 +164,15 @@ class Transactions(Feature):
         return queue
 
     def load(self, client: Client, requests: list[Args]) -> None:
-        """Queue the commands of a transaction that another node has queued, checked and forwarded."""
+        """Queue the commands of a transaction that another node has queued, checked and forwarded.
+
+        A full disk or memory is left to EXEC, whose error names the reason. The client has already got QUEUED
+        for each command, so "previous errors" would tell it nothing.
+        """
         queue = client.enter(TransactionQueue(self._enqueue))
         for args in requests:
             try:
-                queue.flawed |= self.add(client, queue, find(args), args) is not None
+                queue.flawed |= self.add(client, queue, find(args), args, is_new=False) is not None
             except CommandError:  # the other node runs a newer version
                 queue.flawed = True
 

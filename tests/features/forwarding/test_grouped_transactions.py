@@ -216,6 +216,19 @@ def test_admission_refuses_a_single_transaction_of_a_group(make_cluster: Maker) 
     assert replies == [OK, QUEUED, [1], OK, QUEUED, QUEUED, "-EXECABORT", OK, QUEUED, [2]]
 
 
+def test_exec_says_that_the_disk_of_the_leader_is_full(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The follower has answered QUEUED. Redis, too, names the reason if it arises only at EXEC."""
+    leader = cluster.leader()
+    monkeypatch.setattr(leader.persistence.disk.space, "shortage", lambda **_: "the disk is nearly full")
+    leader.persistence.disk.lacking = "the disk is nearly full"
+    leader.server.admission.renew_no_room()
+    replies = _client(cluster).ask(*ADD, "MULTI", "DEL n", "EXEC")
+    assert replies.pop(2).startswith("-EXECABORT Transaction discarded because of: MISCONF the disk is")
+    assert replies == [OK, QUEUED, OK, QUEUED, [0]]
+
+
 def test_back_pressure_holds_the_later_transactions_of_a_group(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
