@@ -14,7 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.client import change_feeds
+from ironkv.admin.client.access import Access
 from ironkv.admin.client.change_feeds import FeedInfo
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.cli.__main__ import main
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.testing import Cluster, wait_for
@@ -113,6 +116,20 @@ def test_watch_prints_changes_and_gaps(cluster: Cluster, capsys: pytest.CaptureF
     assert main([*watch, "--json"]) == 0
     gap, changed, deleted = map(json.loads, capsys.readouterr().out.splitlines())
     assert (gap["gap"], changed["fields"], deleted["type"]) == (True, {"f": "b"}, "none")
+
+
+def test_a_reader_from_0_0_reports_only_later_gaps(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(change_feeds, "BLOCK_MS", 1)
+    cluster.write("CHANGEFEED", "CREATE", "whole", "PREFIX", "o:", "MAXLEN", 1)
+    with ClusterClient(Access("127.0.0.1", cluster.nodes[0].port), any_node=True) as client:
+        feed = next(each for each in change_feeds.list_feeds(client) if each.stream == b"whole")
+        early, late = (change_feeds.FeedReader(client, feed, b"0-0") for _ in range(2))
+        assert early.read() == []
+        cluster.write("SET", "o:1", "a")
+        assert [type(found) for found in late.read()] == [change_feeds.FeedRecord]
+        cluster.write("MSET", "o:2", "b", "o:3", "c")
+        for reader in (early, late):
+            assert [type(found) for found in reader.read()] == [change_feeds.Gap, change_feeds.FeedRecord]
 
 
 def test_a_metric_counts_the_records_that_a_group_has_missed(cluster: Cluster) -> None:

@@ -18,6 +18,12 @@ READ_BYTES: Final = 4 << 20
 """Approximate maximum size of the reply to one read."""
 RECORD_BYTES: Final = 4_000
 """Bytes that a record counts as without its value, so that one read returns at most about a thousand."""
+OLDEST: Final = b"0-0"
+"""Position in front of the oldest record that a stream still has, as for XREAD.
+
+No rule ever has this id as its `last-id`, and no record shows whether it is the first of its rule. So a
+reader at this position cannot tell a gap from the beginning, and reports only the gaps that come later.
+"""
 
 
 class FeedInfo(NamedTuple):
@@ -109,7 +115,7 @@ class FeedReader:
     """Reader of one feed, which continues through failovers."""
 
     def __init__(self, client: ClusterClient, feed: FeedInfo, after_id: bytes) -> None:
-        """Prepare to read the records behind `after_id`. `client` must have `any_node`."""
+        """Prepare to read the records behind `after_id` or `OLDEST`. `client` must have `any_node`."""
         self._client = client
         self._feed = feed
         self.last_id = after_id
@@ -143,7 +149,7 @@ class FeedReader:
         for id_, words in entries:
             self._cursor = id_
             if (record := FeedRecord.from_entry(id_, words)) is not None:
-                if record.prev != self.last_id:
+                if self.last_id not in (record.prev, OLDEST):
                     found.append(Gap(self.last_id, record.prev))
                 found.append(record)
                 self.last_id = id_
@@ -163,4 +169,4 @@ class FeedReader:
         gap = Gap(self.last_id, feed.last_id)
         self.last_id = feed.last_id
         self._cursor = feed.last_id
-        return [gap]
+        return [] if gap.after_id == OLDEST else [gap]

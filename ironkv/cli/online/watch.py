@@ -44,7 +44,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     option = parser.add_argument
     option("prefix", type=os.fsencode, metavar="PREFIX", help="beginning of the keys; '' for all keys")
     option("-n", "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="database (default: 0)")
-    option("--after", type=_stream_id, metavar="ID", help="begin behind this record (default: now)")
+    option(
+        "--after", type=_stream_id, metavar="ID",
+        help="begin behind this record; 0-0: at the oldest record that is left (default: now)",
+    )  # fmt: skip
     option("--count", type=arguments.integer(1, 1 << 62), metavar="N", help="end after so many changes")
     option(
         "--stream", type=os.fsencode, metavar="KEY",
