@@ -4,6 +4,7 @@ Each application has keys of its own in all slots, so it knows the only reply th
 requests of a slot take effect once and in order. It also takes part in the history of the other clients. No
 request may get UNKNOWN or a redirect, and no connection may close. A scanner must see every lasting key.
 A subscriber may be closed, because a shard may lose all its nodes. Otherwise it must get each message once.
+The client of a new user may be closed if a shard still lacks the user after `USERS_SPREAD_S`.
 
 The applications connect before the cluster has shards.
 """
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import hiredis
 
 from ironkv.proxy.client import ProxyClient
-from ironkv.proxy.core import ProxyCore, ProxyOptions
+from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.link import NodeAddress
 from ironkv.repetition import NOT_REPEATED
 from ironkv.server.connection import Connection
@@ -28,15 +29,17 @@ from ironkv.state.slots import slot_of
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
+from tests.sim.shards.access import PASSWORD
 from tests.sim.shards.clients import FORMS, SLOTS_IN_USE, tag_of
 from tests.sim.shards.machine import HOST, Machine, Task, Wait
 from tests.sim.whole.callers import encode
 from tests.sim.whole.history import Op
 
 if TYPE_CHECKING:
-    from tests.sim.shards.cluster import Cluster
+    from tests.sim.shards.cluster import Cluster, Shard
 
 APPLICATIONS: Final = 3
+NEW_USERS: Final = 4
 LASTING_KEYS: Final = 6
 """Keys in each slot that exist throughout. The scanner changes them, so that a move reorders them."""
 NOT_DONE: Final = ("OOM ", "MISCONF ", str(NOT_REPEATED))
@@ -86,7 +89,29 @@ class Proxies:
         replies = yield scanner.ask(*([b"SET", key, b"v"] for key in keys))
         must({*replies} == {b"OK"}, f"the first writes through the proxy get {replies}")
         self._spawn(scanner.scan(keys))
+        if "proxy.client.USERS_SPREAD_S" in self.cluster.knobs.constants:
+            self._spawn(self._log_in_new_users(keys[::LASTING_KEYS]))
         self.subscribe()
+
+    def _log_in_new_users(self, keys: list[bytes]) -> Task[None]:
+        """Create users while the other shards get their news late, and use each one at once."""
+        cluster = self.cluster
+        chance = cluster.knobs.chance("new users")
+        first = cluster.shards[0]
+        for number in range(NEW_USERS):
+            yield chance.expovariate(1 / 400)
+            if not cluster.clients.is_active:
+                return
+            name = b"reader%d" % number
+            late_until = self.world.now + chance.choice((100.0, 300.0, 600.0))
+            cluster.slow_until[first] = max(cluster.slow_until.get(first, 0.0), late_until)
+            rules = (b"on", b">" + PASSWORD, b"~*", b"+get")
+            cluster.operator.beside(cluster.operator.order(first, "ACL", "SETUSER", name, *rules))
+            # The reply would wait for the other shards, or for `SPREAD_MS`.
+            while self.world.now < late_until and not _has_user(first, name):
+                yield 5.0
+            if _has_user(first, name):
+                yield from NewUser(self, name).use(keys)
 
     def subscribe(self) -> None:
         if self.cluster.clients.is_active and self.subscriber is None:
@@ -219,6 +244,11 @@ class Proxies:
 
         self._spawn(write(self._idle.pop(0)))
         self._spawn(break_links())
+
+
+def _has_user(shard: Shard, name: bytes) -> bool:
+    process = shard.leader().process
+    return process is not None and name in process.keyspace.tables.users
 
 
 def _is_refused(reply: Any) -> bool:
@@ -421,6 +451,56 @@ class Application(asyncio.Protocol):
             self._cluster.counts["scans"] += 1
             [keys] = yield self.ask([b"KEYS", b"*lasting[0-9]"])
             must(_is_refused(keys) or sorted(keys) == sorted(lasting), f"KEYS through the proxy is {keys}")
+
+
+class NewUser(asyncio.Protocol):
+    """The connection of a user who may only read, and whom some shards may not know yet."""
+
+    def __init__(self, proxies: Proxies, name: bytes) -> None:
+        self._cluster = proxies.cluster
+        self._name = name
+        self._reader = hiredis.Reader(replyError=Error)
+        self._replies: list[Any] = []
+        self._closed_at_ms: float | None = None
+        self._end = proxies.connect_client(self)
+
+    def data_received(self, data: bytes) -> None:
+        self._cluster.tell(f"{self._name!r} gets {data!r}")
+        self._reader.feed(data)
+        while (reply := self._reader.gets()) is not False:
+            self._replies.append(reply)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._closed_at_ms = self._cluster.world.now
+
+    def _ask(self, *request: bytes) -> Task[Any]:
+        """Return the reply to a request, or None if the proxy has closed the connection."""
+        self._end.write(encode([*request]))
+        while not self._replies and self._closed_at_ms is None:
+            yield 5.0
+        return self._replies.pop(0) if self._replies else None
+
+    def use(self, keys: list[bytes]) -> Task[None]:
+        """Log in, and read and write keys that exist. A shard must never run these as the default user."""
+        cluster = self._cluster
+        began_ms = cluster.world.now
+        if (yield from self._ask(b"AUTH", self._name, PASSWORD)) == b"OK":
+            for key in keys:
+                value = yield from self._ask(b"GET", key)
+                refusal = yield from self._ask(b"DEL", key)
+                if self._closed_at_ms is not None:
+                    break
+                must(value in (b"v", b"w") or _is_refused(value), f"{self._name!r} reads {value!r}")
+                must(str(refusal).startswith("NOPERM") or _is_refused(refusal), f"its DEL gets {refusal!r}")
+        if self._closed_at_ms is None:
+            cluster.counts["new users served"] += 1
+            self._end.close()
+            return
+        cluster.counts["new users closed"] += 1
+        # The proxy's clock advances with its ticks, so its wait may seem shorter by one of them.
+        waited_s = (self._closed_at_ms - began_ms) / 1000 + TICK_S
+        patience_s = float(cluster.knobs.constants["proxy.client.USERS_SPREAD_S"])
+        must(waited_s >= patience_s, f"the proxy closes {self._name!r} after only {waited_s:.3f} s")
 
 
 class Subscriber(asyncio.Protocol):

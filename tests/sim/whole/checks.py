@@ -351,6 +351,12 @@ class Checks:
             process.group.keyspace.tables.sessions.bytes <= sessions.KEPT_BYTES,
             "kept replies exceed their limit",
         )
+        manager = process.features.sessions
+        if counted := manager._copied.by_group.keys():
+            recorders = {recorded.recorder for recorded in manager._recorded}
+            must(
+                counted <= recorders, "the replies of a request group that has ended still count as in flight"
+            )
 
     def _watch_resumed_runs(self, computer: Computer, forwarder: Forwarder) -> None:
         """Check that a resumed run gets all its replies. The history shows whether they are the true ones."""

@@ -214,6 +214,10 @@ class Cluster:
         )
         self.searches = Searches(self) if may_index and self.knobs.chance("indexes").random() < 0.5 else None
         """Indexes and their clients. The serial oracle has none, and tight limits refuse FT.CREATE."""
+        if seed not in seeds.WITH_ROOM:
+            self.knobs.draw_in_flight()
+            if self.searches is not None:
+                self.knobs.draw_for_queries()
         may_record = not (self.is_serial or self.planting or self.upgrading or self.mode == "redirect")
         has_feeds = may_record and seed not in seeds.UNRECORDED and self.knobs.chance("feeds").random() < 0.6
         self.feeds = FeedClients(self) if has_feeds or self.is_feed_history else None

@@ -5,6 +5,7 @@ code behind each threshold runs in most seeds. No value may change a reply or th
 
 To add a threshold, add a line to `CONSTANTS`, `SETTINGS` or `ENCODINGS`. Each line has its own random
 numbers, so a new one does not change what a seed draws for the others. A seed also draws `SIZES`.
+A threshold that no run reaches without help has a method of `Knobs`, which older failed seeds do not call.
 """
 
 from __future__ import annotations
@@ -204,6 +205,21 @@ CONSTANTS: Final[Table] = {
 }
 """Constants by their module below `ironkv`. They also change in the modules that import them by name."""
 
+OF_QUERIES: Final[Table] = {
+    "state.search.postings.FEW_VARIANTS": (0, 1, 2),
+    "state.search.view.UNCHECKED_BYTES": (0, 300),
+}
+"""Thresholds that also change what the clients of indexes send and meet (`searches.py`)."""
+
+IN_FLIGHT: Final[Table] = {
+    "state.machine.receipts.IN_FLIGHT_BYTES": (0, 30),
+    "state.machine.receipts.LOGGED_REPLIES": (1,),
+    "state.machine.receipts.SMALL": (5,),  # +OK and nil are still small
+}
+"""Thresholds with which the short replies of the clients fill a user's share of replies in flight."""
+IN_FLIGHT_REPLY_BYTES: Final = (14, 24)
+"""Values of `limits.max_kept_reply` in runs with `IN_FLIGHT`. A user's share is never below this setting."""
+
 SETTINGS: Final[Table] = {
     "audit.file": ("/dev/null",),
     "limits.max_proposal_bytes": (1 << 20,),
@@ -253,6 +269,24 @@ class Knobs:
             chance = self.chance(name)
             if drawn and sized and chance.random() < 0.5:
                 self.sizes[name] = chance.choice(sizes)
+
+    def draw_for_queries(self) -> None:
+        """Draw `OF_QUERIES`. Few runs have indexes, so half of these get each threshold."""
+        for name, values in OF_QUERIES.items():
+            chance = self.chance(first_name(name))
+            if chance.random() < 0.5:
+                self.constants[name] = chance.choice(values)
+
+    def draw_in_flight(self) -> None:
+        """Draw `IN_FLIGHT` as a whole. Alone, no reply of the clients would be large enough to count.
+
+        Replies are then dropped, which the checks must allow. So only those runs take part that another
+        threshold has already given this freedom, and the others keep their strict checks.
+        """
+        chance = self.chance("replies in flight")
+        if self.concern("sessions", "kept") and chance.random() < 0.4:
+            self.constants |= {name: chance.choice(values) for name, values in IN_FLIGHT.items()}
+            self.settings["limits.max_kept_reply"] = chance.choice(IN_FLIGHT_REPLY_BYTES)
 
     def chance(self, purpose: str) -> random.Random:
         """Return random numbers that depend only on the seed and their purpose."""

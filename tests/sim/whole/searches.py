@@ -80,6 +80,8 @@ COUNTERS: Final = {
 ALL_KEYS: Final = [*KEYS, *COUNTERS[b"hashes"], *COUNTERS[b"json"]]
 OTHER_DATABASE: Final = b"11"
 NEAREST: Final = 2
+CATS: Final = ("cat", "cats", "catted", "catting")
+"""Words with the stem `cat`. Only runs that have drawn `FEW_VARIANTS` write more than the first."""
 Fields = dict[bytes, bytes]
 
 FILTERS: Final[dict[bytes, Callable[[Fields], bool]]] = {
@@ -88,7 +90,7 @@ FILTERS: Final[dict[bytes, Callable[[Fields], bool]]] = {
     b"-@tag:{red}": lambda fields: fields.get(b"tag") != b"red",
     b"@tag:{counter}": lambda fields: fields.get(b"tag") == b"counter",
     b"@n:[3 6]": lambda fields: 3 <= int(fields.get(b"n", 0)) <= 6,
-    b"@text:cat": lambda fields: b"cat" in fields.get(b"text", b"").split(),
+    b"@text:cat": lambda fields: any(word in CATS for word in fields.get(b"text", b"").decode().split()),
 }
 """Query -> whether a document matches."""
 KNN: Final = b"*=>[KNN %d @v $q]" % NEAREST
@@ -174,6 +176,8 @@ class Searches:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.chance = cluster.knobs.chance("searches")
+        self._words = cluster.knobs.chance("words")
+        self._room = cluster.knobs.chance("room for queries")
         self.acknowledged = {counter: 0 for counters in COUNTERS.values() for counter in counters}
         """Highest value of each counter that a client has been told of."""
         self.results: dict[bytes, list[list[Fields]]] = {}
@@ -184,6 +188,18 @@ class Searches:
         for number in range(SEARCHERS):
             Searcher(self, number).go_on()
         self._evict()
+
+    def cat(self) -> str:
+        """Return a word that the query for `cat` must find."""
+        if "state.search.postings.FEW_VARIANTS" in self.cluster.knobs.constants:
+            return self._words.choice(CATS)
+        return "cat"
+
+    def _free_for_query(self) -> int:
+        """Return the free memory of a machine. Only a drawn `UNCHECKED_BYTES` lets a query ask for it."""
+        if self._room.random() < 0.15:
+            return self._room.choice((0, 0, 1_000))
+        return 1 << 40
 
     def _evict(self) -> None:
         """Log an eviction. A policy for database 0 would also evict the keys of the other clients."""
@@ -229,6 +245,7 @@ class Searches:
             mock.patch.object(Reads, "execute", checked_read),
             mock.patch.object(Indexing, "_index_for_a_while", checked_slice),
             mock.patch.object(LocalIndex, "index_dirty_key", interrupted),
+            mock.patch("ironkv.features.search.indexing.free_for_query", self._free_for_query),
         ):
             yield
 
@@ -457,9 +474,10 @@ class Searcher(Caller):
     def _hash_write(self, key: bytes) -> Args:
         chance = self._chance
         field = chance.choice((b"tag", b"n", b"text", b"v"))
+        cat = self._searches.cat().encode()
         whole = [
             *(b"HSET", key, b"tag", chance.choice((b"red", b"blue"))),
-            *(b"n", b"%d" % chance.randrange(10), b"text", chance.choice((b"cat", b"dog", b"cat dog"))),
+            *(b"n", b"%d" % chance.randrange(10), b"text", chance.choice((cat, b"dog", cat + b" dog"))),
             *(b"v", struct.pack("<f", chance.randrange(1000))),
         ]
         return chance.choice(
@@ -475,10 +493,11 @@ class Searcher(Caller):
 
     def _json_write(self, key: bytes) -> Args:
         chance = self._chance
+        cat = self._searches.cat()
         document = {
             "tag": chance.choice(("red", "blue")),
             "n": chance.randrange(10),
-            "text": chance.choice((["cat"], ["dog"], ["cat dog"], ["dog", "cat"])),
+            "text": chance.choice(([cat], ["dog"], [f"{cat} dog"], ["dog", cat])),
             "v": [chance.randrange(1000)],
         }
         text = json.dumps(document).encode()
@@ -490,7 +509,7 @@ class Searcher(Caller):
                 [b"JSON.MERGE", key, b"$", b'{"tag":"red","n":4}'],
                 [b"JSON.SET", key, b"$.n", b'"no-number"'],
                 [b"JSON.NUMINCRBY", key, b"$..n", b"1"],
-                [b"JSON.ARRAPPEND", key, b"$.text", b'"cat"'],
+                [b"JSON.ARRAPPEND", key, b"$.text", json.dumps(self._searches.cat()).encode()],
                 [b"JSON.ARRPOP", key, b"$.text"],
                 [b"JSON.STRAPPEND", key, b"$.tag", b'"dish"'],
                 [b"JSON.DEL", key, chance.choice((path, path, b"$.*"))],

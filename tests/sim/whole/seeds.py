@@ -29,3 +29,5 @@ FEED_HISTORIES: Final = 2_000_000_000_000
 """First of the seeds whose only clients are those of change feeds. Drawn seeds are lower."""
 WITHOUT_FIRST_USERS: Final = frozenset(FAILED[: FAILED.index(1010) + 1])
 """Seeds that failed before the settings of the nodes had users."""
+WITH_ROOM: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
+"""Seeds that failed before runs drew `knobs.IN_FLIGHT` and `knobs.OF_QUERIES`."""
