@@ -12,6 +12,7 @@ from ironkv.replication.barriers import Barriers
 from ironkv.replication.catch_up import CatchUp
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.replication.leader_contact import LeaderContact
 from ironkv.replication.presence import Presence
 from ironkv.replication.ticks import Ticks
 from ironkv.replication.transferred_terms import TransferredTerms
@@ -60,6 +61,7 @@ class Server:
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
         self.catch_up = CatchUp(group)
+        self.leader_contact = LeaderContact(group)
         self.presence = Presence(group, self.catch_up)
         self.transferred_terms = TransferredTerms(group)
         self.admission = Admission(group)

@@ -2134,6 +2134,13 @@ PLANTS: Final = (
         ("tests/features/acl/test_stale_logins.py",),
     ),
     Plant(
+        "V3: a node that was cut off forwards the requests of old logins",
+        "features/forwarding/forwarder.py",
+        "if contact.confirmed_gap < contact.last_gap and is_unconfirmed(client, contact):",
+        "if False:",
+        ("tests/features/acl/test_stale_logins.py",),
+    ),
+    Plant(
         "V3: a node with old users changes the shared state",
         "features/shards/shared.py",
         "            return request.users == self._own.shared.users_digest\n",

@@ -187,6 +187,8 @@ class Authorizer(Feature, Observer):
         client.user = name
         client.authenticated = client.parser.trusted = authenticated
         self.renew_guard(client)
+        if authenticated:
+            self.stale_logins.on_login(client)
         if self.login_changed.callbacks:
             self.login_changed(client)
 

@@ -28,6 +28,7 @@ from functools import partial
 from typing import Final
 
 from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, reply_for
+from ironkv.features.acl.stale_logins import is_unconfirmed
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.grouping import without_refusals
 from ironkv.features.forwarding.own_session import OwnSession
@@ -60,6 +61,7 @@ class Forwarder:
         self._group = group = server.group
         self._barriers = server.barriers
         self._catch_up = server.catch_up
+        self._contact = server.leader_contact
         self._transferred_terms = server.transferred_terms
         self._me = server.settings.node.id
         self._send = group.channel.send
@@ -80,6 +82,7 @@ class Forwarder:
         group.channel.on(messages.FROM_LEADER, self._on_message)
         group.events.peer_lost.subscribe(self._on_peer_lost)
         group.events.role_changed.subscribe(self._poll)
+        self._contact.confirmed.subscribe(self._poll)
         group.cron.every(0.0, self._poll)
 
     def state_of(self, client: Client) -> ForwardedClient:
@@ -112,7 +115,7 @@ class Forwarder:
         if request_group.unblocked is not None and not may_have_happened:
             self._finish(forwarded, request_group, *request_group.unblocked)
             return
-        leader = self._leader()
+        leader = self._leader_for(forwarded.client)
         if leader is None:
             self.waiting[forwarded] = request_group
         elif may_have_happened:
@@ -120,10 +123,13 @@ class Forwarder:
         else:
             self._run(forwarded, request_group, leader)
 
-    def _leader(self) -> str | None:
-        """Return the leader if it can be asked now."""
+    def _leader_for(self, client: Client) -> str | None:
+        """Return the leader if it can be asked for this client now."""
         # The leader trusts this node's logins. A node that is behind may have accepted a revoked password.
         if self._catch_up.is_behind:
+            return None
+        contact = self._contact
+        if contact.confirmed_gap < contact.last_gap and is_unconfirmed(client, contact):
             return None
         leader = self._me if self._group.leading else self._group.leader_to_ask()
         if leader is None or leader in self._leaving:

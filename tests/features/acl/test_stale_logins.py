@@ -98,3 +98,63 @@ def test_node_that_returns_first_serves_nothing_without_the_password(
     assert [str(reply)[:8] for reply in replies[1:]] == ["-LOADING"] * 3
     cluster.boot("node2", "node3").advance(3_000)
     assert cluster.nodes["node1"].client().ask("AUTH pw", "GET secret") == [b"OK", b"1"]
+
+
+@pytest.mark.parametrize("absence", ["cut off", "cut-off leader", "paused", "link broken"])
+def test_revoked_password_gains_nothing_at_a_node_that_was_passed_over(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, absence: str
+) -> None:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    leader = cluster.elect()
+    leader.client().send("ACL SETUSER ada on >old ~* &* +@all")
+    cluster.advance(300)
+    node = leader if absence == "cut-off leader" else cluster.followers()[0]
+    early = node.client().send("AUTH ada old", "SET session opened")
+    cluster.advance(500)
+    cluster.isolate(node.id)
+    if absence == "cut-off leader":  # it stays in office, as behind a proxy that acknowledges its packets
+        monkeypatch.setattr(node.group.links, "is_busy", lambda peer: True)
+    if absence == "paused":
+        node.pause()
+    if absence == "link broken":
+        node.group.peer_events.on_disconnect(leader.id)
+    else:
+        cluster.advance(2_000)
+    (leader,) = (each for each in cluster.nodes.values() if each.leading and each is not node)
+    leader.client().send("ACL SETUSER ada resetpass >new")
+    cluster.advance(100)
+    node.resume()
+    idle = node.client()
+    assert idle.ask("AUTH ada old") == [b"OK"]
+    writer = node.client().send("AUTH ada old", "ACL SETUSER intruder on nopass +@all")
+    cluster.heal(lose=True)
+    cluster.advance(3_000)
+    assert idle.transport.aborted
+    assert writer.transport.aborted
+    assert leader.client().ask("ACL GETUSER intruder") == [None]
+    assert not early.transport.aborted, "as in Redis, it outlives its password"
+    late = node.client().send("AUTH ada new", "ACL SETUSER ada resetpass >newer")
+    cluster.advance(500)
+    assert late.take() == [b"OK", b"OK"]
+
+
+@pytest.mark.parametrize("watching", ["MONITOR", "HELLO 3; CLIENT TRACKING ON BCAST"])
+@pytest.mark.parametrize(
+    ("change", "disguise"), [("ACL SETUSER ada -@all", []), ("ACL DELUSER ada", ["AUTH guest any"])]
+)
+def test_nobody_goes_on_watching_with_a_right_that_was_lost_before(
+    make_cluster: Maker, watching: str, change: str, disguise: list[str]
+) -> None:
+    cluster = make_cluster().boot()
+    admin = cluster.elect().client()
+    admin.send("ACL SETUSER ada on nopass +monitor +client", "ACL SETUSER guest on nopass")
+    cluster.advance(300)
+    follower = cluster.followers()[0]
+    cluster.isolate(follower.id)
+    admin.send(change)
+    cluster.advance(2_000)
+    ada = follower.client()
+    assert b"OK" in ada.ask("AUTH ada any", *watching.split("; "), *disguise)[1:]
+    cluster.heal()
+    cluster.advance(2_000)
+    assert ada.transport.aborted
