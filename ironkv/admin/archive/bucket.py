@@ -1,7 +1,8 @@
 """Bucket: a prefix in an object store, or a local directory, through obstore.
 
-Each object is written by one plain request with its length, never in parts or chunks, and without conditions.
-So every store that is compatible with S3 will do. Credentials come from the environment, never from the URL.
+Each object is written by one plain request with its length, never in parts or chunks, and no condition is
+required. So every store that is compatible with S3 will do. Credentials come from the environment, never from
+the URL.
 """
 
 from __future__ import annotations
@@ -116,12 +117,25 @@ class Bucket:
         """Store an object atomically and durably."""
         with self._explained(name):
             self._library.put(self._store_for(len(data)), name, data, use_multipart=False)
-            if self._directory is not None:  # obstore does not flush
-                file = self._directory / name
-                with suppress(FileNotFoundError), file.open("rb") as written:  # another uploader merges
-                    flush(written.fileno())
-                for directory in Path(name).parents:
-                    sync_directory(self._directory / directory)
+            self._flush(name)
+
+    def create(self, name: str, data: bytes) -> None:
+        """Store a small object, and fail if it exists.
+
+        A store without conditional writes either always fails, or overwrites the object.
+        """
+        with self._explained(name):
+            self._library.put(self._small, name, data, mode="create", use_multipart=False)
+            self._flush(name)
+
+    def _flush(self, name: str) -> None:
+        """Make an object in a directory durable, which obstore does not."""
+        if self._directory is not None:
+            file = self._directory / name
+            with suppress(FileNotFoundError), file.open("rb") as written:  # another uploader merges
+                flush(written.fileno())
+            for directory in Path(name).parents:
+                sync_directory(self._directory / directory)
 
     def delete(self, name: str) -> None:
         with suppress(Missing), self._explained(name):

@@ -11,11 +11,12 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from ironkv.admin.archive.bucket import BucketError, Missing
-from ironkv.admin.archive.catalog import DESCRIPTION, UNLIMITED, Catalog, Segment, Snapshot
+from ironkv.admin.archive.catalog import UNLIMITED, Catalog, Segment, Snapshot
 from ironkv.admin.archive.objects import OBJECT_BYTES, Archive, Frame
 from ironkv.admin.archive.source import NodeError, Source
 from ironkv.errors import Fault
@@ -118,9 +119,10 @@ class ArchiveMaintenance:
             self._error = error
 
     def _probe(self) -> None:
-        try:
-            self._archive.bucket.get(DESCRIPTION)
-        except BucketError:
+        described = None
+        with suppress(BucketError):
+            described = self._archive.read_description()
+        if described is None or described.cluster_id != self._archive.cluster_id:
             self.in_doubt.set()
 
     def do_chores(self, now_ms: int) -> list[Exception]:

@@ -21,7 +21,7 @@ import zstandard
 from isal.isal_zlib import crc32
 
 from ironkv.admin.archive import backup_file, encryption
-from ironkv.admin.archive.bucket import Bucket, Missing
+from ironkv.admin.archive.bucket import Bucket, BucketError, Missing, Unavailable
 from ironkv.admin.archive.catalog import DESCRIPTION, Catalog, Point, Segment, Snapshot
 from ironkv.admin.archive.encryption import Joined, Keys
 from ironkv.errors import Fault
@@ -98,11 +98,15 @@ class Archive:
     def ancestry(self) -> Ancestry:
         return Ancestry(self.cluster_id, self.origins)
 
+    def read_description(self) -> Description | None:
+        """Return what archive.json holds now; None if it is missing or damaged."""
+        with suppress(Missing, Mismatch, ValueError):
+            return msgspec.json.decode(self.bucket.get(DESCRIPTION), type=Description)
+        return None
+
     def catalog(self) -> Catalog:
         """List the objects."""
-        description = None
-        with suppress(Missing, Mismatch, ValueError):
-            description = msgspec.json.decode(self.bucket.get(DESCRIPTION), type=Description)
+        description = self.read_description()
         if description is not None and description.format != FORMAT:
             raise Fault(f"{self.bucket.url} has format {description.format}, this ironkv reads {FORMAT}")
         self.description = description
@@ -124,9 +128,24 @@ class Archive:
         description = Description(
             FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id, self.origins, tuple(seen)
         )
-        if description != self.description:
-            self.bucket.put(DESCRIPTION, msgspec.json.encode(description) + b"\n")
-            self.description = description
+        if description == before:
+            return
+        data = msgspec.json.encode(description) + b"\n"
+        found = None
+        if before is None:  # the uploader of another cluster may have found the folder empty, too
+            found = self._claim(data)
+        if found is not None and found.cluster_id != self.cluster_id:
+            raise Unavailable(f"cluster {found.cluster_id} has just begun to use {self.bucket.url}")
+        if found != description:
+            self.bucket.put(DESCRIPTION, data)
+        self.description = description
+
+    def _claim(self, data: bytes) -> Description | None:
+        """Try to write archive.json unless it exists, and return what it holds then."""
+        if self.read_description() is None:  # some stores ignore the condition
+            with suppress(BucketError):  # and others refuse it
+                self.bucket.create(DESCRIPTION, data)
+        return self.read_description()
 
     def put_entries(self, after: Point, after_ms: int, entries: Sequence[Entry]) -> Point:
         """Write the entries that follow a point as one segment, and return its end. See `Frame.after_ms`."""

@@ -24,6 +24,7 @@ from ironkv.admin.archive.catalog import Catalog, Point, Segment, shown_time
 from ironkv.admin.archive.encryption import encrypting
 from ironkv.admin.archive.maintenance import DAY_MS, HOUR_MS, RetentionPolicy
 from ironkv.admin.archive.objects import Archive
+from ironkv.admin.archive.source import WrongCluster
 from ironkv.admin.archive.uploader import Uploader
 from ironkv.admin.client.connection import Client, info
 from ironkv.config import sources
@@ -509,3 +510,42 @@ def test_chain_takes_the_fewest_of_overlapping_segments() -> None:
     catalog = Catalog({Segment(first, Point(last, 1, 1)).name: 1 for first, last in spans})
     assert [(each.first, each.end.entry) for each in catalog.chain(2)] == [(1, 5), (6, 9), (10, 10)]
     assert catalog.chain(10) == []
+
+
+@pytest.mark.parametrize("rival_comes", ["after the listing", "before the write", "never"])
+def test_only_one_of_two_new_clusters_takes_an_empty_archive(
+    url: str, node: Server, monkeypatch: pytest.MonkeyPatch, rival_comes: str
+) -> None:
+    rival = Archive(Bucket(url, create=True))
+    rival.cluster_id = "0123456789abcdef"
+    with closing(uploader_of(url, node)) as uploader:
+        archive = uploader.archive
+        describe = archive.describe
+        create = archive.bucket.create
+
+        def describe_second(*arguments: Any) -> None:
+            rival.describe(0)
+            describe(*arguments)
+
+        def create_second(name: str, data: bytes) -> None:
+            rival.describe(0)
+            create(name, data)
+
+        def refuse_conditions(name: str, data: bytes) -> None:
+            raise Unavailable("501 Not Implemented")
+
+        if rival_comes == "never":
+            monkeypatch.setattr(archive.bucket, "create", refuse_conditions)
+            catch_up(uploader)
+            assert catalog_of(url).ranges
+            return
+        if rival_comes == "after the listing":
+            monkeypatch.setattr(archive, "describe", describe_second)
+        else:
+            monkeypatch.setattr(archive.bucket, "create", create_second)
+        with pytest.raises(Unavailable, match="has just begun"):
+            uploader.upload()
+        with pytest.raises(WrongCluster, match="was not restored from it"):
+            uploader.upload()
+    assert rival.read_description() == rival.description
+    assert not catalog_of(url).snapshots
