@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from ironkv import exit_status
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.cli.online import source_fence
 from ironkv.testing import Cluster, free_ports, wait_for
@@ -268,3 +269,34 @@ def is_paused(client: Client) -> bool:
     with pytest.raises(TimeoutError):
         client.call("SET", "a", 2)
     return True
+
+
+@pytest.mark.slow
+def test_functions_and_the_name_of_the_mark_are_not_lost_silently(
+    managed: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    delay = source_fence.SourceFence.delay
+
+    def load(name: str) -> None:
+        theirs.call(
+            "FUNCTION", "LOAD", f"#!lua name={name}\nredis.register_function('{name}', function() end)"
+        )
+
+    def load_and_delay(fence: source_fence.SourceFence) -> None:
+        load("late")
+        delay(fence)
+
+    words = "--mode", "scan", "--finish", f"redis://127.0.0.1:{managed.port}"
+    with Cluster(1, parent=tmp_path) as cluster, managed.connect() as theirs:
+        load("early")
+        theirs.call("ACL", "SETUSER", "default", "-function|dump")
+        assert ctl(cluster, *words) == exit_status.NO_PERMISSION
+        assert "refuses FUNCTION DUMP" in capfd.readouterr().err
+        theirs.call("ACL", "SETUSER", "default", "+function|dump")
+        theirs.call("SET", "ironkv:migration", "mine")
+        assert ctl(cluster, *words) == 1
+        assert "the source has a key ironkv:migration" in capfd.readouterr().err
+        theirs.call("DEL", "ironkv:migration")
+        monkeypatch.setattr(source_fence.SourceFence, "delay", load_and_delay)
+        assert ctl(cluster, *words) == 0
+        assert [cluster.write("FCALL", name, 0) for name in ("early", "late")] == [None, None]

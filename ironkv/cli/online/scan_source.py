@@ -8,8 +8,8 @@ This is weaker than replication: until the switch, the keys in the cluster come 
 nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
 from INFO how often the source has run them, and begins again after each. Reading and acknowledging in a
 consumer group cause none either, so the switch copies all streams with groups once more. For the same reason
-it compares the search indexes once more. An application may switch the events off with a CONFIG SET of its
-own, so the tool keeps checking that setting.
+it compares the search indexes and the function libraries once more. An application may switch the events off
+with a CONFIG SET of its own, so the tool keeps checking that setting.
 """
 
 from __future__ import annotations
@@ -118,6 +118,8 @@ class ScanCopy:
         """Number of keys to copy at once. It depends on their size."""
         self._with_groups: set[tuple[int, bytes]] = set()
         """Database and key of each stream that had consumer groups when it was copied."""
+        self._libraries: bytes | None = None
+        """Function libraries as they were last copied."""
         version = info(source.call("INFO", "server")).get("redis_version", "0")
         self._has_deadlines = int(version.partition(".")[0]) >= 7
 
@@ -174,9 +176,11 @@ class ScanCopy:
                 raise OSError("the source changes faster than the tool can copy. Try again at a quiet time")
 
     def copy_functions(self) -> None:
-        with contextlib.suppress(ErrorReply):  # Redis 6 has none
-            libraries = self._source.call("FUNCTION", "DUMP")
+        """Give the cluster the function libraries that the source has now. Raises OSError."""
+        libraries = _libraries_of(self._source)
+        if libraries is not None and libraries != self._libraries:
             _write(self._cluster, 0, [[b"FUNCTION", b"RESTORE", libraries, b"FLUSH"]])
+            self._libraries = libraries
 
     def copy_indexes(self) -> list[bytes]:
         """Give the cluster the search indexes that the source has now, and return their names."""
@@ -199,6 +203,8 @@ class ScanCopy:
             for key, value, time_ms in zip(part, replies[::2], replies[1::2], strict=True):
                 if isinstance(value, ErrorReply) or isinstance(time_ms, ErrorReply):
                     raise OSError(f"the source refuses to copy key {key!r}: {value}")
+                if (database, key) == (0, MARK) and value is not None:
+                    raise OSError(f"the source has a key {MARK.decode()}, a name that --mode scan needs")
                 if value is None or time_ms == -2:
                     commands.append([b"DEL", key])
                     continue
@@ -212,6 +218,17 @@ class ScanCopy:
             self._at_once = (
                 min(2 * self._at_once, BATCH_KEYS) if size < BATCH_BYTES else self._at_once // 2 or 1
             )
+
+
+def _libraries_of(source: Client) -> bytes | None:
+    """Return the reply to FUNCTION DUMP; None if a source without libraries refuses it. Raises OSError."""
+    (dumped,) = source.pipeline([["FUNCTION", "DUMP"]])
+    if isinstance(dumped, bytes):
+        return dumped
+    memory = info(source.call("INFO", "memory"))
+    if memory.get("number_of_libraries", "0") != "0":  # Redis 6 has no such field
+        raise OSError(f"the source has function libraries, and refuses FUNCTION DUMP ({dumped})")
+    return None
 
 
 def _has_groups(dumped: bytes) -> bool:
@@ -247,6 +264,7 @@ def _attempt(
 ) -> SourceFence:
     with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
         _check_dump(source)
+        _libraries_of(source)  # a refusal shows now, and not only at the switch
         lock(source, owner)  # a second run would go on copying after the switch, over the clients' writes
         index_copy.check_target(cluster, index_copy.catalog_at(source))
         _claim(cluster, f"{access.host}:{access.port}".encode())
@@ -277,6 +295,7 @@ def _attempt(
                 began = time.monotonic()
                 with raised([fence], copy.catch_up):
                     copy.catch_up(to_the_end=True)
+                    copy.copy_functions()
                     copy.copy_indexes()
                     if _unseen(source) != unseen:
                         raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
