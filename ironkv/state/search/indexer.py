@@ -303,9 +303,6 @@ class SharedKeys:
 
     def note(self, key: bytes, has_new_value: bool, longest: IndexedPrefix) -> None:
         """Note a key with its longest prefix."""
-        if not self.keys:
-            self._prefixes.clear()
-            self._most_indexes = 0
         for each in longest.outwards():
             if self._prefixes.get(each.prefix) is each:
                 break  # the outer ones were added with it
@@ -322,7 +319,15 @@ class SharedKeys:
             if (longest := self._indexer.covered.longest_prefix(key)) is not None:
                 longest.note(key, has_new_value)
             self.keys.popitem()  # only now, so that an exception loses no change
+        if not self.keys:
+            self.clear()
         return bool(self.keys)
+
+    def clear(self) -> None:
+        """Forget all keys and their prefixes. A prefix would keep its indexes in memory after their drop."""
+        self.keys.clear()
+        self._prefixes.clear()
+        self._most_indexes = 0
 
 
 Unfinished: TypeAlias = dict[LocalIndex | SharedKeys, None]
@@ -389,7 +394,7 @@ class Indexer(Observer):
 
     def _forget_shared(self) -> None:
         """Forget the shared keys, because no index has any contents."""
-        self.shared.keys.clear()
+        self.shared.clear()
         self.unfinished.pop(self.shared, None)
         self._has_scanned = False
 

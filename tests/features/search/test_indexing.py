@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from itertools import product
 from random import Random
 from types import SimpleNamespace
@@ -144,6 +145,20 @@ def test_many_indexes_of_one_prefix_do_not_multiply_the_cost_of_a_write(
     cluster.advance(1000)
     assert client.take() == [[5]]
     assert info(client)["search_documents"] == "50"
+
+
+@pytest.mark.parametrize("drop", ["FT.DROPINDEX i", "FLUSHALL"])
+def test_a_dropped_index_is_freed_although_it_has_shared_keys(make_cluster: Maker, drop: str) -> None:
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+    client.ask(CREATE, *further_indexes(5))
+    cluster.advance(100)
+    fill(client, 5)
+    cluster.advance(100)
+    contents = weakref.ref(client.node.features.indexing.indexer.indexes[b"i"].ensure_contents())
+    client.ask(drop)
+    cluster.advance(1000)
+    assert contents() is None
 
 
 @pytest.mark.usefixtures("slowly")
