@@ -3,7 +3,8 @@
 For each program, the median of the last quarter may exceed the 90th percentile of the third quarter only by
 a tolerance. That percentile lies near the top of the cycle of snapshots, but ignores single peaks. A steady
 leak shows with six tenths of what it adds in a quarter. A leader has more connections than a follower, so
-only samples with the same role are compared.
+only samples with the same role are compared. The exception is the memory of a node that is never killed: its
+caches outlast a change of role, and the top of their cycle may fall into a time in which the node leads.
 
 For a program that is killed now and then, the rule finds only growth that survives a restart. The others show
 leaks of the process itself, so `Trend.processes` says which kind a program is.
@@ -60,15 +61,19 @@ def trends(recording: Recording) -> list[Trend]:
     ended = recording.time_of(FAULTS_END)
     quarter_s = (ended - began) / 4
     values: dict[tuple[str, str, str], tuple[list[int], list[int]]] = defaultdict(lambda: ([], []))
+    second_half = [sample for sample in recording.samples if ended - 2 * quarter_s <= sample["at"] < ended]
     pids = defaultdict(set)
-    for sample in recording.samples:
-        if not ended - 2 * quarter_s <= sample["at"] < ended:
-            continue
-        is_last_quarter = sample["at"] >= ended - quarter_s
+    for sample in second_half:
         for program, found in sample["programs"].items():
             pids[program].add(found["pid"])
+    for sample in second_half:
+        is_last_quarter = sample["at"] >= ended - quarter_s
+        for program, found in sample["programs"].items():
             for measure in TOLERANCES.keys() & found.keys():
-                values[measure, program, found["role"]][is_last_quarter].append(found[measure])
+                role = found["role"]
+                if measure == "memory" and role != "proxy" and len(pids[program]) == 1:
+                    role = "leader or follower"
+                values[measure, program, role][is_last_quarter].append(found[measure])
     return [
         Trend(program, role, measure, quantiles(third, n=10)[-1], median(last), len(pids[program]))
         for (measure, program, role), (third, last) in sorted(values.items())

@@ -139,6 +139,16 @@ def test_growth_is_told_from_cycles_and_roles(leak_per_hour: int, growing: list[
     assert [trend.measure for trend in trends if trend.is_growth] == growing
 
 
+def test_a_cycle_of_memory_is_no_growth_if_the_node_leads_at_its_top() -> None:
+    recording = recording_of_an_hour(0)
+    for sample in recording.samples:
+        filled = sample["at"] % 900 / 900
+        leads = sample["at"] < 2700 and filled > 0.3
+        role = "leader" if leads else "follower"
+        sample["programs"] = {"node1": {"pid": 1, "role": role, "memory": int((52 + 6 * filled) * MB)}}
+    assert [trend.is_growth for trend in growth.trends(recording)] == [False]
+
+
 def test_the_plot_has_a_line_for_each_measure() -> None:
     picture = ElementTree.fromstring(plot.draw(recording_of_an_hour(0)))
     assert len(picture.findall("{*}polyline")) == 5
