@@ -12,6 +12,7 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.offline import create
 from ironkv.errors import Fault
 from ironkv.testing import Cluster, wait_for
+from ironkv.testing.workspace import wait_until_loaded
 from tests.cli.conftest import Builder, fill
 
 
@@ -51,6 +52,7 @@ def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
 
         wait_for(votes, "the new node votes")
         assert cluster.write("LLEN", "acknowledged") == 500
+        wait_until_loaded(lost[0])
         with lost[0].connect() as client, pytest.raises(ErrorReply, match="CLUSTERDOWN"):
             client.call("LLEN", "acknowledged")
         refusal = "it is of cluster 'ironkv-throwaway', this is 'again'"

@@ -65,8 +65,9 @@ def test_other_sites_cannot_send_commands(watched: Cluster) -> None:
     """A browser sends JSON to another site only if that site allows it."""
     node = watched.nodes[0]
     url = f"http://127.0.0.1:{node.settings.http_port}/api/command"
-    with pytest.raises(urllib.error.HTTPError, match="415"):
+    with pytest.raises(urllib.error.HTTPError, match="415") as refusal:
         urllib.request.urlopen(urllib.request.Request(url, data=b'{"line": "PING"}'), timeout=30)
+    refusal.value.close()
 
 
 def test_any_node_runs_writes_on_the_leader(with_token: Cluster) -> None:
