@@ -38,8 +38,8 @@ FIRST_S: Final = 10.0
 """Time limit for the first complete request of a connection, in seconds."""
 CONNECTIONS_MAX: Final = 100
 BODY_MAX: Final = 64 << 10
-FRESH_S: Final = 0.05
-"""Minimum age of the stats before they are collected again, in seconds."""
+STATS_PAUSE_S: Final = 0.05
+"""Minimum pause between two collections of the stats, in seconds. So HTTP clients cannot occupy the node."""
 
 
 class _CloseAtOnce(asyncio.Protocol):
@@ -78,9 +78,10 @@ class HttpServer:
         self._peers = PeerClient(settings.tokens, None if context is None else authority)
         self._findings = Findings(source, self._ask)
         self._console = Console(settings, source, self._ask, self._peers, self._findings)
-        self._stats: dict[str, Any] = {}
-        self._taken_at = 0.0
-        self._taking: asyncio.Task[dict[str, Any]] | None = None
+        self._next_stats: asyncio.Task[dict[str, Any]] | None = None
+        """The collection of the stats that has not begun yet."""
+        self._collecting = asyncio.Lock()
+        self._collected_at = 0.0
 
     def start(self) -> None:
         """Start listening. Raises OSError if the port is not available."""
@@ -203,20 +204,22 @@ class HttpServer:
             raise Busy from None
 
     async def _current(self) -> dict[str, Any]:
-        """Return stats that are at most FRESH_S old. Concurrent requests share one collection."""
-        if time.monotonic() - self._taken_at < FRESH_S:
-            return self._stats
-        if self._taking is None:
-            self._taking = self._loop.create_task(self._take())
-        return await asyncio.shield(self._taking)
+        """Return stats that are collected after this call. Concurrent requests share one collection.
 
-    async def _take(self) -> dict[str, Any]:
-        try:
-            self._stats = await self._ask(self._source.stats)
-            self._taken_at = time.monotonic()
-            return self._stats
-        finally:
-            self._taking = None
+        Older stats could lack a write that the client has just made, or show a leader that has stepped down.
+        """
+        if self._next_stats is None:
+            self._next_stats = self._loop.create_task(self._collect())
+        return await asyncio.shield(self._next_stats)
+
+    async def _collect(self) -> dict[str, Any]:
+        async with self._collecting:
+            await asyncio.sleep(self._collected_at + STATS_PAUSE_S - time.monotonic())
+            self._next_stats = None
+            try:
+                return await self._ask(self._source.stats)
+            finally:
+                self._collected_at = time.monotonic()
 
     # -- answers
 

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ironkv.config.settings import HttpSection
-from ironkv.node.http import server
+from ironkv.node.http import health, server
+from ironkv.node.http.console import Console
 from ironkv.node.http.server import HttpServer
 from ironkv.testing import free_ports, wait_for
 
@@ -65,6 +68,31 @@ def test_requests_to_a_hung_node_time_out(hung: tuple[Hung, int]) -> None:
     _, port = hung
     for path in ("metrics", "status", "readyz", "health"):
         assert status_of(f"http://127.0.0.1:{port}/{path}") == (503, "the node's loop does not answer\n")
+
+
+def test_stats_are_never_older_than_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A quick second request waits for the end of the pause, instead of getting the last stats again."""
+    node = Hung()
+    asked_at: list[float] = []
+
+    def call(work: Callable[[], Any]) -> Future[Any]:
+        asked_at.append(time.monotonic())
+        answer: Future[Any] = Future()
+        answer.set_result({"number": len(asked_at)})
+        return answer
+
+    monkeypatch.setattr(node, "call", call)
+    monkeypatch.setattr(Console, "_record", AsyncMock())  # it would ask the node, too
+    monkeypatch.setattr(health, "leadership", lambda stats: {"role": f"collection {stats['number']}"})
+    (port,) = free_ports(1)
+    serving = HttpServer(HttpSection(port=port), node)
+    serving.start()
+    try:
+        for number in (1, 2, 3):
+            assert f"collection {number}" in status_of(f"http://127.0.0.1:{port}/leader")[1]
+    finally:
+        serving.stop()
+    assert asked_at[2] - asked_at[0] > server.STATS_PAUSE_S
 
 
 def test_node_that_hangs_for_30_s_is_not_live(hung: tuple[Hung, int]) -> None:
