@@ -219,11 +219,14 @@ class RaftCore:
         if self._lead is not None:
             self._lead.awaited = self._log.last_index + 1
 
-    def commit_notices(self) -> list[Message]:
-        """Return the messages that tell all followers `commit` now; none unless this node leads."""
+    def commit_notices(self, peer: str | None = None) -> list[Message]:
+        """Return the messages that tell `commit` to `peer`, or to all followers. Only a leader has any."""
         if self._lead is None:
             return []
-        self._lead.notice_commit()
+        if peer is None:
+            self._lead.notice_commit()
+        else:
+            self._lead.notice_commit_to(peer)
         messages = [*self._outbox]
         self._outbox.clear()
         return messages

@@ -592,6 +592,11 @@ class Leader:
     def notice_commit(self) -> None:
         """Send the new commit index to followers that no entry has told: their reads wait for it."""
         self._notice_at = inf
-        for peer, progress in self.followers.items():
-            if progress.commit_sent < self._log.commit and not progress.lost:
-                self._send(peer, progress, ())
+        for peer in self.followers:
+            self.notice_commit_to(peer)
+
+    def notice_commit_to(self, peer: str) -> None:
+        """Send the commit index to one follower, unless it has been told. An unknown peer is ignored."""
+        progress = self.followers.get(peer)
+        if progress is not None and progress.commit_sent < self._log.commit and not progress.lost:
+            self._send(peer, progress, ())

@@ -172,13 +172,14 @@ class Driver:
         """Say whether a leader logs entries only to expire keys (DEBUG SET-ACTIVE-EXPIRE)."""
         self.expires_actively = is_on
 
-    def announce_commit(self) -> None:
-        """Send the commit index now, before a write that may take long, so that all nodes apply it at once.
+    def announce_commit(self, peer: str | None = None) -> None:
+        """Send the commit index now: to a `peer` whose clients wait for it, or to all followers.
 
-        During one long call into C, this node cannot send busy heartbeats. Followers that were idle meanwhile
-        would elect another leader. Followers that apply the same write are just as busy, and do not.
+        All followers need it before a write that may take long, so that they apply that write at once. During
+        one long call into C, this node cannot send busy heartbeats. Followers that were idle meanwhile would
+        elect another leader. Followers that apply the same write are just as busy, and do not.
         """
-        if messages := self.core.commit_notices():
+        if messages := self.core.commit_notices(peer):
             self._transport.send(messages, self.clock.now_ms(self._env.steady_ms()))
 
     def install(

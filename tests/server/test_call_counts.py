@@ -23,6 +23,8 @@ from tests.node.virtual import Client, Cluster
 
 CALLS = {"SET, one client": 295, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 110}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
+FORWARDED_CALLS = 204
+"""The same for a SET of one of 50 clients of a follower. Most calls are those of the session."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 APPLICATIONS = {
     "cache": 26, "sessions": 65, "rate limiter": 166, "queue": 88,
@@ -86,6 +88,21 @@ def test_calls_per_request_do_not_grow(
         send(cluster, clients, request)
     calls = calls_in(lambda: send(cluster, clients, request)) / len(clients)
     assert calls <= GROWTH * CALLS[what]
+
+
+def test_calls_per_forwarded_request_do_not_grow(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for clock in CLOCKS:
+        monkeypatch.setattr(clock, lambda: 0)
+    cluster = make_cluster(3, on_follower_write="forward").boot()
+    cluster.elect("node1")
+    cluster.advance(100)
+    clients = [cluster.nodes["node2"].client() for _ in range(50)]
+    for _ in range(3):
+        send(cluster, clients, REQUESTS["SET"])
+    calls = calls_in(lambda: send(cluster, clients, REQUESTS["SET"])) / len(clients)
+    assert calls <= GROWTH * FORWARDED_CALLS
 
 
 @pytest.mark.parametrize("name", workloads.APPLICATIONS)

@@ -222,7 +222,7 @@ class RemoteConnection(Connection):
         """Return the optional last field of PART and DONE: the index that the other node must apply."""
         if not self.names_index:
             return []
-        self.server.group.driver.announce_commit()  # or that node would wait for the next heartbeat
+        self.server.group.driver.announce_commit(self.peer)  # or that node would wait for the next entry
         return [self.server.group.machine.applied]
 
     def write(self, data: bytes) -> None:
@@ -377,7 +377,7 @@ class RemoteConnections(Feature):
         if not isinstance(reply, list | CommandError):  # this node cannot tell, but the next leader can
             group.channel.send(peer, [REFUSED, number, serial])
             return
-        group.driver.announce_commit()
+        group.driver.announce_commit(peer)
         kept = reply if type(reply) is list else None
         group.channel.send(peer, [RESUMED, number, serial, kept, group.machine.applied])
 

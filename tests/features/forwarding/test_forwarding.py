@@ -51,6 +51,16 @@ def test_pipeline_is_forwarded_in_one_frame(cluster: Cluster) -> None:
     assert client.take() == [*range(1, 51), b"50"]
 
 
+def test_only_the_forwarding_node_is_told_the_commit_at_once(cluster: Cluster) -> None:
+    """A message to the other follower, and its reply, would cost the leader two system calls an entry."""
+    client = _client(cluster)
+    assert client.ask("INCR a") == [1]
+    applied = {name: node.state_machine.applied for name, node in cluster.nodes.items()}
+    assert applied["node1"] == applied["node2"] > applied["node3"]
+    cluster.advance(100)
+    assert cluster.nodes["node3"].state_machine.applied == applied["node1"]
+
+
 def test_writes_sent_to_a_lost_leader_are_unknown_and_not_repeated(without_sessions: Cluster) -> None:
     cluster = without_sessions
     client = _client(cluster)
