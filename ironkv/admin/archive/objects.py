@@ -131,8 +131,10 @@ class Archive:
         if description == before:
             return
         data = msgspec.json.encode(description) + b"\n"
-        found = None
-        if before is None:  # the uploader of another cluster may have found the folder empty, too
+        # The uploader of another cluster may have found the folder empty, too. Its description may have come
+        # before the last call of `catalog`, or may come now.
+        found = before
+        if found is None:
             found = self._claim(data)
         if found is not None and found.cluster_id != self.cluster_id:
             raise Unavailable(f"cluster {found.cluster_id} has just begun to use {self.bucket.url}")

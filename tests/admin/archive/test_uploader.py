@@ -512,7 +512,9 @@ def test_chain_takes_the_fewest_of_overlapping_segments() -> None:
     assert catalog.chain(10) == []
 
 
-@pytest.mark.parametrize("rival_comes", ["after the listing", "before the write", "never"])
+@pytest.mark.parametrize(
+    "rival_comes", ["before the listing", "after the listing", "before the write", "never"]
+)
 def test_only_one_of_two_new_clusters_takes_an_empty_archive(
     url: str, node: Server, monkeypatch: pytest.MonkeyPatch, rival_comes: str
 ) -> None:
@@ -522,6 +524,11 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
         archive = uploader.archive
         describe = archive.describe
         create = archive.bucket.create
+        enter = archive.enter
+
+        def enter_second(*arguments: Any) -> None:
+            rival.describe(0)
+            enter(*arguments)
 
         def describe_second(*arguments: Any) -> None:
             rival.describe(0)
@@ -539,7 +546,9 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
             catch_up(uploader)
             assert catalog_of(url).ranges
             return
-        if rival_comes == "after the listing":
+        if rival_comes == "before the listing":
+            monkeypatch.setattr(archive, "enter", enter_second)
+        elif rival_comes == "after the listing":
             monkeypatch.setattr(archive, "describe", describe_second)
         else:
             monkeypatch.setattr(archive.bucket, "create", create_second)
