@@ -130,9 +130,6 @@ def test_a_flushall_at_the_source_is_noticed(cluster: Cluster, managed: SourceSe
         tool.read_until("press Enter")
         theirs.call("FLUSHALL")
         theirs.call("SET", "new", 1)
-        wait_for(lambda: cluster.write("GET", "new"), "the tool follows")
-        assert cluster.write("GET", "old"), "Redis publishes no event for FLUSHALL"
-        tool.press_enter()
         tool.read_until("FLUSHALL")
         tool.read_until("press Enter")
         tool.press_enter()
@@ -173,7 +170,8 @@ def test_no_switch_follows_an_abort(
         tool.read_until("press Enter")
         assert ctl(cluster, "--abort") == 1, "the tool has locked the source"
         monkeypatch.delenv("IRONKV_SOURCE_PASSWORD")
-        assert ctl(cluster, "--abort") == 0
+        assert ctl(cluster, "--abort") == 1, "and the nodes"
+        cluster.write("FLUSHALL")
         tool.press_enter()
         tool.read_until("the migration was aborted")
         assert theirs.call("SET", "a", 1) == "OK"

@@ -16,7 +16,7 @@ report it. They get the list of members from one node, and then query all member
     archive              back up continuously; `ironkv.admin.archive` does the work
     import_rdb           send the keys of a Redis file to the cluster (`import_target`, `index_copy`)
     migrate              take over a running Redis (`migration_steps`, `scan_source`, `source_fence`,
-                         `source_replicas`, `redis_cluster`, `sentinel_source`)
+                         `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`)
 
 Whatever needs a leader uses `admin.client.cluster_client`. A cluster without shards counts as one shard.
 """

@@ -6,7 +6,8 @@ which attempt created it.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+import time
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from ironkv.admin.client.cluster_client import ClusterClient
@@ -20,6 +21,9 @@ from ironkv.state.tables.indexes import IndexCatalog, IndexDefinition, create_co
 
 NOT_COPIED: Final = "An alias that is not listed here is missing. PHONETIC and TEMPORARY are not copied"
 """What FT.INFO does not show."""
+NEAR_KEYS: Final = 2_000
+"""Maximum number of keys that may still wait for indexing when a migration switches."""
+SHOW_EVERY_S: Final = 2.0
 
 
 def listed(names: Iterable[bytes]) -> str:
@@ -104,6 +108,27 @@ def mirror(source: Client, cluster: ClusterClient) -> list[bytes]:
     if different := create(cluster, catalog, replace=True):
         raise Refused(f"the cluster has aliases with the names of the source's indexes: {listed(different)}")
     return [*catalog.definitions]
+
+
+def wait_until_indexed(cluster: ClusterClient, meanwhile: Callable[[], None] = lambda: None) -> None:
+    """Wait until the indexes are built and nearly up to date, and call `meanwhile` often. Raises Refused.
+
+    After an earlier switch, the application's queries and its writes of indexed keys would have to wait. The
+    source serves them during this wait, so it has no time limit.
+    """
+    next_line = 0.0
+    while True:
+        fields = info(_run(cluster, b"INFO", b"search"))
+        building = int(fields.get("search_indexes_building", 0))
+        dirty = int(fields.get("search_dirty_keys", 0))
+        if not building and dirty <= NEAR_KEYS:
+            return
+        if time.monotonic() >= next_line:
+            left = f"{counted(building)} to build" if building else f"{dirty:,} keys to index"
+            output.line(f"the switch waits for the cluster, which has {left}")
+            next_line = time.monotonic() + SHOW_EVERY_S
+        meanwhile()
+        time.sleep(0.1)
 
 
 def explain_followed(cluster: ClusterClient) -> None:

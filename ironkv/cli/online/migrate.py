@@ -28,9 +28,10 @@ from ironkv.cli.online import (
 )
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.import_target import client_for_import
+from ironkv.cli.online.migration_lock import MigrationLocked, lock
 from ironkv.cli.online.migration_steps import Fields
 from ironkv.cli.online.sentinel_source import MigrationSource, SentinelSet, SentinelUrl
-from ironkv.cli.online.source_fence import SourceLocked, lock, release
+from ironkv.cli.online.source_fence import release
 from ironkv.state.tables.migration import format_address, parse_address
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
@@ -73,7 +74,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     parser.add_argument(
         "--force", action="store_true",
-        help="with --finish: continue if the source cannot refuse writes, and do not wait for its Sentinels",
+        help="with --finish: continue if the source cannot refuse writes, and do not wait for its Sentinels "
+        "or for search indexes",
     )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)
@@ -226,7 +228,7 @@ def _release(source: MigrationSource) -> None:
                 client = stack.enter_context(server.connect())
                 lock(client, owner)
                 clients.append((server, client))
-            except SourceLocked:  # a switch that is under way relies on the pause and on all fences
+            except MigrationLocked:  # a switch that is under way relies on the pause and on all fences
                 raise
             except OSError as error:
                 failures.append(error)

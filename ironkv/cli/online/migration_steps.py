@@ -9,8 +9,8 @@ takes these steps, each for all shards together:
 4. The primaries refuse all writes (`min-replicas-to-write`), so two servers never accept writes for a key.
 5. The shards stop following, and accept writes.
 
-A step that fails before the last one is undone. If the source has Sentinels, the switch first waits until
-they confirm the primary that the cluster follows.
+A step that fails before the last one is undone. The switch first waits until the search indexes are built. If
+the source has Sentinels, it also waits until they confirm the primary that the cluster follows.
 
 The slots must stay where they are. The tool compares them while it runs, and again during the pause. A slot
 that moves away and back in between does no harm unless it has keys, and at its first key the shard of the
@@ -33,15 +33,15 @@ from ironkv.admin.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.cli.online import index_copy, redis_cluster, scan_source, source_replicas
+from ironkv.cli.online.migration_lock import MigrationLocked, lock, locked_nodes
 from ironkv.cli.online.redis_cluster import SlotMoves, SourceNode
 from ironkv.cli.online.sentinel_source import MigrationSource, SentinelSet
 from ironkv.cli.online.source_fence import (
     CATCH_UP_S,
     NEAR_BYTES,
     SourceFence,
-    SourceLocked,
+    confirm,
     is_fenced,
-    lock,
     offset_of,
     raised,
 )
@@ -377,7 +377,11 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
     with _targets(cluster) as found, contextlib.ExitStack() as stack:
         is_sharded = len(found) > 1
         if not is_sharded and not force:
+            if found[0].status()["migration_state"] == "following":
+                index_copy.wait_until_indexed(cluster)
             _wait_for_sentinels(found[0], source_of)
+        owner = secrets.token_hex(8)
+        stack.enter_context(locked_nodes(found[0].leader, owner))
         statuses = [each.status() for each in found]
         if not is_sharded and (state := statuses[0]["migration_state"]) != "following":
             raise Refused(f"nothing to finish: the state of the migration is {state!r}")
@@ -388,7 +392,6 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
         pairs = _pairs(found, _primaries(seeds) if is_sharded else [redis_cluster.only_node(seeds[0])])
         _check_functions(pairs)
         followers: list[_FollowingShard] = []
-        owner = secrets.token_hex(8)
         for (target, primary), status in zip(pairs, statuses, strict=True):
             client = stack.enter_context(primary.access.connect())
             lock(client, owner)  # first: `_FollowingShard` then finds a migration that another run has ended
@@ -516,7 +519,7 @@ def _switch(
     try:
         for each in followers:
             each.target.leader.call("IRONKV", "FOLLOW", "NO", "ONE")
-        return time.monotonic() - began, warnings
+        took = time.monotonic() - began
     except (OSError, ErrorReply) as error:
         state = "Some shards may accept writes already" if len(pairs) > 1 else "The source refuses writes now"
         raise Refused(f"{error}. {state}: repeat --finish") from error
@@ -524,6 +527,8 @@ def _switch(
         for each in followers:
             with contextlib.suppress(OSError):  # the pause ends by itself
                 each.fence.reject_delayed()
+    confirm([each.fence for each in followers])
+    return took, warnings
 
 
 def _wait_until_near(followers: Sequence[_FollowingShard]) -> None:
@@ -556,11 +561,14 @@ def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]
     """Delete what has arrived at all shards, and stop following. Raises Refused, OSError, ErrorReply."""
     with _targets(cluster) as found, contextlib.ExitStack() as stack:
         # A switch that is under way would otherwise go on, and hand the clients a cluster without their keys.
-        fenced = _lock_reachable(_sources(found), source_of, stack)
+        owner = secrets.token_hex(8)
+        stack.enter_context(locked_nodes(found[0].leader, owner))
+        fenced = _lock_reachable(_sources(found), source_of, owner, stack)
         following = [each for each in found if each.status()["migration_state"] != "none"]
         if following:
             _discard(found, following)
         elif len(found) == 1 and cluster.call("EXISTS", scan_source.MARK):  # --mode scan was interrupted
+            cluster.call("FUNCTION", "FLUSH")  # the scan has begun without libraries
             cluster.call("FLUSHALL")
         else:
             raise Refused("there is no migration to abort")
@@ -580,20 +588,22 @@ def _sources(found: Sequence[TargetShard]) -> list[Fields]:
 
 
 def _lock_reachable(
-    statuses: Sequence[Fields], source_of: Callable[[Fields], MigrationSource], stack: contextlib.ExitStack
+    statuses: Sequence[Fields],
+    source_of: Callable[[Fields], MigrationSource],
+    owner: str,
+    stack: contextlib.ExitStack,
 ) -> bool:
-    """Lock the sources that answer, and return whether one of them is fenced. Raises SourceLocked.
+    """Lock the sources that answer, and return whether one of them is fenced. Raises MigrationLocked.
 
     An abort must also work when the source is gone, or its password is not at hand.
     """
-    owner = secrets.token_hex(8)
     fenced = False
     for status in statuses:
         try:
             client = stack.enter_context(source_of(status).server.connect(timeout=source_replicas.REACH_S))
             lock(client, owner)
             fenced |= is_fenced(client)
-        except SourceLocked:
+        except MigrationLocked:
             raise
         except (OSError, ProtocolFault, ValueError):
             continue

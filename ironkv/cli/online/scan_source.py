@@ -6,15 +6,17 @@ interruption costs only time. After each scan, it deletes the keys that the sour
 
 This is weaker than replication: until the switch, the keys in the cluster come from different moments, and
 nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
-from INFO how often the source has run them, and begins again after each. Reading and acknowledging in a
-consumer group cause none either, so the switch copies all streams with groups once more. For the same reason
-it compares the search indexes and the function libraries once more. An application may switch the events off
-with a CONFIG SET of its own, so the tool keeps checking that setting.
+from INFO how often the source has run them, and begins again after each, and after a CONFIG RESETSTAT, which
+may hide one. Reading and acknowledging in a consumer group cause no event either, so the switch copies all
+streams with groups once more. For the same reason it compares the search indexes and the function libraries
+once more. An application may switch the events off with a CONFIG SET of its own, so the tool keeps checking
+that setting.
 """
 
 from __future__ import annotations
 
 import contextlib
+import re
 import secrets
 import select
 import sys
@@ -28,12 +30,14 @@ from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, in
 from ironkv.cli import output
 from ironkv.cli.online import index_copy, source_replicas
 from ironkv.cli.online.import_target import run_batch
+from ironkv.cli.online.migration_lock import lock, locked_nodes
 from ironkv.cli.online.sentinel_source import MigrationSource
-from ironkv.cli.online.source_fence import SourceFence, lock, raised
+from ironkv.cli.online.source_fence import SourceFence, confirm, raised
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.tables.indexes import INDEXED_DATABASE
+from ironkv.state.tables.registry import Tables
 from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.streams import Stream
 
@@ -61,12 +65,16 @@ class MissedChanges(Exception):
 class Changes:
     """Keys that have changed at the source, from its keyspace events."""
 
-    def __init__(self, client: Client, watched: Client | None) -> None:
-        """`watched` is another connection to the source; None if the source hides its settings."""
+    def __init__(self, client: Client, source: Client, *, shows_settings: bool) -> None:
+        """`client` becomes the subscriber, and `source` is another connection to the same server."""
         self._client = client
-        self._watched = watched
+        self._source = source
+        self._shows_settings = shows_settings
         self._keys: dict[tuple[int, bytes], None] = {}
         client.call("PSUBSCRIBE", "__keyspace@*__:*")
+        self._calls = _command_calls(source)
+        if not self._calls:
+            output.line("the source hides INFO commandstats: nobody may send FLUSHALL, FLUSHDB or SWAPDB")
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -81,10 +89,26 @@ class Changes:
             message: Any = self._client.read()
             if message[0] != b"pmessage":
                 break
+            if message[3] == b"keymiss":  # the tool's own DUMP of a deleted key would cause this for ever
+                continue
             place, _, key = message[2].partition(b"__:")
             self._keys[int(place.rpartition(b"@")[2]), key] = None
-        if self._watched is not None and not _has_all_events(_event_classes(self._watched) or ""):
+        if self._shows_settings and not _has_all_events(_event_classes(self._source) or ""):
             raise MissedChanges(f"the source no longer publishes all events, because {_EVENTS} was changed")
+        self._check_calls()
+
+    def _check_calls(self) -> None:
+        """Raise MissedChanges if the source may have run a command that changes keys without an event.
+
+        After a reset of the statistics, the counters of these commands may be what they were before. But the
+        other counters go back, among them those of the tool's own commands.
+        """
+        before = self._calls
+        self._calls = _command_calls(self._source)
+        if any(self._calls.get(name, 0) < count for name, count in before.items()):
+            raise MissedChanges("the source has run CONFIG RESETSTAT, which may hide a FLUSHALL")
+        if any(self._calls.get(name, 0) != before.get(name, 0) for name in _UNSEEN):
+            raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
 
     def add(self, keys: Iterable[tuple[int, bytes]]) -> None:
         """Count these keys as changed. Each has its database first."""
@@ -249,7 +273,8 @@ def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: b
     owner = secrets.token_hex(8)
     while True:
         try:
-            return _attempt(source, cluster, owner, at_once=at_once, force=force)
+            with locked_nodes(cluster, owner):
+                return _attempt(source, cluster, owner, at_once=at_once, force=force)
         except Unreachable:
             if time.monotonic() > give_up:
                 raise
@@ -271,10 +296,9 @@ def _attempt(
         fence = SourceFence(source)
         fence.check(force=force)
         with _publishing(source) as is_certain:
-            changes = Changes(events, source if is_certain else None)
+            changes = Changes(events, source, shows_settings=is_certain)
             if not is_certain:
                 _probe(source, changes)
-            unseen = _unseen(source)
             copy = ScanCopy(source, changes, cluster)
             copy.copy_all()
             copy.catch_up()
@@ -286,26 +310,32 @@ def _attempt(
                 output.line("Reads work here. To move the writes, press Enter")
                 while not _enter_pressed():
                     copy.catch_up()
+            if not force:
+                index_copy.wait_until_indexed(cluster, copy.catch_up)
             if not is_certain:
                 _probe(source, changes)
             copy.copy_functions()
             replicas = source_replicas.replicas_of([MigrationSource(access)])
-            with source_replicas.fenced(replicas, force=force) as warnings:
-                copy.catch_up()
-                began = time.monotonic()
-                with raised([fence], copy.catch_up):
-                    copy.catch_up(to_the_end=True)
-                    copy.copy_functions()
-                    copy.copy_indexes()
-                    if _unseen(source) != unseen:
-                        raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
-                    fence.check_role(force=force)  # it may have failed over without closing its connections
-                    _check_claim(cluster)
-            _write(cluster, 0, [[b"DEL", MARK]])
+
+            def copy_the_rest() -> None:
+                copy.catch_up(to_the_end=True)
+                copy.copy_functions()
+                copy.copy_indexes()
+                fence.check_role(force=force)  # it may have failed over without closing its connections
+                _check_claim(cluster)
+
+            with locked_nodes(cluster, owner):  # again, because nodes may have restarted during the copy
+                with source_replicas.fenced(replicas, force=force) as warnings:
+                    copy.catch_up()
+                    began = time.monotonic()
+                    with raised([fence], copy_the_rest):
+                        copy.catch_up()
+                _write(cluster, 0, [[b"DEL", MARK]])
             # From here on, nothing may be copied again: clients write to the cluster.
             took = time.monotonic() - began
             with contextlib.suppress(OSError, ErrorReply):
                 fence.reject_delayed()
+            confirm([fence])
             output.line(f"this cluster accepts writes. No server accepted writes for {took:.2f} s")
             source_replicas.explain(replicas, warnings)
             return fence
@@ -328,11 +358,13 @@ def _claim(cluster: ClusterClient, address: bytes) -> None:
     has_indexes = isinstance(indexes, list) and bool(indexes)
     if mark != address and (_databases(keyspace) or has_indexes):
         raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
+    if mark != address and _write(cluster, 0, [[b"FUNCTION", b"LIST"]])[0]:
+        raise OSError(f"the cluster is in use: {Tables.libraries.blocks_migration}")
     _write(cluster, 0, [[b"SET", MARK, address]])
 
 
 def _check_claim(cluster: ClusterClient) -> None:
-    """Raise OSError if the copied keys were deleted, as `--abort` does when it cannot reach the source."""
+    """Raise OSError if the copied keys were deleted, by FLUSHALL or by an `--abort` that has met no lock."""
     exists, memory = _write(cluster, 0, [[b"EXISTS", MARK], [b"INFO", b"memory"]])
     may_be_evicted = info(memory)["maxmemory_policy"].startswith("allkeys")
     if not exists and not may_be_evicted:
@@ -404,10 +436,11 @@ def _probe(source: Client, changes: Changes) -> None:
             raise OSError(f"{_NO_EVENTS} {failed[0] if failed else ''}".strip())
 
 
-def _unseen(source: Client) -> list[str]:
-    """Return how often the source has run the commands that change keys without an event."""
+def _command_calls(source: Client) -> dict[str, int]:
+    """Return how often the source has run each command, by its field in INFO commandstats."""
     stats = info(source.call("INFO", "commandstats"))
-    return [stats.get(name, "").partition(",")[0] for name in _UNSEEN]
+    found = {name: re.match(r"calls=(\d+)", value) for name, value in stats.items()}
+    return {name: int(match[1]) for name, match in found.items() if match}
 
 
 def _databases(keyspace: Any) -> dict[int, int]:

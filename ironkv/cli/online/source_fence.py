@@ -2,19 +2,22 @@
 
 `min-replicas-to-write` is raised so high that the source refuses all writes with NOREPLICAS. CONFIG REWRITE
 makes this survive a restart of the source.
+
+A source that hides CONFIG can only be paused, and any of its clients can end that with CLIENT UNPAUSE. The
+tool cannot prevent this. It renews the pause, and sees from INFO whether the source has accepted a write.
 """
 
 from __future__ import annotations
 
 import contextlib
-import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.connection import Client, ErrorReply, info, mapped
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.cli import output
+from ironkv.cli.failure import Refused
 
 FENCE: Final = 1_000_000_000
 """Added to `min-replicas-to-write`, so that the source refuses all writes and the old value is not lost."""
@@ -24,33 +27,6 @@ CATCH_UP_S: Final = 30.0
 """Maximum seconds in which writes are paused while the cluster receives the rest."""
 NEAR_BYTES: Final = 1 << 20
 """Maximum distance in the stream at which the switch begins."""
-LOCK_NAME: Final = "ironkv-switch-"
-"""Beginning of the name of a connection that holds the `lock`."""
-
-
-class SourceLocked(OSError):
-    """Another run of `ironkv migrate` holds the `lock` of a source."""
-
-
-def lock(source: Client, owner: str) -> None:
-    """Keep other runs of the tool from a source while this connection is open. Raises SourceLocked.
-
-    A switch that fails ends the pause of the source, on which another one would still rely. The lock is the
-    name of the connection, so it ends with its process. Of two that begin at once, at least one sees the
-    other. `owner` is a random word by which a run knows its own earlier connections. A source that refuses
-    these commands is not locked.
-    """
-    with contextlib.suppress(ErrorReply):
-        source.call("CLIENT", "SETNAME", LOCK_NAME + owner)
-        listed = source.call("CLIENT", "LIST", "TYPE", "normal")
-        assert isinstance(listed, bytes)
-        lines = listed.decode(errors="replace")
-        for address, other in re.findall(rf" addr=(\S+) .*? name={LOCK_NAME}(\w+) ", lines):
-            if other != owner:
-                raise SourceLocked(
-                    f"another `ironkv migrate` at {address} is working on this source, so nothing was "
-                    f"changed. If that program is gone, send CLIENT KILL {address} to the source"
-                )
 
 
 class SourceFence:
@@ -66,6 +42,8 @@ class SourceFence:
         self.may_pause = self.may_refuse = self.is_durable = False
         self.is_inherited = is_fenced(source)
         """Whether an earlier switch has raised the fence. That one may have made the cluster writable."""
+        self._counters: list[str | None] = []
+        """Result of `_write_counters` at `secure`."""
         with contextlib.suppress(ErrorReply):
             source.call("CLIENT", "PAUSE", 1, "WRITE")
             self.may_pause = True
@@ -103,6 +81,21 @@ class SourceFence:
             self.source.call("CLIENT", "PAUSE", PAUSE_MS if self.may_refuse else FOREVER_MS, "WRITE")
         elif self.may_refuse:
             self.refuse()
+
+    def secure(self) -> None:
+        """Let the source refuse writes. If it cannot, renew its pause, and note how much it has written."""
+        if self.may_refuse:
+            self.refuse()
+        else:
+            self.delay()
+            self._counters = _write_counters(self.source)
+
+    def has_held(self) -> bool:
+        """Return False if the source may have accepted a write since `secure`. This renews its pause."""
+        if self.may_refuse:
+            return True
+        self.delay()
+        return _write_counters(self.source) == self._counters
 
     def reject_delayed(self) -> None:
         """Let the source refuse the writes that it has delayed."""
@@ -143,23 +136,51 @@ class SourceFence:
 def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda: None) -> Iterator[None]:
     """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
 
-    `catch_up` is called once writes are refused, because any client of a source may have ended its pause.
-    Raises OSError if the block took so long that a source has accepted writes again.
+    `catch_up` is called once writes are refused, and must bring over all that the cluster still lacks: any
+    client of a source may have ended its pause during the block. Raises OSError if a source may have accepted
+    writes since. Call `confirm` once the cluster accepts writes.
     """
     began = time.monotonic()
     try:
         for fence in fences:
             fence.delay()
         yield
-        expiring = [fence for fence in fences if fence.may_pause and fence.may_refuse]
-        for fence in expiring:
-            fence.refuse()
+        for fence in fences:
+            fence.secure()
         catch_up()
-        if expiring and time.monotonic() - began > PAUSE_MS / 1000:
+        if not all(fence.has_held() for fence in fences):
+            raise OSError("the source may have accepted writes during the switch. Try again")
+        may_expire = any(fence.may_pause and fence.may_refuse for fence in fences)
+        if may_expire and time.monotonic() - began > PAUSE_MS / 1000:
             raise OSError("the switch took longer than the source delays writes. Try again")
     except BaseException:
         _undo([fence for fence in fences if fence.may_pause or fence.may_refuse])
         raise
+
+
+def confirm(fences: Sequence[SourceFence]) -> None:
+    """Raise Refused if a source may have accepted a write between `raised` and the end of the switch."""
+    why = "INFO shows a change"
+    try:
+        if all(fence.has_held() for fence in fences):
+            return
+    except (OSError, ErrorReply, ProtocolFault) as error:
+        why = f"it cannot be asked: {error}"
+    raise Refused(
+        f"the cluster accepts writes now, but may lack the last writes of the source ({why}). Keep the "
+        "clients at the source: run --release-source, send FLUSHALL and FUNCTION FLUSH to the cluster, and "
+        "begin again"
+    )
+
+
+def _write_counters(source: Client) -> list[str | None]:
+    """Return fields of INFO of which at least one changes with each write.
+
+    The offset of the replication stream would not do: it also counts the pings to replicas, and stands still
+    without a replica. A save sets the number of changes back, so the end of a save counts as a write.
+    """
+    fields = info(source.call("INFO", "persistence"))
+    return [fields.get(name) for name in ("rdb_changes_since_last_save", "rdb_last_save_time", "rdb_saves")]
 
 
 def _undo(fences: Sequence[SourceFence]) -> None:
