@@ -18,7 +18,7 @@ NO_LIMIT: Final = 1 << 62
 WORK_FLOOR_NS: Final = 500_000_000
 WORK_PER_BYTE_NS: Final = 2_000
 """Work that paths may always take, and what each byte of their documents adds to that."""
-CALL_NS_MAX: Final = 500_000_000
+CALL_NS_MAX: Final = 250_000_000
 """Maximum work of one call into C. Meanwhile the node can neither end a read nor send a heartbeat."""
 HELD_FLOOR: Final = 32 << 20
 HELD_PER_BYTE: Final = 4
@@ -71,6 +71,11 @@ class Effort:
             WORK_FLOOR_NS + WORK_PER_BYTE_NS * document_bytes, HELD_FLOOR + HELD_PER_BYTE * document_bytes
         )
 
+    @property
+    def is_limited(self) -> bool:
+        """Whether there is a limit. Applying a write has none."""
+        return self.work_max_ns != NO_LIMIT
+
     def spend(self, work_ns: int) -> None:
         """Count work before it is done. Raises TooMuchEffort."""
         self.work_ns += work_ns
@@ -79,7 +84,7 @@ class Effort:
 
     def spend_in_one_call(self, work_ns: int) -> None:
         """Count work that cannot be interrupted, before it is done. Raises TooMuchEffort."""
-        if work_ns > CALL_NS_MAX and self.work_max_ns != NO_LIMIT:
+        if work_ns > CALL_NS_MAX and self.is_limited:
             raise TooMuchEffort("work")
         self.spend(work_ns)
 

@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from msgspec import Raw, Struct
 
 from ironkv.errors import CommandError
-from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.effort import Effort, TooMuchEffort
 from ironkv.state.types.json.nodes import (
     ARRAY,
     MEMBER_NS,
@@ -42,18 +42,18 @@ OPERAND_BYTES: Final = 100
 """Memory for each value of an operand that has many, and for each value within it."""
 
 PATTERN_SIZE_MAX: Final = 2_000
-"""Maximum `_pattern_size` of a regular expression.
+"""Maximum `_pattern_size` of a regular expression."""
+PROGRAM_BYTES_MAX: Final = 4 << 20
+"""Memory that RE2 may use for an expression of a read or an estimate. Applying a write gets twice as much.
 
-RE2 has a limit of its own, in bytes of memory. That one may differ between versions and processors, and then
-a write would have different results on the replicas. This limit is far below it, except for a class of
-hundreds of letters that is repeated hundreds of times.
+A class of hundreds of letters that is repeated hundreds of times reaches this limit. The exact point may
+differ between versions and processors. Without the margin, a write that the leader has accepted could fail on
+another replica.
 """
 UNICODE_CLASS_SIZE: Final = 40
 """Factor for the size of an expression with a class such as `\\pL`, which compiles to a large program."""
 INSTRUCTIONS_PER_UNIT: Final = 8
-"""Instructions of a compiled program that count as one unit of size. So many match any one letter."""
-INVALID_FACTOR: Final = 10
-"""Factor for the work of compiling an expression that RE2 refuses, perhaps only at its own limit."""
+"""Instructions of a compiled program that take about as long to compile as one unit of size."""
 COMPILE_NS: Final = 10_000
 MATCH_BYTE_NS: Final = 5
 """Work for each unit of an expression's size: to compile it, and for each byte that it searches."""
@@ -64,11 +64,14 @@ Place: TypeAlias = tuple[Decoded, Any, Any]
 The last two are None for the value at which the search began.
 """
 
+_TOO_LARGE: Final = "ERR the regular expression in this path is too large"
 _CONTAINER_TYPES: Final = (dict, list, SplitContainer)
 _NUMBER_TYPES: Final = (int, float)
 _MISSING: Final = object()
 _repetitions: Final = re.compile(r"(\)|\\E|)\{([0-9]{1,4}),?([0-9]{0,4})\}").findall
 """Finds counted repetitions. Group 1 is set behind a group, or behind a quote, whose end may hide a group."""
+_match_refused_counts: Final = re.compile(rb"invalid repetition size: \{([0-9]+),?([0-9]*)\}").match
+"""Matches RE2's error for `{2,1}`, and for more than 1,000 repetitions, also in groups within each other."""
 
 
 class PathRun:
@@ -211,22 +214,29 @@ class PathRun:
         if type(text) is not str or type(pattern) is not str:
             return False
         if self._compiled is None or self._compiled[0] != pattern:
-            size = _pattern_size(pattern)
-            if size > PATTERN_SIZE_MAX:
-                raise CommandError("ERR the regular expression in this path is too large")
-            self.effort.spend(COMPILE_NS * (size + 10))
-            compiled = _compile(pattern)
-            # The text does not show the size of a program. A repeated class of many letters takes 30 times
-            # the work that was just counted, or 10 times until RE2 gives up.
-            full_size = INVALID_FACTOR * size
-            if compiled is not None:
-                full_size = max(size, compiled.programsize // INSTRUCTIONS_PER_UNIT)
-            self.effort.spend(COMPILE_NS * (full_size - size))
-            self._compiled = pattern, size if compiled is None else full_size, compiled
+            self._compiled = pattern, *self._program_of(pattern)
         _, size, compiled = self._compiled
         data = text.encode()
         self.effort.spend_in_one_call(10 * STEP_NS + MATCH_BYTE_NS * size * len(data))
         return compiled is not None and compiled.search(data) is not None
+
+    def _program_of(self, pattern: str) -> tuple[int, Any]:
+        """Return the size by which a search is charged, and the result of `_compile`. Raises CommandError."""
+        size = _pattern_size(pattern)
+        if size > PATTERN_SIZE_MAX:
+            raise CommandError(_TOO_LARGE)
+        self.effort.spend(COMPILE_NS * (size + 10))
+        compiled = _compile(pattern, PROGRAM_BYTES_MAX if self.effort.is_limited else 2 * PROGRAM_BYTES_MAX)
+        if compiled is None:
+            return size, None
+        # The text does not show the size of a program: a repeated class has instructions for all its letters,
+        # in each repetition.
+        compiled_size = max(size, compiled.programsize // INSTRUCTIONS_PER_UNIT)
+        self.effort.spend(COMPILE_NS * (compiled_size - size))
+        if _has_unicode_class(pattern):  # a tree of many instructions, of which each byte meets few
+            return compiled_size, compiled
+        # A search may try every instruction at every byte, as for `a[acegi]{0,900}b` in a text of `a`.
+        return max(size, compiled.programsize), compiled
 
 
 def load(node: Node, effort: Effort) -> Decoded:
@@ -255,13 +265,21 @@ def _pattern_size(pattern: str) -> int:
     for after_group, minimum, maximum in _repetitions(pattern[:PATTERN_SIZE_MAX]):
         count = max(1, int(minimum), int(maximum or 0))
         size = size * count if after_group else size + count
-    if "\\p" in pattern or "\\P" in pattern:
+    if _has_unicode_class(pattern):
         size *= UNICODE_CLASS_SIZE
     return size
 
 
-def _compile(pattern: str) -> Any:
-    """Return a compiled regular expression, or None if it is invalid. Raises ImportError."""
+def _has_unicode_class(pattern: str) -> bool:
+    return "\\p" in pattern or "\\P" in pattern
+
+
+def _compile(pattern: str, memory_bytes: int) -> Any:
+    """Return a compiled regular expression, or None if it is invalid.
+
+    Raises CommandError for a valid expression that is beyond a limit of RE2, because Redis would find its
+    matches. Raises ImportError.
+    """
     try:
         import re2
     except OSError as error:  # such as a lack of file descriptors. Apply must know that only this node fails
@@ -270,9 +288,16 @@ def _compile(pattern: str) -> Any:
     options = re2.Options()
     options.log_errors = False
     options.never_capture = True
+    options.max_mem = memory_bytes
     try:
         return re2.compile(pattern.encode(), options)
-    except re2.error:
+    except re2.error as error:
+        reason = error.args[0]
+        if reason.startswith(b"pattern too large"):
+            raise TooMuchEffort("memory") from None  # unlike other errors, this keeps a write out of the log
+        counts = _match_refused_counts(reason)
+        if counts is not None and int(counts[1]) <= int(counts[2] or counts[1]):
+            raise CommandError(_TOO_LARGE) from None
         return None
     finally:
         re2.purge()  # its cache would keep 128 expressions with up to 8 MB each

@@ -20,7 +20,7 @@ from ironkv.state.commands.table import find
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.writer import string
-from ironkv.state.types.json import nodes, text
+from ironkv.state.types.json import nodes, selectors, text
 from ironkv.state.types.json.nodes import SplitContainer
 from tests.state.commands.local import Local
 from tests.state.rdb.test_hostile import sealed
@@ -254,6 +254,40 @@ def test_one_search_with_a_regular_expression_cannot_take_seconds() -> None:
     local = holding(f'["{"b" * 200_000}","{"x" * 1_000_000}"]')
     assert "too much work" in str(local.do('JSON.GET k $[?(@<"c"&&@=~"a[ab]{990}c")]'))
     assert local.do('JSON.GET k $[?(@=~"a[ab]{9}c")]') == b"[]"
+
+
+def test_a_search_is_charged_with_each_letter_of_a_repeated_class() -> None:
+    local = holding(f'["{"a" * 10_000}"]')
+    assert "too much work" in str(local.do('JSON.GET k $[?(@=~"a[acegikmoqsuwy02468]{0,990}b")]'))
+    assert local.do('JSON.GET k $[?(@=~"\\\\pL+b")]') == b"[]"
+
+
+@pytest.mark.parametrize("pattern", ["a{1001}", "a{1001,}", "a{1,1001}?", "(a{33}){33}"])
+def test_more_repetitions_than_re2_allows_are_an_error(pattern: str) -> None:
+    assert "too large" in str(holding(f'["{"a" * 1_100}"]').do(f'JSON.GET k $[?(@=~"{pattern}")]'))
+
+
+@pytest.mark.parametrize("pattern", ["a{2,1}", "a(", "a**"])
+def test_an_invalid_regular_expression_matches_nothing(pattern: str) -> None:
+    assert holding('["aa"]').do(f'JSON.GET k $[?(@=~"{pattern}")]') == b"[]"
+
+
+def test_a_program_too_large_for_re2_is_an_error_and_no_replica_meets_that_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(selectors, "PROGRAM_BYTES_MAX", 100_000)
+    letters = "".join(chr(0x10000 + 1_031 * number) for number in range(100))
+    local = holding(f'["{letters}"]')
+    outcomes = []
+    for count in range(10, 101, 10):
+        path = f'$[?(@=~"[{letters}]{{{count}}}")]'
+        read = local.do(f"JSON.STRLEN k {path}")
+        assert read == [len(letters.encode())] or "too much memory" in str(read)
+        args = f"JSON.CLEAR k {path}".encode().split()
+        is_logged = cost_of_state(find(args), Sizes(local.db, UNKNOWN), args).work <= UNKNOWN
+        outcomes.append((is_logged, local.reply(args) == 0))
+    # Between the writes that are logged and those that would fail in apply, there is a margin.
+    assert [*dict.fromkeys(outcomes)] == [(True, True), (False, True), (False, False)]
 
 
 def test_a_regular_expression_is_charged_with_the_size_of_its_program() -> None:
