@@ -213,7 +213,7 @@ class IndexContents:
         """
         self._forget(key)
         self.set_deadline(key, deadline_ms)
-        effort = Effort(PATHS_NS_MAX, PATHS_BYTES_MAX) if type(value) is JsonDocument else None
+        effort = Effort.as_if_text(PATHS_NS_MAX, PATHS_BYTES_MAX) if type(value) is JsonDocument else None
         document = LoadedDocument(self.definition, value, effort=effort)
         try:
             extracted = self._extractor.extract(document)

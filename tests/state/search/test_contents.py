@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 
 from ironkv.state.search.extraction import INDEXED_BYTES_MAX, TERMS_MAX
-from tests.state.search.small_index import SmallIndex, floats, hash_of
+from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.json.effort import Effort
+from tests.state.search.small_index import SmallIndex, floats, hash_of, json_of
 
 VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
 
@@ -144,3 +146,28 @@ def test_a_change_does_not_copy_the_many_words_of_one_stem() -> None:
     assert list(variants) == [words[-1].encode()]
     index.put("last", None)
     assert not postings.variants(stem)
+
+
+@pytest.mark.parametrize("path", ["$.data[0]", "$.*[0]"])
+@pytest.mark.parametrize(("limit_ns", "is_indexed"), [(4_000_000, False), (12_000_000, True)])
+def test_a_large_document_is_left_out_whether_or_not_this_node_has_split_it(
+    path: str, limit_ns: int, is_indexed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.state.search.contents.PATHS_NS_MAX", limit_ns)
+    contents = SmallIndex(f"ON JSON SCHEMA {path} AS n NUMERIC").contents
+    for is_split in (False, True):
+        document = json_of({"data": [1] * 50_000})
+        assert isinstance(document, JsonDocument)
+        if is_split:
+            document.descend(["data"], Effort())
+        contents.put(b"key", document)
+        assert (b"key" in contents) == is_indexed
+
+
+def test_the_fields_of_an_index_share_the_work_of_splitting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.state.search.contents.PATHS_NS_MAX", 12_000_000)
+    fields = " ".join(f"$.data[{number}] AS n{number} NUMERIC" for number in range(3))
+    index = SmallIndex(f"ON JSON SCHEMA {fields}", key={"data": [1] * 50_000})
+    assert b"key" in index.contents
+    index.contents.put(b"key", index.values[b"key"])
+    assert b"key" in index.contents

@@ -12,6 +12,8 @@ from ironkv.state.types.json.effort import Effort
 from ironkv.state.types.json.nodes import (
     Member,
     Node,
+    SplitContainer,
+    count_split,
     find_member,
     footprint_of,
     split_if_large,
@@ -77,16 +79,16 @@ class JsonDocument(Struct, eq=False, gc=False):
         Raises TooMuchEffort.
         """
         stored = self.root
-        nodes = [split_if_large(stored, effort)]
-        has_split = nodes[0] is not stored
         location: list[Member] = []
+        nodes = [_split_at(location, stored, effort)]
+        has_split = nodes[0] is not stored
         for step in steps:
             found = find_member(nodes[-1], step, effort)
             if found is None:
                 break
             member, stored = found
             location.append(member)
-            nodes.append(split_if_large(stored, effort))
+            nodes.append(_split_at(location, stored, effort))
             has_split = has_split or nodes[-1] is not stored
         if has_split:
             self._form = _reassembled(nodes, location)
@@ -139,6 +141,17 @@ class JsonDocument(Struct, eq=False, gc=False):
     def extended(self, items: list[bytes]) -> JsonDocument:
         """Return a document that is still arriving, with its next chunks."""
         return JsonDocument((*self._chunks(), *items))
+
+
+def _split_at(location: list[Member], stored: Node, effort: Effort) -> Node:
+    """Do what `split_if_large` does. `Effort.as_if_text` counts each container once, in either form."""
+    node = split_if_large(stored, effort)
+    counted = effort.counted_splits
+    if counted is not None and isinstance(node, SplitContainer) and tuple(location) not in counted:
+        counted.add(tuple(location))
+        if node is stored:
+            count_split(node, effort)
+    return node
 
 
 def _reassembled(nodes: list[Node], location: list[Member]) -> Node:

@@ -5,7 +5,8 @@ of times, and each further `[0,0]` doubles the matches. Only running the path sh
 
 A read runs its path with a limit. The leader estimates a write by running its path in the same way, before
 the write is logged. Applying a write has no limit, so the numbers here are no part of the replicated rules,
-and they may depend on the form that a document has on this node.
+and they may depend on the form that a document has on this node. An index is the exception, because each node
+decides by itself whether to leave a document out (`Effort.as_if_text`).
 """
 
 from __future__ import annotations
@@ -38,8 +39,8 @@ class Effort:
     """What the paths of one request have needed so far. Without arguments, there is no limit."""
 
     __slots__ = (
-        "_copied_bytes", "held_bytes", "held_max", "passed_bytes", "resplitting_ns", "splitting_bytes",
-        "work_max_ns", "work_ns",
+        "_copied_bytes", "counted_splits", "held_bytes", "held_max", "passed_bytes", "resplitting_ns",
+        "splitting_bytes", "work_max_ns", "work_ns",
     )  # fmt: skip
 
     def __init__(self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT) -> None:
@@ -63,6 +64,8 @@ class Effort:
         A read may have split them on this node only. Selectors do not keep what they split, so another
         replica would have this work again for each write.
         """
+        self.counted_splits: set[tuple[str | int, ...]] | None = None
+        """Only for `as_if_text`: the locations of the large containers that earlier paths have left split."""
 
     @classmethod
     def limited(cls, document_bytes: int) -> Effort:
@@ -70,6 +73,17 @@ class Effort:
         return cls(
             WORK_FLOOR_NS + WORK_PER_BYTE_NS * document_bytes, HELD_FLOOR + HELD_PER_BYTE * document_bytes
         )
+
+    @classmethod
+    def as_if_text(cls, work_max_ns: int, held_max: int) -> Effort:
+        """Return a meter for one document, which also counts the splits that earlier commands have made.
+
+        The document then costs as much as on a node that has just loaded it, apart from the small differences
+        between the blocks of two nodes.
+        """
+        effort = cls(work_max_ns, held_max)
+        effort.counted_splits = set()
+        return effort
 
     @property
     def is_limited(self) -> bool:

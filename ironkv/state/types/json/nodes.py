@@ -158,6 +158,13 @@ def split_if_large(node: Node, effort: Effort) -> Node:
     return node
 
 
+def count_split(container: SplitContainer, effort: Effort) -> None:
+    """Count what `split_if_large` would count for the text of a container. Raises TooMuchEffort."""
+    effort.spend(SCAN_BYTE_NS * container.size)
+    effort.copy(container.size)
+    effort.spend(MEMBER_NS * count_members(container))
+
+
 def _split(text: bytes) -> Node:
     """Return the split form of a container, or its text if it is small."""
     if len(text) <= SPLIT_BYTES:

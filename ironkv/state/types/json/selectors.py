@@ -30,6 +30,7 @@ from ironkv.state.types.json.nodes import (
     SplitContainer,
     absolute_index,
     count_members,
+    count_split,
     find_member,
     split_if_large,
 )
@@ -162,6 +163,8 @@ class PathRun:
     def _load_member(self, member: Raw | Node) -> Decoded:
         if isinstance(member, SplitContainer):
             self.effort.resplitting_ns += SCAN_BYTE_NS * member.size + MEMBER_NS * count_members(member)
+            if self.effort.counted_splits is not None:
+                count_split(member, self.effort)
             return load(member, self.effort)
         return load(bytes(member), self.effort)
 
