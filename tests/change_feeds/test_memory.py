@@ -108,6 +108,16 @@ def test_a_node_without_any_room_deletes_keys_and_serves_groups(client: Client, 
     assert ask(client, "CHANGEFEED DROP kfeed") == [1], "the name of a rule's stream may match a rule"
 
 
+def test_a_full_node_deletes_a_document_whose_name_a_rule_of_another_database_has(
+    client: Client, records: RecordGauge
+) -> None:
+    ask(client, "COPY kjson kjson DB 1", RULE, "SELECT 1", RULE, "SELECT 0")
+    records._used += LIMIT + MARGIN + MB
+    client.node.server.writes.admission.forget()
+    assert ask(client, "JSON.DEL kjson") == [1]
+    assert "OOM" in str(ask(client, "SELECT 1", "JSON.CLEAR kjson")), "its record has the value"
+
+
 @pytest.mark.nightly
 def test_a_real_node_stays_within_the_margin() -> None:
     with Server() as node, node.connect(timeout=120) as client:

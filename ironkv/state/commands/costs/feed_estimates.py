@@ -108,19 +108,26 @@ def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
     the leader would evict that much to make room.
     """
     feeds = draft.tables.change_feeds
-    keys: dict[bytes, None] = {}
+    keys: dict[int, dict[bytes, None]] = {index: {} for index in feeds.prefixes_by_database}
+    selected = 0
     for effect in effects:
-        if type(effect) is int or command_named(effect[0]) is None:
-            continue
-        if needs_room(command := find(effect)):
-            for key in keys_of(command, effect):
-                if key.startswith(feeds.prefixes):
-                    keys[key] = None
+        if type(effect) is int:
+            selected = effect
+        elif command_named(effect[0]) is not None and needs_room(command := find(effect)):
+            # Only MOVE and COPY write to another database, and both are in this category. Otherwise a key of
+            # the same name must not count, or a full node would refuse a JSON.DEL for it.
+            is_anywhere = "keyspace" in command.acl_categories
+            written = [key for key in keys_of(command, effect) if key.startswith(feeds.prefixes)]
+            for index, of_database in keys.items():
+                if is_anywhere or index == selected:
+                    of_database.update(dict.fromkeys(written))
     for feed in feeds:
         rule = feed.rule
         database = draft.database(rule.database)
         streams = feeds.streams_in(rule.database)
-        matching = [key for key in keys if key.startswith(rule.prefixes) and key not in streams]
+        matching = [
+            key for key in keys[rule.database] if key.startswith(rule.prefixes) and key not in streams
+        ]
         for key in matching[-rule.maxlen :]:
             if (value := database.look_at(key, as_logged=True)) is not None:
                 yield cost_of_record(key, fields_of(value, rule.value_bytes))
