@@ -372,6 +372,13 @@ def test_a_flush_begins_a_new_stream_and_continues_the_chain(replica: Replica) -
     assert replica.read("XINFO GROUPS feed") == []
 
 
+def test_a_flush_also_stands_for_expired_keys_that_are_not_purged_yet(replica: Replica) -> None:
+    replica.entry("SET k1 a PX 5")
+    replica.entry("FLUSHDB", after_ms=10)
+    replica.entry(after_ms=2_000)
+    assert replica.news() == ["none flush 0"]
+
+
 def test_a_flush_is_recorded_on_a_replica_that_never_used_the_database() -> None:
     first = Replica()
     first.entry(3, RULE)
