@@ -26,10 +26,19 @@ from ironkv.state.commands.table import Args, cost_of, cost_of_arguments, growth
 from ironkv.state.types.json.document import CHUNK_BYTES, JsonDocument, Location
 from ironkv.state.types.json.editing import BRANCH_BYTES, count_branches
 from ironkv.state.types.json.effort import Effort, TooMuchEffort
-from ironkv.state.types.json.nodes import MEMBER_BYTES, MEMBER_NS, SCAN_BYTE_NS, Node, count_values_in
+from ironkv.state.types.json.nodes import (
+    FEW_NAMES,
+    MEMBER_BYTES,
+    MEMBER_NS,
+    OPENED_MEMBER_BYTES,
+    OPENED_MEMBER_NS,
+    SCAN_BYTE_NS,
+    Node,
+    count_values_in,
+)
 from ironkv.state.types.json.path_parser import PARSE_BYTE_NS, compile_path
 from ironkv.state.types.json.paths import JsonPath
-from ironkv.state.types.json.text import DEPTH_MAX, canonical_size, count_values, depth_of
+from ironkv.state.types.json.text import DEPTH_MAX, canonical_size, count_slow_numbers, count_values, depth_of
 
 SMALL_BYTES: Final = 8 << 10
 """Bytes of a document or a value up to which its size alone gives the estimate."""
@@ -43,6 +52,8 @@ PARSE_BYTE_WORK_NS: Final = 8
 VALUE_NS: Final = 150
 VALUE_BYTES: Final = 80
 """Work for each byte of a client's text, and the work and the memory for each value in it."""
+SLOW_NUMBER_NS: Final = 700
+"""Further work for each number of `count_slow_numbers`."""
 PATCH_VALUE_NS: Final = 1_500
 """Work for each name or value of a merge patch, at each match."""
 EXPANSION: Final = 4
@@ -75,6 +86,8 @@ class _PathTrial(Struct):
     """Number of pairs of matches with the same location, as from `[0,0]`."""
     resplitting_ns: int = 0
     """Further work on a replica that has not split the same containers (`Effort.resplitting_ns`)."""
+    opening: Cost = FREE
+    """Cost of opening all blocks of the large objects with matches, as a change of many members does."""
 
     def count_values(self) -> int:
         """Return an upper bound of the values and names within the matched values."""
@@ -122,6 +135,9 @@ def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
     trial = _PathTrial(cost, len(matches), sum(map(len, nodes)), sum(lengths), max(lengths, default=0), nodes)
     trial.resplitting_ns = effort.resplitting_ns
     trial.locations = [location for location, _ in matches]
+    if len(matches) > FEW_NAMES:
+        work = OPENED_MEMBER_NS * effort.object_members
+        trial.opening = Cost(work, 0, OPENED_MEMBER_BYTES * effort.largest_object)
     if len(matches) > 1:
         occurrences = Counter(trial.locations)
         trial.repeats = sum(count * (count - 1) // 2 for count in occurrences.values())
@@ -142,8 +158,13 @@ def _parsing_paths(texts: Sequence[bytes]) -> Cost:
 def _parsing_values(texts: Sequence[bytes]) -> Cost:
     """Return the cost of making a client's texts canonical."""
     size = sum(map(len, texts))
-    count = size // 2 if size <= SMALL_BYTES else sum(map(count_values, texts))
-    return Cost(PARSE_BYTE_WORK_NS * size + VALUE_NS * count, 0, 3 * size + VALUE_BYTES * count)
+    work = PARSE_BYTE_WORK_NS * size
+    if size <= SMALL_BYTES:
+        count = size // 2
+    else:
+        count = sum(map(count_values, texts))
+        work += SLOW_NUMBER_NS * min(count, sum(map(count_slow_numbers, texts)))
+    return Cost(work + VALUE_NS * count, 0, 3 * size + VALUE_BYTES * count)
 
 
 def _path_of(args: Args) -> bytes:
@@ -265,10 +286,11 @@ def _changing(
         + (PATH_NS + match_ns) * max(1, trial.count)
         + SCAN_BYTE_NS * (trial.depth + 1) * rewritten
         + trial.resplitting_ns
+        + trial.opening.work
         # A value that matches again is opened again, with all that its earlier matches have added to it.
         + MEMBER_NS // 2 * added * trial.repeats
     )
-    scratch = trial.cost.scratch + 3 * rewritten + BRANCH_BYTES * branches
+    scratch = trial.cost.scratch + trial.opening.scratch + 3 * rewritten + BRANCH_BYTES * branches
     return _parsing_paths([text]) + Cost(work, memory, scratch), trial
 
 
@@ -324,6 +346,9 @@ def _merge(sizes: Sizes, args: Args) -> Cost:
     count = trial.count_values()
     levels = min(depth_of(patch), DEPTH_MAX)
     work = SCAN_BYTE_NS * levels * passed + MEMBER_NS * count
+    if trial.size > SMALL_BYTES and patch.count(b":") > FEW_NAMES:
+        # The patch may open all blocks of an object. A member's name and value count as two.
+        work += OPENED_MEMBER_NS * count // 2
     scratch = cost.scratch + MEMBER_BYTES * count + (3 + LEVEL_COPIES * levels) * passed
     return parsing + parsing + cost + Cost(work, 0, scratch)
 

@@ -39,8 +39,8 @@ class Effort:
     """What the paths of one request have needed so far. Without arguments, there is no limit."""
 
     __slots__ = (
-        "_copied_bytes", "counted_splits", "held_bytes", "held_max", "passed_bytes", "resplitting_ns",
-        "splitting_bytes", "work_max_ns", "work_ns",
+        "_copied_bytes", "counted_splits", "held_bytes", "held_max", "largest_object", "object_members",
+        "passed_bytes", "resplitting_ns", "splitting_bytes", "work_max_ns", "work_ns",
     )  # fmt: skip
 
     def __init__(self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT) -> None:
@@ -56,6 +56,9 @@ class Effort:
         """
         self.passed_bytes = 0
         """Bytes of all large containers on the way, including those that are already split here."""
+        self.object_members = 0
+        self.largest_object = 0
+        """Members of the large objects that selectors have met: of all of them, and of the largest."""
         self._copied_bytes = 0
         """Bytes of the containers that the present path has split."""
         self.resplitting_ns = 0
@@ -107,6 +110,11 @@ class Effort:
         self.held_bytes += size
         if self.held_bytes > self.held_max:
             raise TooMuchEffort("memory")
+
+    def meet_object(self, members: int) -> None:
+        """Note a large object in which a selector may find matches."""
+        self.object_members += members
+        self.largest_object = max(self.largest_object, members)
 
     def begin_path(self) -> None:
         """Forget the copies of the previous path. They are freed by now."""

@@ -34,6 +34,9 @@ SPLIT_BYTES: Final = 16 << 10
 """Bytes above which a container is split. A new block has up to a quarter of that, and may grow to half."""
 FEW_NAMES: Final = 8
 """Number of names up to which a change searches for their blocks, instead of opening all blocks."""
+OPENED_MEMBER_NS: Final = 1_500
+OPENED_MEMBER_BYTES: Final = 250
+"""Work and memory for each member in the blocks that a change of an object opens and rewrites."""
 
 ARRAY: Final = ord("[")
 OBJECT: Final = ord("{")

@@ -246,6 +246,8 @@ def load(node: Node, effort: Effort) -> Decoded:
     """Return a node as selectors take it: split if it is a large container, and decoded otherwise."""
     node = split_if_large(node, effort)
     if isinstance(node, SplitContainer):
+        if node.kind == OBJECT:
+            effort.meet_object(count_members(node))
         return node
     effort.spend(DECODE_BYTE_NS * len(node))
     return decode(node)

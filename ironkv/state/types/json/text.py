@@ -62,6 +62,7 @@ _find_large_exponent: Final = re.compile(rb"e000+,").search
 """Finds an exponent of three or more digits, after `_AS_EXPONENTS`. A comma stands for the number's end."""
 _EXPONENT_BYTES: Final = 14
 """Maximum bytes by which a number with an exponent grows. `1e15` becomes `1000000000000000.0`."""
+_MANY_DIGITS: Final = b"0" * 16
 _remove_strings: Final = re.compile(rb'"[^"]*+"?').sub
 _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
 
@@ -101,6 +102,15 @@ def count_values(text: bytes) -> int:
 def canonical_size(text: bytes) -> int:
     """Return about the most bytes that the canonical form of a client's text can have, without parsing it."""
     return len(text) + _EXPONENT_BYTES * text.translate(_AS_EXPONENTS).count(b"0e")
+
+
+def count_slow_numbers(text: bytes) -> int:
+    """Return an upper bound of the numbers in a text that may take ten times as long to read as others.
+
+    These lie almost exactly between two floats, as `1e23` does. That takes an exponent, or many digits.
+    """
+    marks = text.translate(_AS_EXPONENTS, b".")
+    return marks.count(b"0e") + marks.count(_MANY_DIGITS)
 
 
 def depth_of(text: bytes) -> int:

@@ -325,6 +325,31 @@ def test_a_small_change_copies_little_of_a_large_document(members: bytes) -> Non
     assert peak < 600_000
 
 
+def estimated_ns(local: Local, line: str) -> int:
+    args = line.encode().split()
+    return cost_of_state(find(args), Sizes(local.db, UNKNOWN), args).work
+
+
+@pytest.mark.parametrize(("slow", "fast"), [("1e23", "1.25"), ("9007199254740993.0", "900719925,474099.0")])
+def test_numbers_that_may_lie_between_two_floats_are_charged_more(slow: str, fast: str) -> None:
+    slow_ns, fast_ns = (
+        estimated_ns(Local(1_000), f"JSON.SET k $ [{f'{each},' * 3_000}1]") for each in (slow, fast)
+    )
+    assert slow_ns > 2 * fast_ns
+
+
+def test_a_change_of_many_members_is_charged_with_their_whole_object() -> None:
+    large = dict.fromkeys(map(str, range(20_000)), 1) | {"a": list(range(20))}
+    local = holding(json.dumps(large))
+    local.do("JSON.TYPE k $.a")
+    opening_ns = nodes.OPENED_MEMBER_NS * len(large)
+    patch = ",".join(f'"{number}":2' for number in range(10))
+    assert estimated_ns(local, f"JSON.MERGE k $ {{{patch}}}") > opening_ns
+    assert estimated_ns(local, f"JSON.SET k $[{patch.replace(':2', '')}] 2") > opening_ns
+    for line in ['JSON.MERGE k $ {"1":2}', 'JSON.SET k $["1","2"] 2', "JSON.SET k $.a[*] 2"]:
+        assert estimated_ns(local, line) < opening_ns, line
+
+
 def test_nothing_heavy_is_imported_for_json() -> None:
     script = "import sys, ironkv.node.node; print(*{'re2', 'numpy'} & set(sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], capture_output=True, check=True).stdout == b"\n"

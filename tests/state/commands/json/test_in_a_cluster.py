@@ -228,8 +228,12 @@ def test_a_write_needs_room_for_a_copy_on_each_level(write: str) -> None:
     [
         (f"[{','.join(['[' * LEVELS + '1' + ']' * LEVELS] * 30)}]", "$[*]" + "[0]" * LEVELS),
         (f'[{{"é{"n" * 16_000}":1}},"{"x" * 1_000}"]', f"$[{'0,' * 100}0].*"),
+        (
+            "{" + ",".join(f'"{number}":1' for number in range(10_000)) + "}",
+            f"${[*'0123456789']}".replace(" ", ""),
+        ),
     ],
-    ids=["many deep matches", "one long name many times"],
+    ids=["many deep matches", "one long name many times", "ten members of a large object"],
 )
 def test_a_write_needs_room_for_the_ways_to_its_matches(
     document: str, path: str, monkeypatch: pytest.MonkeyPatch
