@@ -12,7 +12,7 @@ docs/internals/forwarding.md shows the messages of one request.
                  after a change of the user. A request is a list of arguments. With TRANSACTION, the requests
                  are those that EXEC runs, and there is one reply. From feature level 4 on, a list of requests
                  may stand in place of a request. It is a transaction, too, and has one reply. `record` is
-                 [ticket, term, number of replies to keep], or missing.
+                 [ticket, term, number of replies to keep], or missing. WANTS_READS asks for KEYS_READ.
         ACK      remote, bytes          The client's node has passed on so many bytes of PARTs.
         UNWATCH  remote
         EOF      remote                 The client sends no more. If it is blocked, it must not be served.
@@ -51,6 +51,8 @@ docs/internals/forwarding.md shows the messages of one request.
         DONE     remote, serial, refused, bytes, index*
                  The rest of the replies. The last `refused` replies say that nothing was done, so that the
                  next leader may be asked.
+        KEYS_READ  remote, serial, [key, …]   Directly before DONE: the keys that the scripts of a RUN with
+                 WANTS_READS have read. Both are used only from feature level 4 on.
         REFUSED  remote, serial, ended  The RUN has not begun; `ended` says whether its session has ended.
                  Without `ended`, it answers a RESUME, or comes from an older version.
         BLOCKED  remote, serial         The command has run, and waits now. Versions before 0.4 omit this.
@@ -91,6 +93,7 @@ SUBSCRIBERS: Final = 20
 COUNTED: Final = 21
 RECOUNT: Final = 22
 BLOCKED: Final = 28
+KEYS_READ: Final = 29
 OFFER: Final = 32
 CHOSEN: Final = 33
 TRANSFERRED: Final = 34
@@ -104,11 +107,12 @@ PRESENT: Final = 96
 TOPOLOGY: Final = 97
 REQUEST_COUNTS: Final = 120
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
-FROM_LEADER: Final = (PART, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
+FROM_LEADER: Final = (PART, KEYS_READ, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 
 NEW: Final = 1
 """Flag of the first RUN of a remote connection. Without it, a RUN for an unknown one is refused."""
 TRANSACTION: Final = 2
+WANTS_READS: Final = 4
 
 Message: TypeAlias = list[Any]
 """A message as MessagePack decodes it. Its receiver checks the types."""

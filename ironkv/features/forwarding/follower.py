@@ -37,7 +37,7 @@ from ironkv.features.forwarding.requests import (
     QueuedReplies,
 )
 from ironkv.features.search.cursors import Cursors
-from ironkv.features.tracking.tracked_client import TrackedClient, keys_read
+from ironkv.features.tracking.tracked_client import ForwardedReads, TrackedClient
 from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
@@ -106,7 +106,7 @@ class _SendsToLeader(Feature):
         if ForwardedTransaction in map(type, later):
             request_group.queued_replies = QueuedReplies(later)
         if client.state(TrackedClient) is not None:
-            request_group.cached_keys = keys_read(request_group.commands)
+            request_group.cached_reads = ForwardedReads(request_group.commands)
         # The future is never resolved, because the forwarder answers the client itself. The future only lets
         # CLIENT LIST show the client as blocked, and CLIENT UNBLOCK reach the leader.
         future = ReplyFuture()

@@ -21,6 +21,7 @@ from ironkv.features.forwarding.requests import (
     ForwardedTransaction,
     QueuedReplies,
 )
+from ironkv.features.tracking.tracked_client import ForwardedReads
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
@@ -43,8 +44,8 @@ class RequestGroup:
     """Called after the last reply."""
     queued_replies: QueuedReplies | None = None
     """Replies that this node inserts; None unless a transaction follows the first request."""
-    cached_keys: list[bytes] = field(default_factory=list)
-    """Keys that the client may cache from the replies."""
+    cached_reads: ForwardedReads | None = None
+    """Keys that the client may cache from the replies; None without CLIENT TRACKING."""
     user: bytes = b""
     """User that has sent the requests. If the user is deleted meanwhile, they must not run as another one."""
 

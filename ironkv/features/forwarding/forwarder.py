@@ -44,7 +44,7 @@ from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.blocking import with_less_time
-from ironkv.state.tables.feature_level import BLOCKED_NOTICES
+from ironkv.state.tables.feature_level import BLOCKED_NOTICES, SCRIPT_READS
 from ironkv.state.tables.sessions import Kept
 
 NUMBERS: Final = 1 << 62
@@ -208,6 +208,10 @@ class Forwarder:
         flags = 0
         if is_new:
             flags |= messages.NEW
+        if request_group.cached_reads is not None and request_group.cached_reads.has_script:
+            request_group.cached_reads.expect_report()
+            if self._group.keyspace.feature_level >= SCRIPT_READS:
+                flags |= messages.WANTS_READS
         client_info: list[bytes | str] = []
         if is_new or forwarded.user != request_group.user:
             client_info = [request_group.user, client.name, client.address]
@@ -355,6 +359,10 @@ class Forwarder:
         if kind == messages.PART:
             data, *index = fields
             self._once_applied(request_group, partial(self._part, forwarded, request_group, data), *index)
+        elif kind == messages.KEYS_READ and request_group.cached_reads is not None:
+            (keys,) = fields
+            # The addition raises TypeError for another type.
+            request_group.cached_reads.add_report([b"" + key for key in keys])
         elif kind == messages.DONE:
             refused, data, *index = fields
             request_group.is_done = True
@@ -529,8 +537,8 @@ class Forwarder:
         forwarded.request_group = None
         client.is_amid_reply = False
         # These keys may have changed since the leader has read them, before this node could track them.
-        if request_group.cached_keys and (tracked := client.state(TrackedClient)) is not None:
-            tracked.distrust(request_group.cached_keys)
+        if request_group.cached_reads is not None and (tracked := client.state(TrackedClient)) is not None:
+            request_group.cached_reads.invalidate(tracked)
         request_group.finished()
 
     # -- changes of the leader

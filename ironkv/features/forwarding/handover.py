@@ -23,7 +23,7 @@ from ironkv.features.forwarding.forwarded_client import RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.grouping import REQUESTS_MAX
 from ironkv.features.forwarding.requests import ForwardedCommand, ForwardedRequest, ForwardedTransaction
-from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
+from ironkv.features.tracking.tracked_client import CachedRead, ForwardedReads, TrackedClient
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.resp.replies import NULL_ARRAY
@@ -178,8 +178,8 @@ class Handover:
             taken.batch.items = []
         else:
             if (tracked := client.state(TrackedClient)) is not None:
-                reads = ((CachedRead(command, tracked), args) for command, args in request_group.commands)
-                request_group.cached_keys = keys_read(reads)
+                reads = [(CachedRead(command, tracked), args) for command, args in request_group.commands]
+                request_group.cached_reads = ForwardedReads(reads)
             request_group.tried_in = frozenset([taken.term])
             self._forwarder.begin(self._forwarder.state_of(client), request_group)
         client.schedule_flush()

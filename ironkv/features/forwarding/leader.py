@@ -24,6 +24,7 @@ from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.follower import Forwarding
 from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.features.sessions.sessions import NO_SESSION, SessionManager
+from ironkv.features.tracking.tracked_client import ScriptReads
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.replication.messages import (
     ACK,
@@ -33,6 +34,7 @@ from ironkv.replication.messages import (
     DONE,
     EOF,
     INTERRUPTED,
+    KEYS_READ,
     LEAVING,
     LEFT,
     NEW,
@@ -47,6 +49,7 @@ from ironkv.replication.messages import (
     TRANSACTION,
     UNBLOCK,
     UNWATCH,
+    WANTS_READS,
     Message,
 )
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply
@@ -213,6 +216,9 @@ class RemoteConnection(Connection):
     def finish(self) -> None:
         """Send the rest of the replies, and end the group."""
         if self.serial:
+            if (script_reads := self.state(ScriptReads)) is not None:
+                self.leave(ScriptReads)
+                self._send([KEYS_READ, self.number, self.serial, [*script_reads.keys]])
             refused = 0 if self._has_reply_behind_refusal else self._refused
             self._send([DONE, self.number, self.serial, refused, b"".join(self.parts), *self._index()])
             self.parts.clear()
@@ -429,6 +435,8 @@ class RemoteConnections(Feature):
                 self.group.channel.send(peer, [REFUSED, number, serial, refusal is NO_SESSION])
                 return
             self._sessions.note_member(peer, ticket.session)
+        if flags & WANTS_READS:
+            remote.enter(ScriptReads())
         remote.begin(serial, chunks)
 
     def forget(self, remote: RemoteConnection) -> None:

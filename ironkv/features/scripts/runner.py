@@ -21,7 +21,7 @@ from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
-from ironkv.features.tracking.tracked_client import CachedRead
+from ironkv.features.tracking.tracked_client import CachedRead, ScriptReads
 from ironkv.replication.events import Event
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server import budget
@@ -324,7 +324,7 @@ class Runner:
             context.is_routed = call.client.is_proxied
         if self._monitors.clients:
             context.shown = []
-        if type(call.command) is CachedRead:
+        if type(call.command) is CachedRead or call.client.state(ScriptReads) is not None:
             context.reads = {}
         return context
 
@@ -399,6 +399,8 @@ class Runner:
             self._monitors.show_script(database, args)
         if type(call.command) is CachedRead:
             call.command.script_ended(context, call.request)
+        elif context.reads and (script_reads := call.client.state(ScriptReads)) is not None:
+            script_reads.keys.update(context.reads)
         if (
             isinstance(reply, CommandError)
             and context.errors

@@ -11,7 +11,7 @@ from ironkv.features.tracking.mode import TrackingMode
 from ironkv.interruption import interruptible
 from ironkv.resp.replies import Push, Reply, encode
 from ironkv.server.client import Client
-from ironkv.server.states import Gate
+from ironkv.server.states import Gate, State
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import READ, Args, Command
 from ironkv.state.commands.traits import Traits
@@ -174,6 +174,47 @@ class TrackedClient(Gate):
         else:
             return  # RESP2 has no messages between replies
         receiver.push(encode(message, receiver.proto), after_reply=after_reply)
+
+
+class ScriptReads(State):
+    """State of a remote connection whose client may cache the replies of the current request group."""
+
+    __slots__ = ("keys",)
+
+    def __init__(self) -> None:
+        self.keys: dict[bytes, int] = {}
+        """Keys that the scripts of the group have read -> database."""
+
+
+class ForwardedReads:
+    """Keys that a client may cache from the replies to one request group, which the leader computes.
+
+    A script may read keys that it does not declare, so only the leader knows them, and reports them after
+    each attempt. An old leader sends no report, and a lost leader takes its report along.
+    """
+
+    __slots__ = ("_keys", "_missing_reports", "has_script")
+
+    def __init__(self, commands: Sequence[tuple[Command, Args]]) -> None:
+        self._keys = keys_read(commands)
+        self.has_script = any(command.is_cached and command.runs_lua for command, _ in commands)
+        self._missing_reports = 0
+
+    def expect_report(self) -> None:
+        """Record that a leader is asked to run the scripts."""
+        self._missing_reports += 1
+
+    def add_report(self, keys: list[bytes]) -> None:
+        """Add the keys that the scripts have read in the last attempt."""
+        self._missing_reports -= 1
+        self._keys += keys
+
+    def invalidate(self, tracked: TrackedClient) -> None:
+        """Invalidate the keys behind the last reply of the group; all keys if some are unknown."""
+        if self._missing_reports:
+            tracked.invalidate(None, after_reply=True)
+        else:
+            tracked.distrust(self._keys)
 
 
 def keys_read(commands: Iterable[tuple[Command, Args]]) -> list[bytes]:

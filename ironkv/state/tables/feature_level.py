@@ -83,6 +83,8 @@ WATCHED_LOGS: Final = 4
 """Level from which the position of a proxy's watch names its log (`features.attachment`)."""
 GEO_DESTINATIONS: Final = 4
 """Level from which a shard that applies GEORADIUS finds a destination that is named like the option STORE."""
+SCRIPT_READS: Final = 4
+"""Level from which the leader names the keys that a forwarded script has read, for client-side caching."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.state.tables.feature_level import SCRIPT_READS
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 ALL = [b"invalidate", None]
@@ -85,6 +86,45 @@ def test_key_read_in_a_forwarded_pipeline_is_invalidated_behind_the_reply(cluste
     assert broadcast.ask("SET x 1", "GET a", "GET b") == [b"OK", None, None, invalid(b"a")]
     chosen = tracking(cluster.nodes["node2"], "OPTIN")
     assert chosen.ask("SET x 1", "GET a") == [b"OK", None]
+
+
+READS_ARGUMENT = "return(redis.call('get',ARGV[1])) 0 a"
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        [f"EVAL {READS_ARGUMENT}"],
+        ["SET x 1", f"EVAL_RO {READS_ARGUMENT}"],
+        ["MULTI", "SET x 1", f"EVAL {READS_ARGUMENT}", "EXEC"],
+    ],
+)
+def test_key_that_a_forwarded_script_does_not_declare_is_invalidated(
+    cluster: Cluster, requests: list[str]
+) -> None:
+    client = tracking(cluster.nodes["node2"])
+    assert client.ask(*requests)[-1] == invalid(b"a")
+    assert client.ask("EVAL return(1) 0") == [1], "a script without reads leaves the cache alone"
+    chosen = tracking(cluster.nodes["node2"], "OPTIN")
+    assert invalid(b"a") not in chosen.ask(*requests)
+
+
+def test_all_keys_are_invalidated_if_an_old_leader_has_run_a_script(make_cluster: Maker) -> None:
+    cluster = make_cluster(on_follower_write="forward")
+    cluster.levels["node1"] = SCRIPT_READS - 1
+    cluster.boot().elect("node1")
+    assert tracking(cluster.nodes["node2"]).ask(f"EVAL {READS_ARGUMENT}") == [None, ALL]
+
+
+def test_all_keys_are_invalidated_behind_the_kept_reply_of_a_script(cluster: Cluster) -> None:
+    """The next leader has the reply, but does not know which keys the script has read."""
+    client = tracking(cluster.nodes["node2"])
+    client.ask("SET a 1")
+    cluster.cut.add(("node1", "node2"))
+    client.ask("EVAL return{redis.call('incr','n'),redis.call('get','a')} 0")
+    cluster.crash("node1")
+    cluster.advance(3_000)
+    assert client.take()[-2:] == [[1, b"1"], ALL]
 
 
 @pytest.mark.parametrize("name", ["node1", "node2"])

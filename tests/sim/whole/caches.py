@@ -41,8 +41,6 @@ class Cache:
         cached = self.values.pop(op.key, None)
         if not cluster.caching or isinstance(reply, Error) or op.kind not in READS:
             return
-        if request.commands[-1][0].upper() == b"EVAL" and cluster.mode == "forward":
-            return  # the client's node only knows the keys that a script declares
         if self.broadcast and op.kind in ("holder", "field"):
             return
         if cached is None or cached is not request.cached:
