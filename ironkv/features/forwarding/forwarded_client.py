@@ -73,7 +73,7 @@ class RequestGroup:
     held: deque[Callable[[], None]] = field(default_factory=deque)
     """Handlers for received replies, in order. Each runs once this node has applied the writes behind it."""
     parts: list[bytes] = field(default_factory=list)
-    """Parts of the reply to a transaction with `answered_here`, which can be passed on only as a whole."""
+    """Parts of the reply to a transaction that `needs_whole_reply`."""
     passed_bytes: int = 0
     """Bytes of replies that the client has already got, although the rest has not arrived."""
 

@@ -19,7 +19,6 @@ docs/internals/forwarding.md shows these steps for a BLPOP.
 
 from __future__ import annotations
 
-import contextlib
 import random
 from collections import deque
 from collections.abc import Callable
@@ -34,16 +33,16 @@ from ironkv.features.forwarding.grouping import without_refusals
 from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.features.forwarding.requests import ForwardedCommand, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
-from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
-from ironkv.resp.replies import NULL_ARRAY, Reply, encode
+from ironkv.resp.replies import NULL_ARRAY, OK, Reply, encode
 from ironkv.resp.spans import items_of
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.blocking import with_less_time
+from ironkv.state.commands.table import Args, Command
 from ironkv.state.tables.feature_level import BLOCKED_NOTICES, SCRIPT_READS
 from ironkv.state.tables.sessions import Kept
 
@@ -424,7 +423,7 @@ class Forwarder:
         client = forwarded.client
         forwarded.unacknowledged += len(data)
         transaction = request_group.lone_transaction
-        if transaction is not None and transaction.answered_here:
+        if transaction is not None and transaction.needs_whole_reply:
             request_group.parts.append(data)
         else:
             request_group.passed_bytes += len(data)
@@ -506,21 +505,20 @@ class Forwarder:
         """Pass on the last encoded replies of a group. In a transaction, this node's commands run now."""
         client = forwarded.client
         # EXEC answers with an array if the transaction has run, and otherwise with null (*-1) or an error.
-        has_run = request_group.passed_bytes > 0 or (data.startswith(b"*") and not data.startswith(b"*-"))
+        has_run = data.startswith(b"*") and not data.startswith(b"*-")
         transaction = request_group.lone_transaction
-        if transaction is not None and transaction.answered_here and has_run:
+        if transaction is not None and transaction.needs_whole_reply and has_run:
             items = items_of(data)
             for position, command in transaction.answered_here.items():
                 reply = command.answer(self._group.keyspace.database(0), 0)
                 items[position] = encode(reply, client.proto)
+            _select(client, transaction.commands, items)
             data = b"*%d\r\n%b" % (len(items), b"".join(items))
         client.is_amid_reply = False
         _pass_on(client, request_group, data)
         first = request_group.requests[0]
         if isinstance(first, ForwardedCommand):
             forwarded.watching |= first.command.name == "WATCH"
-        elif transaction is not None and has_run:
-            _select(client, transaction.queue)
         self._finish(forwarded, request_group)
 
     def _refuse(self, forwarded: ForwardedClient, request_group: RequestGroup, error: Reply) -> None:
@@ -643,9 +641,11 @@ def _may_have_effects(request_group: RequestGroup) -> bool:
     return request_group.recorded > 0 or runs_lua
 
 
-def _select(client: Client, queue: TransactionQueue) -> None:
-    """Select the database that a successful transaction has selected."""
-    for command, args in queue.commands:
-        if command.name == "SELECT":
-            with contextlib.suppress(CommandError):
-                client.db_index = database_index(args[1])
+def _select(client: Client, commands: list[tuple[Command, Args]], items: list[bytes]) -> None:
+    """Select the database that a transaction has selected on the leader. `items` are the encoded replies.
+
+    Only a reply tells whether its SELECT has happened. The leader may know newer permissions than this node.
+    """
+    for (command, args), item in zip(commands, items, strict=True):
+        if command.name == "SELECT" and item == OK.wire:
+            client.db_index = database_index(args[1])

@@ -17,7 +17,7 @@ from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import QUEUED
 from ironkv.resp.replies import OK
 from ironkv.resp.spans import ReplySplitter
-from ironkv.state.commands.table import READ, WRITE, Args, Command
+from ironkv.state.commands.table import LOCAL, READ, WRITE, Args, Command
 from ironkv.state.commands.transactions import Unlogged
 
 CONFIG_SET: Final = "CONFIG|SET"
@@ -67,6 +67,13 @@ class ForwardedTransaction:
     def sent(self) -> list[Args]:
         """Its form in the message RUN."""
         return [args for _, args in self.commands]
+
+    @property
+    def needs_whole_reply(self) -> bool:
+        """Whether this node must change or read items of the reply, and so cannot pass it on in parts."""
+        if self.answered_here:
+            return True
+        return LOCAL in self.queue.routes and any(command.name == "SELECT" for command, _ in self.commands)
 
     @property
     def has_effects(self) -> bool:

@@ -150,6 +150,22 @@ def test_requests_behind_a_transaction_run_in_the_database_that_it_selects(clust
     assert client.ask("GET n") == [b"2"]
 
 
+@pytest.mark.parametrize("follower_knows", [True, False])
+def test_a_select_that_exec_refuses_changes_no_database(cluster: Cluster, follower_knows: bool) -> None:
+    client = _client(cluster)
+    client.ask("SET n 10", "MULTI", "SELECT 1", "INCR n")
+    if not follower_knows:
+        cluster.cut.add(("node1", "node2"))
+    cluster.leader().client().ask("ACL SETUSER default -select")
+    client.ask("EXEC")
+    cluster.heal()
+    cluster.advance(100).settle()
+    client.take()
+    refusal, count = client.replies[-1]
+    assert (str(refusal)[:6], count) == ("NOPERM", 11)
+    assert client.ask("GET n") == [b"11"]
+
+
 def test_an_incomplete_transaction_stays_with_the_follower(cluster: Cluster, groups: list[int]) -> None:
     client = _client(cluster)
     assert client.ask(*ADD, *ADD, "MULTI", "INCR n") == [OK, QUEUED, [1], OK, QUEUED, [2], OK, QUEUED]
