@@ -159,6 +159,12 @@ class ProxyClient:
             held += self._wave.memory
         return held + self._backends.memory
 
+    @property
+    def slow_s(self) -> float:
+        if not self.socket.is_slow:
+            return 0.0
+        return self._proxy.now - self.socket.slow_since
+
     # -- opening and closing
 
     def on_open(self) -> None:

@@ -119,7 +119,7 @@ class ClientSocket(asyncio.Protocol):
     __slots__ = (
         "_buffered", "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress_at", "_pushes",
         "_transport", "address", "closing", "ending", "is_half_closed", "is_local", "is_slow", "owner",
-        "parser", "partial", "proxy",
+        "parser", "partial", "proxy", "slow_since",
     )  # fmt: skip
 
     _transport: asyncio.Transport
@@ -153,6 +153,8 @@ class ClientSocket(asyncio.Protocol):
         """Messages that wait for the end of the partial reply."""
         self.is_slow = False
         """Whether more than `OUTPUT_MAX` bytes are waiting for the client to read them."""
+        self.slow_since = 0.0
+        """Time at which `is_slow` last became true."""
 
         # The end of the connection.
         self.ending = False
@@ -204,6 +206,7 @@ class ClientSocket(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self.is_slow = True
+        self.slow_since = self.proxy.now
 
     def resume_writing(self) -> None:
         self.is_slow = False

@@ -32,6 +32,11 @@ IDLE_DELAY_S: Final = 0.5
 """Seconds after a change of leader before idle clients begin to reconnect, for the same reason."""
 SUBSCRIBING_MAX_S: Final = 3.0
 """Maximum seconds under one leader for which a SUBSCRIBE delays the writes of other clients."""
+SLOW_SUBSCRIBER_S: Final = 0.1
+"""Seconds after which a subscriber that does not read its replies delays nobody any longer.
+
+Its SUBSCRIBE stays in the queue until it reads. The limit is not 0, because it may only be amid a long reply.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,10 @@ class ServedClient(Protocol):
     @property
     def memory(self) -> int:
         """Approximate bytes of the client's requests, replies and messages."""
+
+    @property
+    def slow_s(self) -> float:
+        """Seconds for which the client's requests have waited for it to read replies; 0 if they do not."""
 
     def on_tick(self) -> None:
         """Check whether the client can continue (`ProxyCore.wait_for_tick`)."""
@@ -254,9 +263,9 @@ class ProxyCore:
         A SUBSCRIBE that has arrived after the write does not count. Otherwise a steady stream of subscribers
         could hold back all writes.
         """
-        for arrived_at in self.subscribing.values():
+        for client, arrived_at in self.subscribing.items():
             delayed_s = self.now - max(arrived_at, self._leader_changed_at)
-            if arrived_at <= since and delayed_s < SUBSCRIBING_MAX_S:
+            if arrived_at <= since and delayed_s < SUBSCRIBING_MAX_S and client.slow_s <= SLOW_SUBSCRIBER_S:
                 return True
         return False
 

@@ -122,6 +122,7 @@ CONSTANTS: Final[Table] = {
     "features.forwarding.own_session.WITHOUT_MS": (1.0, 100.0),
     # the proxy
     "proxy.core.SUBSCRIBING_MAX_S": (0.0, 0.02),
+    "proxy.core.SLOW_SUBSCRIBER_S": (0.0,),
     "proxy.subscription_links.UNSENT_MAX": (0, 100),
     "proxy.subscription_links.CHECK_S": (0.05,),
     "proxy.subscription_links.SILENT_S": (0.03, 0.2),
