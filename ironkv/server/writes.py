@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
 from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import Group
 from ironkv.resp import replies
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided
@@ -62,19 +63,25 @@ class UserChanges:
 
     Permissions are checked against the applied users. Without this wait, a user could stay by repeating ACL
     SETUSER: a request that is checked while the user's deletion is in flight would follow it in the log.
+    On a new leader, every entry of an earlier term that is not applied yet may be such a deletion.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, group: Group) -> None:
+        self._group = group
         self._in_flight: list[FutureReceiver] = []
         self._waiting: list[Client] = []
 
     def holds(self, client: Client) -> bool:
-        """Suspend a client if a change is in flight. Its request passes the gates again after that change."""
+        """Suspend a client if a change may be in flight. Its request passes the gates again afterwards."""
         self._in_flight = [each for each in self._in_flight if each.pending]
-        if self._in_flight:
-            client.suspend(self)
-            self._waiting.append(client)
-        return bool(self._in_flight)
+        driver = self._group.driver
+        if driver.applied_term != driver.core.term:
+            self._group.confirm(lambda is_current: self._resume())
+        elif not self._in_flight:
+            return False
+        client.suspend(self)
+        self._waiting.append(client)
+        return True
 
     def receiver(self, client: Client) -> FutureReceiver:
         """Return the receiver for a change that is about to be submitted."""
@@ -98,7 +105,7 @@ class Writes:
         self._stats = clients.command_stats
         self.admission = admission
         self._barriers = barriers
-        self.user_changes = UserChanges()
+        self.user_changes = UserChanges(clients.group)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
         """Returns the item for a request that must run on a draft. `features.scripts` provides it."""
         self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self.redirect)

@@ -2155,6 +2155,13 @@ PLANTS: Final = (
         ACCESS,
     ),
     Plant(
+        "V3: a deleted user creates another one at a new leader",
+        "server/writes.py",
+        "if driver.applied_term != driver.core.term:",
+        "if False:",
+        ("tests/features/acl/test_stale_logins.py",),
+    ),
+    Plant(
         "V3: a user creates itself behind its deletion",
         "server/writes.py",
         "            if client.pending or self.user_changes.holds(client):\n",

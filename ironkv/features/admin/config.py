@@ -47,19 +47,24 @@ class ConfigCommands(Feature):
         )
         """Logs a change of the settings that all nodes share. A shard has the first shard do that."""
         server.live_settings.on_change(self._set_log_level, "log.level")
-        self.wrap(self._await_level, lambda command: command.name == "CONFIG|SET")
+        self.wrap(self._await_log, lambda command: command.name == "CONFIG|SET")
 
-    def _await_level(self, here: Step, client: Client, command: Command, args: Args) -> bool:
-        """Let a CONFIG SET wait for the first entry of a new cluster. This is a `Wrapper`.
+    def _await_log(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+        """Let a CONFIG SET that must be logged wait for the entries that concern it. This is a `Wrapper`.
 
-        That entry sets the feature level. An application that starts together with the cluster would
-        otherwise be refused its notify-keyspace-events, and would not try again.
+        The first entry of a new cluster sets the feature level. An application that starts together with the
+        cluster would otherwise be refused its notify-keyspace-events, and would not try again. And a user
+        whose deletion is in flight must not set the password of the default user (`UserChanges`).
         """
         keyspace = self.keyspace
+        if not (self.group.leading and sets_shared(args, keyspace)):
+            return here(client, command, args)
         is_new = keyspace.feature_level < KEYSPACE_EVENTS and not keyspace.stamp_ms
-        if is_new and self.group.leading and not keyspace.outdated_members and sets_shared(args, keyspace):
+        if is_new and not keyspace.outdated_members:
             client.suspend(self)
             self.group.scheduler.call_later(LEVEL_WAIT_S, client.resume)
+            return False
+        if client.pending or self.server.writes.user_changes.holds(client):
             return False
         return here(client, command, args)
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 
 import pytest
 
-from tests.node.virtual import Maker
+from tests.node.virtual import Client, Maker, VirtualNode
 
 
 @pytest.mark.parametrize("has_lost_disk", [False, True])
@@ -98,6 +99,39 @@ def test_node_that_returns_first_serves_nothing_without_the_password(
     assert [str(reply)[:8] for reply in replies[1:]] == ["-LOADING"] * 3
     cluster.boot("node2", "node3").advance(3_000)
     assert cluster.nodes["node1"].client().ask("AUTH pw", "GET secret") == [b"OK", b"1"]
+
+
+@pytest.mark.parametrize(
+    ("change", "requests"),
+    [
+        ("ACL DELUSER ada", "ACL SETUSER intruder on nopass"),
+        ("ACL DELUSER ada", "CONFIG SET requirepass forged"),
+        ("ACL SETUSER ada resetpass >new", "MULTI; ACL SETUSER intruder on nopass; EXEC"),
+    ],
+)
+def test_new_leader_changes_no_user_before_it_has_applied_its_log(
+    make_cluster: Maker, change: str, requests: str
+) -> None:
+    cluster = make_cluster().boot()
+    admin = cluster.elect().client()
+    admin.ask("ACL SETUSER ada on >old ~* &* +@all")
+    for node in cluster.nodes.values():  # after the crash, only the snapshot is known to be committed
+        assert node.persistence.begin()
+    cluster.advance(1_000)
+    assert admin.ask(change)[0] in (1, b"OK")
+    for name in cluster.names:
+        cluster.crash(name)
+    cluster.boot()
+
+    def intrude(node: VirtualNode, ada: Client) -> None:
+        if node.leading:
+            cluster.at(0, lambda: ada.send(*requests.split("; ")))
+
+    for node in cluster.nodes.values():
+        ada = node.client()
+        assert ada.ask("AUTH ada old") == [b"OK"]
+        node.group.events.role_changed.subscribe(partial(intrude, node, ada))
+    assert cluster.elect().client().ask("ACL GETUSER intruder") == [None]
 
 
 @pytest.mark.parametrize("absence", ["cut off", "cut-off leader", "paused", "link broken"])
