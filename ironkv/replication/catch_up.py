@@ -3,6 +3,8 @@
 After a crash, a node applies its last entries only once a leader has confirmed them. With an empty directory,
 it has none at all. Reads wait for a current state anyway. But the node checks logins against its own users,
 which may lack even a password that was set long ago.
+
+The start is also the first gap of `leader_contact`, which holds back the requests of these logins.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from typing import Final
 from ironkv.raft.messages import BATCH
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.replication.leader_contact import LeaderContact
 from ironkv.state.commands.scripting.effects import EFFECTS, FIRST_USERS
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
@@ -24,17 +27,19 @@ READ_BYTES: Final = 1 << 20
 class CatchUp:
     """Progress of this node after its start. Once it has caught up, `is_behind` stays False."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, contact: LeaderContact) -> None:
         self._group = group
+        self._contact = contact
         self.is_behind = True
         self.may_lack_password = False
         """Whether it is behind, and an entry that it holds but has not applied changes the default user."""
         self.ended: Event[[]] = Event()
-        self._is_confirming = False
         group.events.serving_changed.subscribe(self._on_recovered)
         group.events.raft_messages.subscribe(self._check)
         group.events.applied.subscribe(self._on_applied)
-        group.cron.every(0.0, self._poll)
+        group.cron.every(0.0, self._check)
+        # `_check` alone is not enough, because a node stays `recovering` while any other voter is down.
+        contact.confirmed.subscribe(self._end)
 
     def _on_recovered(self) -> None:
         group = self._group
@@ -67,28 +72,12 @@ class CatchUp:
         if applied >= core.commit and not (core.recovering or group.is_replay(applied + 1)):
             self._end()
 
-    def _poll(self) -> None:
-        """Ask the leader whether this state is current.
-
-        `_check` alone is not enough, because a node stays `recovering` for as long as any other voter is
-        down.
-        """
-        self._check()
-        group = self._group
-        if self.is_behind and not (group.loading or self._is_confirming) and group.driver.core.leader:
-            self._is_confirming = True
-            group.confirm(self._on_confirmed)
-
-    def _on_confirmed(self, is_current: bool) -> None:
-        self._is_confirming = False
-        if is_current:
-            self._end()
-
     def _end(self) -> None:
         self.is_behind = False
         self.may_lack_password = False
         self._group.events.raft_messages.unsubscribe(self._check)
         self._group.events.applied.unsubscribe(self._on_applied)
+        self._contact.confirmed.unsubscribe(self._end)
         self.ended()
 
 

@@ -60,8 +60,8 @@ class Server:
         """Return what features have kept of old requests. `memory.defragmenter` reallocates these records."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
-        self.catch_up = CatchUp(group)
         self.leader_contact = LeaderContact(group)
+        self.catch_up = CatchUp(group, self.leader_contact)
         self.presence = Presence(group, self.catch_up)
         self.transferred_terms = TransferredTerms(group)
         self.admission = Admission(group)

@@ -2128,9 +2128,9 @@ PLANTS: Final = (
     ),
     Plant(
         "V3: a node that has just started forwards the requests of old logins",
-        "features/forwarding/forwarder.py",
-        "if self._catch_up.is_behind:",
-        "if False:",
+        "features/acl/stale_logins.py",
+        "if self._contact.has_gap():\n            client.enter",
+        "if self._contact.confirmed_gap and self._contact.has_gap():\n            client.enter",
         ("tests/features/acl/test_stale_logins.py",),
     ),
     Plant(

@@ -59,7 +59,6 @@ class Forwarder:
     def __init__(self, server: Server) -> None:
         self._group = group = server.group
         self._barriers = server.barriers
-        self._catch_up = server.catch_up
         self._contact = server.leader_contact
         self._transferred_terms = server.transferred_terms
         self._me = server.settings.node.id
@@ -124,9 +123,7 @@ class Forwarder:
 
     def _leader_for(self, client: Client) -> str | None:
         """Return the leader if it can be asked for this client now."""
-        # The leader trusts this node's logins. A node that is behind may have accepted a revoked password.
-        if self._catch_up.is_behind:
-            return None
+        # The leader trusts this node's logins. During a gap, this node may have accepted a revoked password.
         contact = self._contact
         if contact.confirmed_gap < contact.last_gap and is_unconfirmed(client, contact):
             return None
