@@ -31,6 +31,7 @@ simulated:
     marked      requests that crash or stall whichever node runs them, and the count of the leaders they cost
     refusals    the check that only a request which has met two lost leaders is refused for that reason
     intruder    a user who may only read, and attacks the sessions of the proxy and the followers
+    former_user  logs in with revoked passwords at nodes that are cut off, and must change no user
     source      the source of a migration
     caches      what clients have cached, and the check that it is not stale
     membership  operators that change the members, and nodes that ask to join

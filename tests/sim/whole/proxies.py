@@ -27,7 +27,9 @@ from ironkv.state.tables.sessions import KEPT_MS
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
+from tests.sim.whole import seeds
 from tests.sim.whole.callers import FIRST_PORT, encode
+from tests.sim.whole.former_user import FormerUser
 from tests.sim.whole.intruder import Intruder
 from tests.sim.whole.obstacles import DISCARDED, Obstacles
 from tests.sim.whole.refusals import check_refusal, is_refusal
@@ -97,6 +99,9 @@ class Proxies:
         self.publisher.go_on()
         if self.cluster.knobs.chance("has intruder").random() < 0.5:
             Intruder(self.cluster).go_on()
+        may_revoke = not self.cluster.upgrading and self.cluster.seed not in seeds.WITHOUT_FORMER_USER
+        if may_revoke and self.cluster.knobs.chance("has former user").random() < 0.5:
+            FormerUser(self.cluster).start()
         for client in self.obstacles.clients:
             client.go_on()
         self._trouble()
