@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import os
 import random
 import socket
 from collections import deque
 
+LOWEST_PORT = 15_000
 PORTS_IN_A_BLOCK = 300
 _ports: deque[int] = deque()
 _locks: list[socket.socket] = []
@@ -41,7 +43,7 @@ def _reserve_block() -> None:
     The first port of the block is the lock: it stays bound until this process ends. If other processes hold
     all blocks, the system chooses the ports, and may give one to another process while its node is stopped.
     """
-    blocks = list(range(11_000, 32_600, PORTS_IN_A_BLOCK))
+    blocks = list(range(LOWEST_PORT, 32_600, PORTS_IN_A_BLOCK))
     random.SystemRandom().shuffle(blocks)
     for first in blocks:
         lock = socket.socket()
@@ -59,10 +61,11 @@ def _reserve_block() -> None:
 
 
 def _forget_block() -> None:
-    """Leave the reserved ports to the parent, in a fork of this process."""
+    """Give up the reserved ports: at the end of this process, or in a fork, whose parent keeps them."""
     _ports.clear()
     while _locks:
         _locks.pop().close()
 
 
 os.register_at_fork(after_in_child=_forget_block)
+atexit.register(_forget_block)

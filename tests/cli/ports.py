@@ -1,4 +1,4 @@
-"""Ports for `ironkv cluster start --port`, which needs consecutive ones, and others 2000 above them."""
+"""Ports for `ironkv cluster start --port`, which needs consecutive ones, and others at fixed offsets."""
 
 from __future__ import annotations
 
@@ -8,21 +8,27 @@ import socket
 
 from ironkv.admin.local.nodes import HTTP_ABOVE
 from ironkv.admin.local.processes import port_is_free
+from ironkv.cli.local.directory import PROXY_ABOVE
+from ironkv.testing.ports import LOWEST_PORT
 
 BLOCK = 20
-LOWEST = 12_000
-"""First port. The blocks and their HTTP ports are below those of `free_ports` and of outgoing connections."""
+LOWEST = LOWEST_PORT - HTTP_ABOVE - PROXY_ABOVE
+"""First port. The ports of nodes, of proxies and of HTTP have a range each, below those of `free_ports`.
+
+In a shared range, a test could take the port of another test's node while that node is stopped.
+"""
 
 
 def port_for_a_cluster() -> int:
     """Return the first port for up to nine nodes. The port below it stays bound, as a lock on the block."""
-    blocks = range(LOWEST, LOWEST + HTTP_ABOVE, BLOCK)
+    blocks = range(LOWEST, LOWEST + PROXY_ABOVE, BLOCK)
     for first in random.SystemRandom().sample(blocks, len(blocks)):
         try:
             lock = socket.create_server(("127.0.0.1", first))
         except OSError:
             continue
         atexit.register(lock.close)
-        if all(port_is_free("127.0.0.1", port) for port in range(first + 1, first + BLOCK)):
+        ports = range(first + 1, first + BLOCK)
+        if all(port_is_free("127.0.0.1", port + offset) for port in ports for offset in (0, HTTP_ABOVE)):
             return first + 1
     raise RuntimeError("no block of ports is free")

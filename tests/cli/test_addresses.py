@@ -12,7 +12,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.parser import parse
-from ironkv.testing.ports import free_ports
+from tests.cli.ports import port_for_a_cluster
 
 
 @pytest.mark.parametrize("address", ["db:7000", "redis://db:7000/0"])
@@ -44,8 +44,7 @@ def test_a_data_directory_may_have_the_option() -> None:
 
 def test_a_local_cluster_by_its_directory(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     here = ["--dir", str(tmp_path)]
-    ports = free_ports(8)
-    port = next(each for each in ports if each + 1 in ports)
+    port = port_for_a_cluster()
     try:
         # In a process of its own, because the node outlives the command.
         start = ["cluster", "start", *here, "--nodes", "1", "--port", str(port)]
