@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -91,11 +92,18 @@ def test_select_is_refused_in_transactions(redirecting: Cluster) -> None:
         assert client.call("GET", "one database") == b"1"
 
 
+def _has_links(client: redis.Redis, count: int) -> bool:
+    return len(client.execute_command("CLUSTER LINKS")) >= count
+
+
 def test_cluster_links_lists_all_connections(redirecting: Cluster) -> None:
     """Nodes connect to each other in both directions. CLUSTER NODES shows the same ids."""
     redirecting.wait_until_level()
     for node in redirecting.nodes:
         with redis.Redis(port=node.port, decode_responses=True, protocol=3) as client:
+            # Followers are level without a connection to each other, and dial again only after a pause.
+            count = 2 * (len(redirecting.nodes) - 1)
+            wait_for(partial(_has_links, client, count), f"{node.id} has all its connections")
             links = client.execute_command("CLUSTER LINKS")
             nodes = client.cluster("NODES").values()
         others = {each["node_id"] for each in nodes if "myself" not in each["flags"]}

@@ -89,10 +89,10 @@ def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path, stopped: b
         leader = cluster.wait_for_leader()
         others = NodeSet(cluster.followers(leader))  # a query of the leader would wait for its timeout
         with leader.connect() as client:
+            began = time.monotonic()
             if stopped:
                 leader.pause()
             else:
                 client.send(("DEBUG", "SLEEP", 30))
-            began = time.monotonic()
             others.wait_for_leader()
             assert 2.0 < time.monotonic() - began < limit_s

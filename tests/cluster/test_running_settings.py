@@ -67,11 +67,10 @@ def test_clients_beyond_maxclients_are_rejected(node: Cluster, client: Client) -
 def test_open_connections_use_a_raised_proto_max_bulk_len(node: Cluster, client: Client) -> None:
     assert client.call("CONFIG", "SET", "proto-max-bulk-len", "1mb") == "OK"
     try:
-        with (
-            node.nodes[0].connect() as other,
-            pytest.raises((ErrorReply, OSError), match="invalid bulk length"),
-        ):
-            other.call("ECHO", b"x" * (1 << 20 | 1))
+        with node.nodes[0].connect() as other:
+            # Only the length is sent. Sending the value would fail if the node closed the connection first.
+            other.send_raw(b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % (1 << 20 | 1))
+            assert "invalid bulk length" in str(other.read())
         client.call("CONFIG", "SET", "proto-max-bulk-len", "2mb")
         assert client.call("ECHO", b"x" * (1 << 20 | 1)) == b"x" * (1 << 20 | 1)
     finally:

@@ -227,6 +227,8 @@ def test_latency_events_are_recorded_from_the_threshold_on(client: Client) -> No
     client.call("CONFIG", "SET", "latency-monitor-threshold", 5)
     for _ in range(2):
         client.call("EVAL", SLOW_SCRIPT, 0)
+    # On a busy machine, the queries below could otherwise become events themselves.
+    client.call("CONFIG", "SET", "latency-monitor-threshold", 60_000)
     latest = client.call("LATENCY", "LATEST")
     assert isinstance(latest, list)
     events = {event[0]: event for event in latest}  # type: ignore[index]

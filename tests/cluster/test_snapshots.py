@@ -6,6 +6,7 @@ import contextlib
 import shutil
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,10 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 def fact(node: Node, name: str) -> int:
     facts = node.facts()
     return int(facts.all.get(name, -1)) if facts is not None else -1
+
+
+def has_committed(cluster: Cluster, index: int) -> bool:
+    return any(fact(node, "raft_commit_index") >= index for node in cluster.nodes)
 
 
 def save(node: Node) -> None:
@@ -99,10 +104,14 @@ def holds_all(node: Node, load: WriteLoad) -> bool:
 
 def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Cluster) -> None:
     loads = []
+    entries = 0
     for crash in range(scaled(3, in_ci=2)):
         with WriteLoad.on(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
             for _ in range(3):
                 load.wait_acknowledged(scaled(700, in_ci=300))
+                # A busy machine puts more writes into each entry, and a short log is not trimmed.
+                entries += 40
+                wait_for(partial(has_committed, cluster, entries), f"{entries} entries are committed")
                 for node in cluster.nodes:
                     with node.connect() as client, contextlib.suppress(ErrorReply):
                         client.call("BGSAVE")  # refused while an automatic snapshot is running
@@ -113,8 +122,9 @@ def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Cl
             with node.connect() as client:
                 for earlier in loads:
                     assert earlier.check(client) == []
-    assert max(fact(node, "ironkv_journal_first_index") for node in cluster.nodes) > 1, (
-        "something was trimmed"
+    wait_for(
+        lambda: any(fact(node, "ironkv_journal_first_index") > 1 for node in cluster.nodes),
+        "something was trimmed",
     )
 
 

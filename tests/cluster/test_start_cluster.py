@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from ironkv.admin.client.connection import Client
 from ironkv.admin.local.nodes import Facts
 from ironkv.admin.local.processes import Process, port_is_free
 from ironkv.admin.local.proxy import LocalProxy
+from ironkv.cli.__main__ import main
 from ironkv.cli.local import lifecycle, status
 from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
 from ironkv.system.process_info import command_line, port_holder
@@ -219,13 +221,18 @@ def test_status_fails_while_a_removed_node_is_running(script: Script) -> None:
     assert f"{leader.id} leads, and {removed.id} does not follow" in shown.stdout
 
 
-def test_status_waits_for_a_new_leader_after_a_crash(script: Script) -> None:
+def test_status_waits_for_a_new_leader_after_a_crash(
+    script: Script, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    # The real limit suits the default election timeout. With CALM, one round of votes may take as long.
+    monkeypatch.setattr(status, "ELECTION_TIMEOUT", 60.0)
     script.cluster.start()
     leader = script.cluster.wait_for_leader()
     leader.kill()
-    shown = script.run("status")
-    assert shown.stdout.count("👑 LEADER") == 1, shown
-    assert "leads, and not all nodes are up" in shown.stdout
+    assert main(["cluster", "status", "--dir", str(script.cluster.directory)]) == 1
+    shown = capsys.readouterr().out
+    assert shown.count("👑 LEADER") == 1, shown
+    assert "leads, and not all nodes are up" in shown
 
 
 @pytest.mark.parametrize("which", ["port", "cluster_port"])
@@ -432,7 +439,6 @@ class Loading:
         return self
 
     def facts(self) -> dict[str, Facts | None]:
-        time.sleep(0.04)
         fields = {"loading": "1", "loading_loaded_perc": str(next(self.percents)), "loading_eta_seconds": "9"}
         return {"node1": Facts.of(fields)}
 
@@ -440,13 +446,16 @@ class Loading:
 def test_start_waits_while_a_node_loads_and_reports_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    pauses: list[float] = []
+    virtual_time = SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses))
+    monkeypatch.setattr(lifecycle, "time", virtual_time)
     monkeypatch.setattr(lifecycle, "START_TIMEOUT", 0.3)
     monkeypatch.setattr(lifecycle, "REPORT_INTERVAL", 0.2)
     slow: Any = Loading(*range(1, 10), *[10] * 50)
     assert not lifecycle.wait_for_leader(slow, [slow])
     out = capsys.readouterr().out
     assert re.search(r"node1 is loading, \d %, 9 s left", out)
-    assert len(list(slow.percents)) > 40, "it gives up soon when nothing goes on"
+    assert 40 < len(list(slow.percents)) < 50, "it waits for progress, and gives up soon without any"
 
 
 def test_status_shows_the_progress_of_a_loading_node(

@@ -40,8 +40,13 @@ def proxy(*words: object) -> Iterator[tuple[subprocess.Popen[str], str]]:
 
 def get(url: str) -> str:
     """Return the page, or nothing if it is not served."""
-    with contextlib.suppress(urllib.error.URLError, ConnectionError), urllib.request.urlopen(url) as reply:
-        return str(reply.read().decode())
+    try:
+        with urllib.request.urlopen(url) as reply:
+            return str(reply.read().decode())
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+    except (urllib.error.URLError, ConnectionError):
+        pass
     return ""
 
 

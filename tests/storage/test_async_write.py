@@ -24,12 +24,20 @@ def persist(index: int, size: int = 100, term: int = 1) -> Persist:
     return Persist(WriteId(index, term, index), term, "node1", index - 1, (entry,))
 
 
-async def write(writer: JournalWriter, order: Persist) -> BaseException | None:
-    """Write, and return the error with which `done` was called."""
+def begin(writer: JournalWriter, order: Persist) -> asyncio.Future[BaseException | None]:
+    """Begin a write, and return a future for the error with which `done` is called.
+
+    The journal's thread may do any write. A plain `set_result` in that thread would not wake the event loop.
+    """
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[BaseException | None] = loop.create_future()
     writer.write(order, lambda error: loop.call_soon_threadsafe(ended.set_result, error) and None)
-    return await asyncio.wait_for(ended, 20)
+    return ended
+
+
+async def write(writer: JournalWriter, order: Persist) -> BaseException | None:
+    """Write, and return the error with which `done` was called."""
+    return await asyncio.wait_for(begin(writer, order), 20)
 
 
 def opened(path: Path) -> tuple[Journal, JournalWriter]:
@@ -84,6 +92,7 @@ def test_small_writes_are_asynchronous_and_survive(tmp_path: Path, monkeypatch: 
 
 def test_caller_waits_for_a_fast_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The caller then knows that the write is durable, and `done` is not called."""
+    monkeypatch.setattr("ironkv.storage.async_write.WAIT_MS", 900)  # so that a busy disk counts as fast, too
 
     async def run() -> None:
         journal, writer = opened(tmp_path / "journal")
@@ -91,12 +100,12 @@ def test_caller_waits_for_a_fast_disk(tmp_path: Path, monkeypatch: pytest.Monkey
         waited = 0
         monkeypatch.setattr(JournalWriter, "UNWAITED", 0)  # this disk may be slow now and then
         for index in range(2, 102):
-            ended: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
-            writer.write(persist(index), ended.set_result)
+            ended = begin(writer, persist(index))
             if writer.has_written():
                 assert journal.last_index == index
                 waited += 1
-                await asyncio.sleep(0)
+                for _ in range(3):  # turns for a signal of the kernel, and for a call of `done`
+                    await asyncio.sleep(0)
                 assert not ended.done()
             else:
                 assert await asyncio.wait_for(ended, 20) is None
@@ -119,10 +128,8 @@ def test_caller_does_not_wait_for_a_slow_disk(tmp_path: Path, monkeypatch: pytes
     async def run() -> None:
         journal, writer = opened(tmp_path / "journal")
         assert await write(writer, persist(1)) is None
-        loop = asyncio.get_running_loop()
         for index in range(2, 2 * JournalWriter.UNWAITED):
-            ended: asyncio.Future[BaseException | None] = loop.create_future()
-            writer.write(persist(index), ended.set_result)
+            ended = begin(writer, persist(index))
             assert not writer.has_written()
             assert await asyncio.wait_for(ended, 20) is None
         writer.close()

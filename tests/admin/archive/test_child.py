@@ -182,7 +182,10 @@ def test_node_without_the_extra_says_so(tmp_path: Path, url: str) -> None:
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.nightly)])
 def test_orderly_stop_uploads_every_acknowledged_write(url: str, tmp_path: Path, size: int) -> None:
     """The leader has no child when it is stopped, and its client writes until the connection is closed."""
-    with Cluster(size, settings=archiving(url)) as cluster:
+    cluster = Cluster(size, settings=archiving(url))
+    if size == 1:  # the nightly case has the machine to itself, and must keep the real time limit
+        cluster.nodes[0].command = (sys.executable, "-m", "tests.admin.archive.patient_node")
+    with cluster:
         leader = cluster.wait_for_leader()
         wait_until_uploaded(leader)
         os.kill(child_of(leader), signal.SIGKILL)
@@ -193,7 +196,7 @@ def test_orderly_stop_uploads_every_acknowledged_write(url: str, tmp_path: Path,
             with contextlib.suppress(OSError, ErrorReply):
                 while True:
                     count = client.call("INCR", "count")
-        cluster.stop()
+        assert [node.exit_status(90) for node in cluster.nodes] == [0] * size
     assert restore(url, tmp_path / "new").json
     assert int(state_in(tmp_path / "new").database(0).find(b"count") or 0) >= count
 

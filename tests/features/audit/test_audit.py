@@ -169,8 +169,9 @@ def test_console_and_shutdown_of_a_real_node(tmp_path: Path) -> None:
     with Server(parent=tmp_path, settings=settings) as server:
         url = f"http://127.0.0.1:{server.settings.http_port}/api/members/remove?id=node9"
         for token in ("wrong", "right"):
-            with pytest.raises(urllib.error.HTTPError):
+            with pytest.raises(urllib.error.HTTPError) as refusal:
                 urllib.request.urlopen(urllib.request.Request(url, b"", {"Authorization": f"Bearer {token}"}))
+            refusal.value.close()
         with server.connect() as client:
             client.socket.sendall(b"SHUTDOWN\r\n")
             wait_for(lambda: server.process() is None, "it has stopped")

@@ -228,6 +228,8 @@ def test_a_blocked_client_is_served_before_later_commands(leader: VirtualNode) -
 
 
 def test_transactions_with_scripts_are_atomic(cluster: Cluster, leader: VirtualNode) -> None:
+    # Polls follow the real time. On a busy machine they would move the transaction to the thread.
+    leader.features.scripts.runner.clock_ns = lambda: 0
     client = leader.client()
     other = leader.client()
     client.ask("SET a 1", "WATCH a", "MULTI", "INCR a")

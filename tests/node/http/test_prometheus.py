@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import subprocess
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -91,6 +92,9 @@ def scrape(cluster: Cluster, settings: Path, directory: Path) -> None:
                     url = f"http://127.0.0.1:{port}/api/v1/query?query=sum(ironkv_raft_has_leader)"
                     with urllib.request.urlopen(url, timeout=10) as answer:
                         result = json.loads(answer.read())["data"]["result"]
+                except urllib.error.HTTPError as refusal:  # Prometheus is still starting
+                    refusal.close()
+                    return False
                 except OSError:
                     return False
                 return bool(result) and result[0]["value"][1] == str(len(cluster.nodes))

@@ -219,9 +219,7 @@ def test_unread_messages_of_an_older_incarnation_are_ignored() -> None:
     run(test)
 
 
-def test_an_older_incarnation_cannot_reconnect_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "STALE_INCARNATION_S", 0.3)
-
+def test_an_older_incarnation_cannot_reconnect_for_a_while() -> None:
     async def test() -> None:
         async with before_b() as a:
             first = await _speaker(a, 1)
@@ -231,7 +229,7 @@ def test_an_older_incarnation_cannot_reconnect_for_a_while(monkeypatch: pytest.M
             assert await reader.read() == b""
             assert a.mail == []
             assert any("replaced by another" in told for told in a.links._logged_rejections)
-            await asyncio.sleep(0.4)
+            a.links._stale_incarnations["b", 1] -= module.STALE_INCARNATION_S  # that time has passed
             third = await _speaker(a, 1)
             assert a.reset == ["b", "b"], "should we have met the two in the wrong order, it heals"
             for writer in (first, second, again, third):

@@ -128,9 +128,9 @@ def test_keys_finds_the_same_keys_as_redis(oracle: Oracle, pattern: bytes) -> No
     "pattern", [b"a*" * 40 + b"b", b"*a" * 40 + b"b", b"*?" * 40 + b"b", b"*[a-b]" * 40 + b"\\b"]
 )
 def test_patterns_with_many_stars_are_fast(pattern: bytes) -> None:
-    started = time.perf_counter()
+    started = time.thread_time()
     assert not matcher(pattern)(b"a" * 5_000)
-    assert time.perf_counter() - started < 1.0
+    assert time.thread_time() - started < 1.0
 
 
 def test_patterns_with_too_many_stars_match_nothing(oracle: Oracle) -> None:
