@@ -31,6 +31,10 @@ RETRIES: Final = {
     "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=1), "base": 2},
 }
 """Few, because the uploader repeats a failed request itself, after it has logged the reason."""
+_find_refusal_of_conditions: Final = re.compile(
+    r"status code: (400|403|405|501) (?!.*RequestTimeout)|Unable to rename file"
+).search
+"""Finds the error of a store without conditional writes, or of a file system without hard links."""
 
 
 class BucketError(OSError):
@@ -122,11 +126,15 @@ class Bucket:
     def create(self, name: str, data: bytes) -> None:
         """Store a small object, and fail if it exists.
 
-        A store without conditional writes either always fails, or overwrites the object.
+        A store without conditional writes either stores nothing, which is no error, or overwrites the object.
         """
-        with self._explained(name):
-            self._library.put(self._small, name, data, mode="create", use_multipart=False)
-            self._flush(name)
+        try:
+            with self._explained(name), suppress(NotImplementedError):  # AWS_CONDITIONAL_PUT=disabled
+                self._library.put(self._small, name, data, mode="create", use_multipart=False)
+                self._flush(name)
+        except BucketError as error:
+            if not _find_refusal_of_conditions(str(error)):
+                raise
 
     def _flush(self, name: str) -> None:
         """Make an object in a directory durable, which obstore does not."""

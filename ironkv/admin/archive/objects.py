@@ -143,10 +143,19 @@ class Archive:
         self.description = description
 
     def _claim(self, data: bytes) -> Description | None:
-        """Try to write archive.json unless it exists, and return what it holds then."""
-        if self.read_description() is None:  # some stores ignore the condition
-            with suppress(BucketError):  # and others refuse it
+        """Write archive.json unless it exists, and return what it holds then.
+
+        The result is None if the file is damaged, or the store refuses conditional writes. Any other failure
+        is raised, because a plain write could replace the file that another cluster writes meanwhile.
+        """
+        try:
+            self.bucket.get(DESCRIPTION)  # some stores ignore the condition
+        except Missing:
+            try:
                 self.bucket.create(DESCRIPTION, data)
+            except BucketError:
+                if self.read_description() is None:
+                    raise
         return self.read_description()
 
     def put_entries(self, after: Point, after_ms: int, entries: Sequence[Entry]) -> Point:

@@ -10,7 +10,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +19,7 @@ import pytest
 import trustme
 
 from ironkv.admin.archive import maintenance, source
-from ironkv.admin.archive.bucket import Bucket, Unavailable
+from ironkv.admin.archive.bucket import RETRIES, Bucket, Unavailable
 from ironkv.admin.archive.catalog import Catalog, Point, Segment, shown_time
 from ironkv.admin.archive.encryption import encrypting
 from ironkv.admin.archive.maintenance import DAY_MS, HOUR_MS, RetentionPolicy
@@ -512,9 +512,7 @@ def test_chain_takes_the_fewest_of_overlapping_segments() -> None:
     assert catalog.chain(10) == []
 
 
-@pytest.mark.parametrize(
-    "rival_comes", ["before the listing", "after the listing", "before the write", "never"]
-)
+@pytest.mark.parametrize("rival_comes", ["before the listing", "after the listing", "before the write"])
 def test_only_one_of_two_new_clusters_takes_an_empty_archive(
     url: str, node: Server, monkeypatch: pytest.MonkeyPatch, rival_comes: str
 ) -> None:
@@ -538,14 +536,6 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
             rival.describe(0)
             create(name, data)
 
-        def refuse_conditions(name: str, data: bytes) -> None:
-            raise Unavailable("501 Not Implemented")
-
-        if rival_comes == "never":
-            monkeypatch.setattr(archive.bucket, "create", refuse_conditions)
-            catch_up(uploader)
-            assert catalog_of(url).ranges
-            return
         if rival_comes == "before the listing":
             monkeypatch.setattr(archive, "enter", enter_second)
         elif rival_comes == "after the listing":
@@ -558,3 +548,66 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
             uploader.upload()
     assert rival.read_description() == rival.description
     assert not catalog_of(url).snapshots
+
+
+@pytest.mark.parametrize(
+    ("failure", "knows_conditions"),
+    [
+        ("409 ConditionalRequestConflict", True),
+        ("503 SlowDown", True),
+        ("400 RequestTimeout", True),
+        ("no reply", True),
+        ("400 InvalidArgument", False),
+        ("501 NotImplemented", False),
+        ("disabled", False),
+    ],
+)
+def test_only_a_store_without_conditions_gets_a_plain_first_write(
+    monkeypatch: pytest.MonkeyPatch, failure: str, knows_conditions: bool
+) -> None:
+    """A plain write would replace the description that another cluster writes at the same moment."""
+    plain_writes: list[str] = []
+
+    class Store(http.server.BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.reply("404", "NoSuchKey")
+
+        def do_PUT(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            if "If-None-Match" not in self.headers:
+                plain_writes.append(self.path)
+                self.reply("200", "")
+            elif failure != "no reply":
+                self.reply(*failure.split())
+
+        def reply(self, status: str, code: str) -> None:
+            body = f'<?xml version="1.0"?><Error><Code>{code}</Code></Error>'.encode()
+            self.send_response_only(int(status))
+            self.send_header("Connection", "close")
+            self.send_header("Content-Length", str(len(body)))
+            self.send_header("ETag", '"1"')
+            self.end_headers()
+            self.wfile.write(body)
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Store) as store:
+        monkeypatch.setitem(RETRIES, "max_retries", 0)
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{store.server_port}")
+        for name in ("AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+            monkeypatch.setenv(name, "any")
+        if failure == "disabled":
+            monkeypatch.setenv("AWS_CONDITIONAL_PUT", "disabled")
+        archive = Archive(Bucket("s3://backups/shop"))
+        threading.Thread(target=store.serve_forever, args=[0.01]).start()
+        try:
+            with pytest.raises(Unavailable) if knows_conditions else nullcontext():
+                archive.describe(0)
+        finally:
+            store.shutdown()
+    assert plain_writes == ([] if knows_conditions else ["/backups/shop/archive.json"])
+
+
+def test_a_damaged_description_is_replaced(url: str) -> None:
+    archive = Archive(Bucket(url, create=True))
+    archive.bucket.put("archive.json", b"{")
+    archive.describe(7)
+    assert archive.read_description() == archive.description
