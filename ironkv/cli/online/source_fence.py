@@ -177,7 +177,7 @@ def _write_counters(source: Client) -> list[str | None]:
     """Return fields of INFO of which at least one changes with each write.
 
     The offset of the replication stream would not do: it also counts the pings to replicas, and stands still
-    without a replica. A save sets the number of changes back, so the end of a save counts as a write.
+    without a replica. A save sets the number of changes back, so its start and end count as writes.
     """
     fields = info(source.call("INFO", "persistence"))
     return [fields.get(name) for name in ("rdb_changes_since_last_save", "rdb_last_save_time", "rdb_saves")]
