@@ -73,6 +73,8 @@ _repetitions: Final = re.compile(r"(\)|\\E|)\{([0-9]{1,4}),?([0-9]{0,4})\}").fin
 """Finds counted repetitions. Group 1 is set behind a group, or behind a quote, whose end may hide a group."""
 _match_refused_counts: Final = re.compile(rb"invalid repetition size: \{([0-9]+),?([0-9]*)\}").match
 """Matches RE2's error for `{2,1}`, and for more than 1,000 repetitions, also in groups within each other."""
+_match_length_check: Final = re.compile(r"\^[^|(*+?{]+\{[0-9]+,?[0-9]*\}\$?").fullmatch
+"""Matches an expression such as `^.{0,255}$`: it begins at the start, and has no choice but where to end."""
 
 
 class PathRun:
@@ -236,7 +238,7 @@ class PathRun:
         # in each repetition.
         compiled_size = max(size, compiled.programsize // INSTRUCTIONS_PER_UNIT)
         self.effort.spend(COMPILE_NS * (compiled_size - size))
-        if _has_unicode_class(pattern):  # a tree of many instructions, of which each byte meets few
+        if _has_unicode_class(pattern) or _match_length_check(pattern):  # each byte meets few instructions
             return compiled_size, compiled
         # A search may try every instruction at every byte, as for `a[acegi]{0,900}b` in a text of `a`.
         return max(size, compiled.programsize), compiled

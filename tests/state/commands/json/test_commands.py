@@ -262,6 +262,14 @@ def test_a_search_is_charged_with_each_letter_of_a_repeated_class() -> None:
     assert local.do('JSON.GET k $[?(@=~"\\\\pL+b")]') == b"[]"
 
 
+def test_a_check_of_the_length_is_not_charged_as_a_search_from_each_byte() -> None:
+    local = holding(json.dumps(["a" * 300] * 1_000))
+    for pattern in ["^.{0,255}$", "^a[^<>]{1,200}$", "^.{301,}"]:
+        assert local.do(f'JSON.GET k $[?(@=~"{pattern}")]') == b"[]"
+    for pattern in [".{301,400}$", "^b|.{301,400}$", "^a*.{301,400}$"]:
+        assert "too much work" in str(local.do(f'JSON.GET k $[?(@=~"{pattern}")]'))
+
+
 @pytest.mark.parametrize("pattern", ["a{1001}", "a{1001,}", "a{1,1001}?", "(a{33}){33}"])
 def test_more_repetitions_than_re2_allows_are_an_error(pattern: str) -> None:
     assert "too large" in str(holding(f'["{"a" * 1_100}"]').do(f'JSON.GET k $[?(@=~"{pattern}")]'))
