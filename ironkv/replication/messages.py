@@ -52,7 +52,7 @@ docs/internals/forwarding.md shows the messages of one request.
                  The rest of the replies. The last `refused` replies say that nothing was done, so that the
                  next leader may be asked.
         KEYS_READ  remote, serial, [key, …]   Directly before DONE: the keys that the scripts of a RUN with
-                 WANTS_READS have read. Both are used only from feature level 4 on.
+                 WANTS_READS have read; missing if they are too many. Both need feature level 4.
         REFUSED  remote, serial, ended  The RUN has not begun; `ended` says whether its session has ended.
                  Without `ended`, it answers a RESUME, or comes from an older version.
         BLOCKED  remote, serial         The command has run, and waits now. Versions before 0.4 omit this.

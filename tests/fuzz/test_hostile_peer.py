@@ -86,7 +86,7 @@ parcels = st.one_of(
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     made = clusters(tmp_path, monkeypatch)
-    cluster = next(made)().boot()
+    cluster = next(made)(on_follower_write="forward").boot()
     cluster.elect("node1")
     yield cluster
     next(made, None)
@@ -235,6 +235,24 @@ def test_invalid_membership_requests_get_an_error(cluster: Cluster, words: list[
     assert isinstance(told, wire.MembershipReply)
     assert (told.number, told.error[:4]) == (7, "ERR ")
     assert leader.core.last_index == before
+
+
+def test_invalid_report_of_read_keys_only_ends_the_link(cluster: Cluster) -> None:
+    """The report must not count either, or the client would keep a key that the script has read."""
+    node = cluster.nodes["node2"]
+    client = node.client()
+    client.ask("HELLO 3", "CLIENT TRACKING ON", "SET a 1")
+    cluster.cut.add(("node1", "node2"))
+    client.ask("EVAL return(redis.call('get','a')) 0")
+    (forwarded,) = node.features.forwarding.forwarder.connections.values()
+    head = [messages.KEYS_READ, forwarded.number, forwarded.serial]
+    for fields in ([], [None], [7], [b"a"], [["a"]], [[b"a", None]], [[[b"a"]]], [[b"a"], 1]):
+        with pytest.raises(wire.WireError):
+            node.peer_events.on_forwarded("node1", wire.Forwarded([head + fields]))
+    node.peer_events.on_forwarded("node3", wire.Forwarded([[*head, [b"of another node"]]]))
+    cluster.heal()
+    cluster.advance(100).settle()
+    assert client.take() == [b"1", [b"invalidate", [b"a"]]]
 
 
 def test_rest_of_a_dropped_message_is_not_decoded(cluster: Cluster) -> None:

@@ -216,13 +216,18 @@ class RemoteConnection(Connection):
     def finish(self) -> None:
         """Send the rest of the replies, and end the group."""
         if self.serial:
-            if (script_reads := self.state(ScriptReads)) is not None:
-                self.leave(ScriptReads)
-                self._send([KEYS_READ, self.number, self.serial, [*script_reads.keys]])
+            if self.state(ScriptReads) is not None:
+                self._report_reads()
             refused = 0 if self._has_reply_behind_refusal else self._refused
             self._send([DONE, self.number, self.serial, refused, b"".join(self.parts), *self._index()])
             self.parts.clear()
             self.serial = 0
+
+    def _report_reads(self) -> None:
+        """Name the keys that the scripts have read. Without a report, the client drops its whole cache."""
+        script_reads = self.leave(ScriptReads)
+        if script_reads is not None and script_reads.keys.is_complete:
+            self._send([KEYS_READ, self.number, self.serial, [*script_reads.keys.databases]])
 
     def _index(self) -> list[int]:
         """Return the optional last field of PART and DONE: the index that the other node must apply."""

@@ -34,6 +34,7 @@ from ironkv.state.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.call_stats import CallStats
+from ironkv.state.commands.scripting.read_keys import ReadKeys
 from ironkv.state.commands.scripting.redis_call import (
     Abandoned,
     ActivityRecorder,
@@ -324,8 +325,10 @@ class Runner:
             context.is_routed = call.client.is_proxied
         if self._monitors.clients:
             context.shown = []
-        if type(call.command) is CachedRead or call.client.state(ScriptReads) is not None:
-            context.reads = {}
+        if type(call.command) is CachedRead:
+            context.reads = ReadKeys()
+        elif (script_reads := call.client.state(ScriptReads)) is not None:
+            context.reads = script_reads.keys
         return context
 
     def _result(self, call: ScriptCall, db: Database, now_ms: int, context: Context) -> ScriptResult:
@@ -399,8 +402,6 @@ class Runner:
             self._monitors.show_script(database, args)
         if type(call.command) is CachedRead:
             call.command.script_ended(context, call.request)
-        elif context.reads and (script_reads := call.client.state(ScriptReads)) is not None:
-            script_reads.keys.update(context.reads)
         if (
             isinstance(reply, CommandError)
             and context.errors

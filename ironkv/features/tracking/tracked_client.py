@@ -12,6 +12,7 @@ from ironkv.interruption import interruptible
 from ironkv.resp.replies import Push, Reply, encode
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, State
+from ironkv.state.commands.scripting.read_keys import ReadKeys
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import READ, Args, Command
 from ironkv.state.commands.traits import Traits
@@ -59,8 +60,12 @@ class CachedRead(Command):
 
     def script_ended(self, context: Context, args: Args) -> None:
         """Track the keys that a script, or a transaction with one, has read, before its reply is sent."""
-        reads = dict(context.reads or ())
         tracked = self._tracked
+        read_keys = context.reads or ReadKeys()
+        if not read_keys.is_complete:
+            tracked.invalidate(None, after_reply=True)
+            return
+        reads = dict(read_keys.databases)
         if self.name == "EXEC":
             reads.update(dict.fromkeys(self.keys_in(args), tracked.client.db_index))
         if context.has_written:
@@ -182,15 +187,20 @@ class ScriptReads(State):
     __slots__ = ("keys",)
 
     def __init__(self) -> None:
-        self.keys: dict[bytes, int] = {}
-        """Keys that the scripts of the group have read -> database."""
+        self.keys = ReadKeys()
+        """Keys that the scripts of the group have read."""
+
+    @property
+    def memory(self) -> int:
+        return self.keys.memory
 
 
 class ForwardedReads:
     """Keys that a client may cache from the replies to one request group, which the leader computes.
 
     A script may read keys that it does not declare, so only the leader knows them, and reports them after
-    each attempt. An old leader sends no report, and a lost leader takes its report along.
+    each attempt. An old leader sends no report, and a lost leader takes its report along. There is no
+    report either if the keys are too many (`ReadKeys`).
     """
 
     __slots__ = ("_keys", "_missing_reports", "has_script")

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.state.commands.scripting import read_keys
 from ironkv.state.tables.feature_level import SCRIPT_READS
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
@@ -107,6 +108,26 @@ def test_key_that_a_forwarded_script_does_not_declare_is_invalidated(
     assert client.ask("EVAL return(1) 0") == [1], "a script without reads leaves the cache alone"
     chosen = tracking(cluster.nodes["node2"], "OPTIN")
     assert invalid(b"a") not in chosen.ask(*requests)
+
+
+@pytest.mark.parametrize("name", ["node1", "node2"])
+def test_all_keys_are_invalidated_if_a_script_reads_too_many(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    """A short script can make up gigabytes of names, which no node may keep or send."""
+    monkeypatch.setattr(read_keys, "BYTES_MAX", read_keys.KEY_BYTES + 1)
+    client = tracking(cluster.nodes[name])
+    assert ALL not in client.ask("EVAL return(redis.call('exists','a','a')) 0")
+    assert client.ask("EVAL return(redis.call('exists','a','b')) 0") == [0, ALL]
+    assert ALL not in client.ask(f"EVAL {READS_ARGUMENT}")
+
+
+def test_limit_of_keys_holds_for_all_scripts_of_a_group(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(read_keys, "BYTES_MAX", read_keys.KEY_BYTES + 10)
+    client = tracking(cluster.nodes["node2"])
+    assert client.ask(f"EVAL {READS_ARGUMENT}", f"EVAL {READS_ARGUMENT}b") == [None, None, ALL]
 
 
 def test_all_keys_are_invalidated_if_an_old_leader_has_run_a_script(make_cluster: Maker) -> None:

@@ -31,6 +31,7 @@ CONSTANTS: Final[Table] = {
     "server.budget.SLICE_NS": (1, 2 * MS, 40 * MS),
     "server.budget.TURN_NS": (40 * MS, 60 * MS),  # not below SLICE_NS
     "state.commands.scripting.call_stats.RECENT_MAX": (0, 2),
+    "state.commands.scripting.read_keys.BYTES_MAX": (0, 150),
     # batches and entries
     "replication.proposals.ENTRY_COMMANDS": (1, 2, 3, 8),
     "replication.proposals.ENTRY_BYTES": (1, 60, 400),

@@ -30,6 +30,7 @@ from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.routing import refusal_in_script
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.effects import EFFECTS, MESSAGE
+from ironkv.state.commands.scripting.read_keys import ReadKeys
 from ironkv.state.commands.slot_checks import (
     NO_WAIT_AT_REPLICA,
     NO_WAITAOF_AT_REPLICA,
@@ -182,8 +183,8 @@ class Context(Struct):
     """Connection that has sent the script, for `env`."""
     shown: list[tuple[int, Args]] | None = None
     """Commands for MONITOR: (database index, command). None if no client monitors."""
-    reads: dict[bytes, int] | None = None
-    """Keys that the script has read -> database. None if the client does not track them."""
+    reads: ReadKeys | None = None
+    """Keys that the script has read. None if the client does not track them."""
     has_written: bool = False
     """Whether the script has called a write. SCRIPT KILL does not end such a script."""
     effects: list[Item] = field(default_factory=list)
@@ -535,7 +536,7 @@ class ScriptCommands:
         context = self._context
         work_ns = 0 if context.meter is None else check_read(context.meter.limits, command, self.db, args)
         if context.reads is not None:  # an error such as WRONGTYPE also tells about the key
-            context.reads.update(dict.fromkeys(command.key_args(args), self.db.index))
+            context.reads.add(command.key_args(args), self.db.index)
         try:
             if work_ns > LONG_READ_NS and context.env is not None:
                 handler = partial(command.handler, self.db, args, self.now_ms)
