@@ -38,11 +38,12 @@ PAUSE_AFTER_ESTIMATE_S: Final = 0.1
 class FutureReceiver(ReplyReceiver):
     """Receiver of one reply for a client that waits for it with `future`."""
 
-    __slots__ = ("_on_delivery", "client", "future")
+    __slots__ = ("_on_end", "client", "future")
 
-    def __init__(self, client: Client, on_delivery: Callable[[], None] | None = None) -> None:
+    def __init__(self, client: Client, on_end: Callable[[], None] = lambda: None) -> None:
+        """Create the receiver. `on_end` is called once no batch owes it the reply any longer."""
         super().__init__()
-        self._on_delivery = on_delivery
+        self._on_end = on_end
         self.client = client
         self.future = ReplyFuture()
 
@@ -54,8 +55,12 @@ class FutureReceiver(ReplyReceiver):
         self.pending -= len(replies)
         self.client.note_write(self.batch)
         self.future.resolve(replies[0])
-        if self._on_delivery is not None:
-            self._on_delivery()
+        self._on_end()
+
+    def release(self) -> None:
+        """Stop waiting, because the request has left its refused batch for the next leader."""
+        self.pending = 0
+        self._on_end()
 
 
 class UserChanges:

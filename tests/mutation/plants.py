@@ -2162,6 +2162,13 @@ PLANTS: Final = (
         ("tests/features/acl/test_stale_logins.py",),
     ),
     Plant(
+        "V3: a change of users that was handed over stays in flight",
+        "features/forwarding/handover.py",
+        "owner.release()",
+        "pass",
+        ("tests/features/forwarding/test_failover.py",),
+    ),
+    Plant(
         "V3: a user creates itself behind its deletion",
         "server/writes.py",
         "            if client.pending or self.user_changes.holds(client):\n",

@@ -143,7 +143,8 @@ class Handover:
 
         for owner, items in taken.items():
             client = items.client
-            if owner is not client:  # the client has waited for a future, and is now owed that reply itself
+            if isinstance(owner, FutureReceiver):  # the client is now owed that reply itself
+                owner.release()
                 client.pending += 1
                 client.resume()
             client.batch = items.batch

@@ -446,3 +446,25 @@ def test_leader_refuses_the_shared_setting_of_a_user_without_config(cluster: Clu
     cluster.heal()
     cluster.advance(500)
     assert client.take() == ["-NOPERM User u has no permissions to run the 'config|set' command"]
+
+
+@pytest.mark.parametrize("change", ["ACL SETUSER ada on", "MULTI; ACL SETUSER ada on; EXEC"])
+def test_change_of_users_that_was_handed_over_delays_no_later_one(make_cluster: Maker, change: str) -> None:
+    """A change of users waits for the one in flight, but no batch answers one that the next leader has got."""
+    cluster = make_cluster(on_follower_write="forward").boot()
+    node = cluster.elect("node1")
+    first = node.client()
+    second = node.client()
+    cluster.isolate("node1")
+    first.ask(*change.split("; "))
+    assert second.ask("ACL SETUSER bob on") == []
+    cluster.advance(2_500)
+    cluster.heal()
+    cluster.advance(1_000)
+    assert first.take() in ([b"OK"], [[b"OK"]])
+    assert second.take() == [b"OK"]
+
+    cluster.leader().client().ask("RAFT TRANSFER node1")
+    cluster.advance(1_000)
+    assert node.leading
+    assert first.ask("ACL DELUSER ada", "CONFIG SET notify-keyspace-events Kg") == [1, b"OK"]
