@@ -35,6 +35,7 @@ from ironkv.features.forwarding.requests import (
     ForwardedRequest,
     ForwardedTransaction,
     QueuedReplies,
+    Selection,
 )
 from ironkv.features.search.cursors import Cursors
 from ironkv.features.tracking.tracked_client import ForwardedReads, TrackedClient
@@ -221,7 +222,10 @@ class Forwarding(_SendsToLeader):
         sent = [*commands]
         for position in answered_here:
             sent[position] = (TABLE[b"PING"], [b"PING"])
-        return ForwardedTransaction(queue, sent, answered_here)
+        transaction = ForwardedTransaction(queue, sent, answered_here)
+        if LOCAL in queue.routes and any(command.name == "SELECT" for command, _ in sent):
+            transaction.selection = Selection(sent)
+        return transaction
 
     def _answered_here(self, client: Client, queue: TransactionQueue) -> dict[int, Unlogged]:
         """Return the commands of a transaction that this node refuses or runs itself, by position."""

@@ -73,7 +73,7 @@ class RequestGroup:
     held: deque[Callable[[], None]] = field(default_factory=deque)
     """Handlers for received replies, in order. Each runs once this node has applied the writes behind it."""
     parts: list[bytes] = field(default_factory=list)
-    """Parts of the reply to a transaction that `needs_whole_reply`."""
+    """Parts of the reply to a transaction with `answered_here`, which can be passed on only as a whole."""
     passed_bytes: int = 0
     """Bytes of replies that the client has already got, although the rest has not arrived."""
 
@@ -145,6 +145,12 @@ class ForwardedClient(State):
         """Whether a watch has ended with its remote connection. The next EXEC must then answer null."""
         self.unacknowledged = 0
         """Bytes of PARTs that the leader has sent, and for which it has no ACK yet."""
+
+    @property
+    def memory(self) -> int:
+        if self.request_group is None:
+            return 0
+        return sum(map(len, self.request_group.parts))
 
     def is_connected_to(self, node: str) -> bool:
         return self.number != 0 and self.peer == node

@@ -31,18 +31,16 @@ from ironkv.features.acl.stale_logins import is_unconfirmed
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.grouping import without_refusals
 from ironkv.features.forwarding.own_session import OwnSession
-from ironkv.features.forwarding.requests import ForwardedCommand, writes
+from ironkv.features.forwarding.requests import ForwardedCommand, has_run, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
-from ironkv.resp.replies import NULL_ARRAY, OK, Reply, encode
+from ironkv.resp.replies import NULL_ARRAY, Reply, encode
 from ironkv.resp.spans import items_of
 from ironkv.server.client import Client
 from ironkv.server.server import Server
-from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.blocking import with_less_time
-from ironkv.state.commands.table import Args, Command
 from ironkv.state.tables.feature_level import BLOCKED_NOTICES, SCRIPT_READS
 from ironkv.state.tables.sessions import Kept
 
@@ -420,9 +418,12 @@ class Forwarder:
         client = forwarded.client
         forwarded.unacknowledged += len(data)
         transaction = request_group.lone_transaction
-        if transaction is not None and transaction.needs_whole_reply:
+        if transaction is not None and transaction.answered_here:
             request_group.parts.append(data)
+            client.clients.grew(len(data))
         else:
+            if transaction is not None and transaction.selection is not None:
+                transaction.selection.read(data)
             request_group.passed_bytes += len(data)
             client.is_amid_reply = True
             _pass_on(client, request_group, data)
@@ -501,16 +502,18 @@ class Forwarder:
     def _complete(self, forwarded: ForwardedClient, request_group: RequestGroup, data: bytes) -> None:
         """Pass on the last encoded replies of a group. In a transaction, this node's commands run now."""
         client = forwarded.client
-        # EXEC answers with an array if the transaction has run, and otherwise with null (*-1) or an error.
-        has_run = data.startswith(b"*") and not data.startswith(b"*-")
         transaction = request_group.lone_transaction
-        if transaction is not None and transaction.needs_whole_reply and has_run:
+        selection = None if transaction is None else transaction.selection
+        if selection is not None:
+            selection.read(data)
+        if transaction is not None and transaction.answered_here and has_run(data):
             items = items_of(data)
             for position, command in transaction.answered_here.items():
                 reply = command.answer(self._group.keyspace.database(0), 0)
                 items[position] = encode(reply, client.proto)
-            _select(client, transaction.commands, items)
             data = b"*%d\r\n%b" % (len(items), b"".join(items))
+        if selection is not None and selection.database is not None:
+            client.db_index = selection.database
         client.is_amid_reply = False
         _pass_on(client, request_group, data)
         first = request_group.requests[0]
@@ -636,13 +639,3 @@ def _may_have_effects(request_group: RequestGroup) -> bool:
     """Return whether a group must not simply be repeated. Even a read-only script may have crashed a node."""
     runs_lua = any(command.runs_lua for command, _ in request_group.commands)
     return request_group.recorded > 0 or runs_lua
-
-
-def _select(client: Client, commands: list[tuple[Command, Args]], items: list[bytes]) -> None:
-    """Select the database that a transaction has selected on the leader. `items` are the encoded replies.
-
-    Only a reply tells whether its SELECT has happened. The leader may know newer permissions than this node.
-    """
-    for (command, args), item in zip(commands, items, strict=True):
-        if command.name == "SELECT" and item == OK.wire:
-            client.db_index = database_index(args[1])

@@ -17,7 +17,8 @@ from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import QUEUED
 from ironkv.resp.replies import OK
 from ironkv.resp.spans import ReplySplitter
-from ironkv.state.commands.table import LOCAL, READ, WRITE, Args, Command
+from ironkv.state.commands.arguments import database_index
+from ironkv.state.commands.table import READ, WRITE, Args, Command
 from ironkv.state.commands.transactions import Unlogged
 
 CONFIG_SET: Final = "CONFIG|SET"
@@ -62,18 +63,13 @@ class ForwardedTransaction:
     """The queued commands as the leader gets them, with a PING in place of each of `answered_here`."""
     answered_here: dict[int, Unlogged] = field(default_factory=dict)
     """Commands that this node answers, by position. A transaction with any is alone in its group."""
+    selection: Selection | None = None
+    """Reader of the replies to its SELECTs; None without any. Such a transaction is alone in its group."""
 
     @property
     def sent(self) -> list[Args]:
         """Its form in the message RUN."""
         return [args for _, args in self.commands]
-
-    @property
-    def needs_whole_reply(self) -> bool:
-        """Whether this node must change or read items of the reply, and so cannot pass it on in parts."""
-        if self.answered_here:
-            return True
-        return LOCAL in self.queue.routes and any(command.name == "SELECT" for command, _ in self.commands)
 
     @property
     def has_effects(self) -> bool:
@@ -85,6 +81,41 @@ class ForwardedTransaction:
 
 
 ForwardedRequest: TypeAlias = ForwardedCommand | ForwardedTransaction
+
+
+class Selection:
+    """Database that a transaction has selected on the leader.
+
+    Only a reply tells whether its SELECT has happened, because the leader may know newer permissions than
+    this node. The reply to EXEC may be far larger than the memory, so it is read in parts, and is not kept.
+    """
+
+    __slots__ = ("_commands", "_splitter", "database")
+
+    def __init__(self, commands: list[tuple[Command, Args]]) -> None:
+        self._commands = iter(commands)
+        """Commands whose replies are still to come."""
+        self._splitter: ReplySplitter | None = None
+        """None until the array of replies has begun."""
+        self.database: int | None = None
+        """Index of the last successful SELECT so far; None without one."""
+
+    def read(self, data: bytes) -> None:
+        """Take the next bytes of the reply to EXEC. The first call must include its whole first line."""
+        if self._splitter is None:
+            if not has_run(data):
+                return
+            self._splitter = ReplySplitter()
+            data = data[data.index(b"\n") + 1 :]
+        for wire, (command, args) in zip(self._splitter.split(data), self._commands, strict=False):
+            if command.name == "SELECT" and wire == OK.wire:
+                self.database = database_index(args[1])
+        self._splitter.take()  # this drops only whole lines, so never a part of an OK
+
+
+def has_run(reply: bytes) -> bool:
+    """Return whether an encoded reply to EXEC is an array. Otherwise it is null (*-1) or an error."""
+    return reply.startswith(b"*") and not reply.startswith(b"*-")
 
 
 class QueuedReplies:

@@ -450,7 +450,7 @@ def test_leader_refuses_the_shared_setting_of_a_user_without_config(cluster: Clu
 
 @pytest.mark.parametrize("change", ["ACL SETUSER ada on", "MULTI; ACL SETUSER ada on; EXEC"])
 def test_change_of_users_that_was_handed_over_delays_no_later_one(make_cluster: Maker, change: str) -> None:
-    """A change of users waits for the one in flight, but no batch answers one that the next leader has got."""
+    """A change of users waits for the one in flight, but no batch answers one that was handed over."""
     cluster = make_cluster(on_follower_write="forward").boot()
     node = cluster.elect("node1")
     first = node.client()

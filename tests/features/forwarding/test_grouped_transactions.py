@@ -12,10 +12,12 @@ from msgspec.structs import replace
 
 from ironkv.errors import UNKNOWN
 from ironkv.features.forwarding import leader
+from ironkv.features.forwarding.requests import Selection
 from ironkv.features.sessions import sessions
 from ironkv.replication import messages, proposals
 from ironkv.replication.messages import Message
 from ironkv.server import backpressure
+from ironkv.state.commands.table import find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -164,6 +166,32 @@ def test_a_select_that_exec_refuses_changes_no_database(cluster: Cluster, follow
     refusal, count = client.replies[-1]
     assert (str(refusal)[:6], count) == ("NOPERM", 11)
     assert client.ask("GET n") == [b"11"]
+
+
+@pytest.mark.parametrize(("command", "is_closed"), [("SELECT 0", False), ("CLIENT ID", True)])
+def test_follower_collects_no_reply_beyond_the_limit_of_clients(
+    cluster: Cluster, command: str, is_closed: bool
+) -> None:
+    """A short transaction can have a reply of gigabytes. Only a command of the follower needs all of it."""
+    client = _client(cluster)
+    large = b"x" * 500_000
+    client.ask(b"SET large " + large, "CONFIG SET maxmemory-clients 8mb")
+    client.ask("MULTI", command, *["GET large"] * 24, "SELECT 1", "INCR n", "SELECT 99")
+    replies = client.ask("EXEC")
+    assert client.connection.lost == is_closed
+    if not is_closed:
+        assert replies[0][:-1] == [OK, *[large] * 24, OK, 1]
+        assert client.ask("GET n") == [b"1"]
+
+
+def test_selection_is_found_wherever_the_reply_is_cut() -> None:
+    requests = [[b"GET", b"a"], [b"SELECT", b"1"], [b"GET", b"a"], [b"SELECT", b"2"]]
+    reply = b"*4\r\n$5\r\n+OK\r\n\r\n+OK\r\n$5\r\n+OK\r\n\r\n-NOPERM no\r\n"
+    for cut in range(len(b"*4\r\n"), len(reply) + 1):
+        selection = Selection([(find(args), args) for args in requests])
+        selection.read(reply[:cut])
+        selection.read(reply[cut:])
+        assert selection.database == 1
 
 
 def test_an_incomplete_transaction_stays_with_the_follower(cluster: Cluster, groups: list[int]) -> None:
