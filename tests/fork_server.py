@@ -49,7 +49,7 @@ _launch = Node._launch
 
 def install() -> None:
     """Let fork servers start the nodes of this process."""
-    if hasattr(os, "pidfd_open"):  # Linux
+    if sys.platform == "linux":  # other systems have no local sockets of the type SOCK_SEQPACKET
         Node._launch = _fork_or_launch  # type: ignore[method-assign]
 
 
@@ -127,32 +127,39 @@ def serve(requests: socket.socket) -> list[str]:
 
     Returns only in the new processes: the words of the command line after `-m`.
     """
-    nodes: dict[int, tuple[int, int]] = {}  # by pidfd: the pid, and the pipe for reports
-    events = select.poll()
-    events.register(requests, select.POLLIN)
+    reports: dict[int, int] = {}  # the pipe for reports, by pid
+    # A pidfd would be simpler than the signal, but the Python of conda-forge has no `os.pidfd_open`.
+    signals, wakeup = os.pipe2(os.O_NONBLOCK)
+    signal.set_wakeup_fd(wakeup)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
     while True:
-        for ready, _ in events.poll():
-            if ready in nodes:
-                pid, report = nodes.pop(ready)
-                events.unregister(ready)
-                os.close(ready)
-                _, status = os.waitpid(pid, 0)
-                with contextlib.suppress(BrokenPipeError), open(report, "wb") as pipe:
-                    pipe.write(NUMBER.pack(os.waitstatus_to_exitcode(status)))
-                continue
-            request, files, _, _ = socket.recv_fds(requests, REQUEST_BYTES, 2)
-            if not request:
-                for pid, _ in nodes.values():
-                    os.kill(pid, signal.SIGKILL)
-                os._exit(0)
-            log, report = files
-            if not (pid := os.fork()):
-                requests.detach()
-                return _enter(log, report, *json.loads(request))
-            os.close(log)
-            node = os.pidfd_open(pid)
-            nodes[node] = pid, report
-            events.register(node, select.POLLIN)
+        ready, _, _ = select.select([signals, requests], [], [])
+        if signals in ready:
+            os.read(signals, 4096)
+            _report_ended(reports)
+            continue
+        request, files, _, _ = socket.recv_fds(requests, REQUEST_BYTES, 2)
+        if not request:
+            for pid in reports:
+                os.kill(pid, signal.SIGKILL)
+            os._exit(0)
+        log, report = files
+        if not (pid := os.fork()):
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            requests.detach()
+            return _enter(log, report, *json.loads(request))
+        os.close(log)
+        reports[pid] = report
+
+
+def _report_ended(reports: dict[int, int]) -> None:
+    """Send the exit status of each process that has ended, and remove it from `reports`."""
+    for pid in [*reports]:
+        ended, status = os.waitpid(pid, os.WNOHANG)
+        if ended:
+            with contextlib.suppress(BrokenPipeError), open(reports.pop(pid), "wb") as pipe:
+                pipe.write(NUMBER.pack(os.waitstatus_to_exitcode(status)))
 
 
 def _enter(log: int, report: int, words: list[str], environment: dict[str, str], directory: str) -> list[str]:

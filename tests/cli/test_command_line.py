@@ -49,7 +49,9 @@ def test_help_imports_almost_nothing() -> None:
         "ironkv.cli", "ironkv.cli.__main__", "ironkv.cli.arguments", "ironkv.cli.parser",
         "ironkv.exit_status", "ironkv.system", "ironkv.system.redaction", "ironkv.version",
     }  # fmt: skip
-    assert not modules & {"asyncio", "ssl", "subprocess", "dataclasses"}
+    assert not modules & {"asyncio", "ssl", "subprocess"}
+    if sys.version_info < (3, 14):  # from then on, argparse imports it for its colors
+        assert "dataclasses" not in modules
 
 
 @pytest.mark.parametrize("verb", ["status", "stop"])
