@@ -153,7 +153,7 @@ def _serve(settings: Settings) -> int:
     from ironkv.features.scripts.crash_reporter import start_reporter
 
     # A full collection visits every container of the state and would stop the event loop for hundreds of
-    # milliseconds. Young garbage is still collected, and long-lived objects of this code form no cycles.
+    # milliseconds. Young garbage is still collected (`features.memory.cycles`).
     gc.freeze()
     # The journal's thread needs the interpreter for microseconds at a time. By default it would wait up to 5
     # ms for it, several times per write.

@@ -11,7 +11,7 @@ The first three are Redis error replies: `str(error)` is the line without the le
 from __future__ import annotations
 
 import logging
-from typing import Final
+from typing import Final, Self
 
 UNKNOWN: Final = "UNKNOWN leadership moved while this write was in flight: it may or may not have happened"
 
@@ -28,6 +28,15 @@ class ReplyError(IronKVError):
         """The RESP error line. As in Redis, line breaks at its end are left out, and others become spaces."""
         text = str(self).strip("\r\n").replace("\r", " ").replace("\n", " ")
         return b"-%b\r\n" % text.encode("utf-8", "surrogateescape")
+
+    def as_reply(self) -> Self:
+        """Drop the traceback and the causes of this caught error, and return it.
+
+        They refer to the frames that hold the reply, and that cycle would keep the request in memory.
+        """
+        self.__cause__ = None
+        self.__context__ = None
+        return self.with_traceback(None)
 
 
 class CommandError(ReplyError):

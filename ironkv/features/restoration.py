@@ -104,7 +104,7 @@ class Restoration(Feature):
             if not self._continue(client, restoring, args):
                 return False
         except ReplyError as error:
-            client.refuse(command, args, error.with_traceback(None))
+            client.refuse(command, args, error.as_reply())
             return True
         client.leave(Restoring)
         client.reply(Status(b"OK %d %d" % (client.id, self._accounts.open)))

@@ -439,6 +439,8 @@ class Persistence:
         elif self.refetching.active:
             self.compaction.recovered(manifest.index, self.snapshots.view()["bytes_used"])
             self.refetching.received(manifest, keyspace)
+        else:
+            keyspace.close()
         self.in_thread(lambda: self.snapshots.prune(self._snapshotting.keep, transfer.LATEST), _ignore)
 
     def send_snapshot_part(self, peer: str, part: list[object]) -> None:

@@ -114,12 +114,14 @@ class StateRefetch:
         """Apply the log to a snapshot of the leader that is on this disk."""
         self._forget_difference()
         copy = self._copy = StateMachine()
+        copy.keyspace.close()
         copy.keyspace = keyspace
         copy.applied = manifest.index
         self._replay(copy)
 
     def _replay(self, copy: StateMachine) -> None:
         if copy is not self._copy:
+            copy.keyspace.close()
             return
         env = self._env
         machine = self._machine

@@ -387,7 +387,7 @@ class Parser:
 
     def _broken(self, error: ProtocolError) -> None:
         """Record the error and drop the remaining bytes, which will not be parsed."""
-        self.error = error
+        self.error = error.as_reply()
         self._exact.take_rest()
 
 

@@ -317,7 +317,7 @@ class Admission:
         try:
             command.verify(args, self._keyspace)
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
         except Exception as error:
             return internal_error(command.lower_name, error)
         finally:

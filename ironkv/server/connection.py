@@ -35,6 +35,27 @@ READ_AHEAD: Final = "read ahead"
 """Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
 
 
+class ClosedTransport(asyncio.Transport):
+    """Transport that ignores everything, as a closed socket does.
+
+    A lost connection without a socket takes it in place of its own transport. That one refers back to the
+    connection, and the cycle would never be freed.
+    """
+
+    def write(self, data: object) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+    abort = close
+    pause_reading = close
+    resume_reading = close
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+
 class Connection(Client, asyncio.Protocol):
     """Client connection."""
 

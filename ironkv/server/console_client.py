@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
-from ironkv.server.connection import Connection
+from ironkv.server.connection import ClosedTransport, Connection
 from ironkv.state.commands.table import TABLE, Route
 
 if TYPE_CHECKING:
@@ -46,6 +46,10 @@ class ConsoleClient(Connection):
         super().flush()
         if self.is_finished and not (self.lost or self.is_running):
             self.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self.transport = ClosedTransport()
 
 
 class _NoSocket:

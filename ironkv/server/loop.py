@@ -115,7 +115,7 @@ class RequestLoop:
                     command = find(args)
                 except CommandError as error:
                     client.last_command = None
-                    client.refuse(None, args, error.with_traceback(None))
+                    client.refuse(None, args, error.as_reply())
                     continue
             client.last_command = command
             owed = client.pending
@@ -251,7 +251,7 @@ class RequestLoop:
             reply = self._reads.timer.error()
         except ReplyError as error:
             command.usage.failed += 1
-            reply = error.with_traceback(None)
+            reply = error.as_reply()
         except Exception as error:
             reply = internal_error(command.lower_name, error)
         if not command.is_poll:

@@ -152,7 +152,7 @@ class Reads:
             reply = self.timer.error()
         except CommandError as error:
             command.usage.failed += 1
-            reply = error.with_traceback(None)
+            reply = error.as_reply()
         except ExpiryNotLogged:
             raise
         except WouldBlock:

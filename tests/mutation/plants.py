@@ -2583,6 +2583,13 @@ PLANTS: Final = (
         ("tests/change_feeds/test_records.py",),
     ),
     Plant(
+        "a resolved future keeps its callbacks, and so its client",
+        "state/commands/reply_future.py",
+        "        self.interrupt = None\n",
+        "",
+        ("tests/features/memory/test_cycles.py",),
+    ),
+    Plant(
         "V8: the plan takes all keys for equally large",
         "cli/online/shard_requirements.py",
         "        data = min((_counted(node)",

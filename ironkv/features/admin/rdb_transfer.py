@@ -16,6 +16,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import compress
 from typing import ClassVar, Final, TypeAlias
@@ -231,9 +232,9 @@ class RdbTransfer:
             content = open_record(path, key, record)
             group = SnapshotStore.group_of(key)
             if group == EXTRAS:
-                scratch = Keyspace()
-                slot_codec.decode_globals(scratch, b"".join(content[1::2]))
-                self._add_libraries(_libraries_of(scratch))
+                with closing(Keyspace()) as scratch:
+                    slot_codec.decode_globals(scratch, b"".join(content[1::2]))
+                    self._add_libraries(_libraries_of(scratch))
                 continue
             for part in compress(content[1::2], map(self._owned.__getitem__, content[::2])):
                 if self._reader.has_large(part):

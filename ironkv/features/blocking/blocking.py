@@ -114,7 +114,7 @@ class Blocking(Feature, Observer):
                 waiter.client.reserve(waiter.future.memory)
             except CommandError as error:
                 waiter.command.usage.rejected += 1
-                waiter.client.reply(error.with_traceback(None))
+                waiter.client.reply(error.as_reply())
                 return
         if waiter.command.name == "XREADGROUP":
             request = parse_read(waiter.args)
@@ -123,7 +123,7 @@ class Blocking(Feature, Observer):
         if max_ms:
             waiter.began_ms = self.group.scheduler.steady_ms()
             waiter.until_ms = waiter.began_ms + max_ms
-        waiter.client.wait_for(waiter.future)
+        waiter.suspend_client()
         if try_it:
             self._attempt(waiter)
         elif waiter.client.ending:
@@ -176,7 +176,7 @@ class Blocking(Feature, Observer):
         try:
             found = self._new_entries(waiter)
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
         self._pacing.add(waiter, size_of(found))
         return found
 

@@ -41,8 +41,7 @@ class Waiter(ReplyReceiver):
             name for name, each in VALUE_TYPES.items() if each.category in command.acl_categories
         )
         """Type of the value that the command waits for."""
-        self.future = ReplyFuture(lambda: blocking.leave(self))
-        self.future.interrupt = self.interrupt
+        self.future = ReplyFuture()
         self.future.waits = False
         self.item: Args | Item = []
         """Current attempt, as it was added to the batch."""
@@ -68,6 +67,12 @@ class Waiter(ReplyReceiver):
     @property
     def origin(self) -> Client:
         return self.client
+
+    def suspend_client(self) -> None:
+        """Let the client wait for this command. From now on, `future` must be resolved or cancelled."""
+        self.future.on_cancel = lambda: self._blocking.leave(self)
+        self.future.interrupt = self.interrupt
+        self.client.wait_for(self.future)
 
     def deliver(self, replies: list[Reply]) -> None:
         self.pending -= len(replies)

@@ -54,7 +54,7 @@ from ironkv.replication.messages import (
 )
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply
 from ironkv.server.client import OUT_SLICE, Client
-from ironkv.server.connection import Connection
+from ironkv.server.connection import ClosedTransport, Connection
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.state.commands.blocking import UNBLOCKED
@@ -261,6 +261,10 @@ class RemoteConnection(Connection):
         if not self.lost:
             self.finish()
         self.break_off()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self.transport = ClosedTransport()
 
     def break_off(self) -> None:
         """Close the connection at once."""

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom, NotAvailable
-from ironkv.features.memory import buffers, machine_memory
+from ironkv.features.memory import buffers, cycles, machine_memory
 from ironkv.features.memory.counted_memory import CountedMemory
 from ironkv.features.memory.defragmenter import Defragmenter
 from ironkv.features.memory.eviction import SETTINGS, Eviction
@@ -70,6 +70,7 @@ class NodeMemory(Feature):
         cron.every(0.0, self.eviction.advance)
         cron.every(STORAGE_INTERVAL_S, self.eviction.check)
         cron.every(STORAGE_INTERVAL_S, self._admission.renew_no_room)
+        cron.every(cycles.INTERVAL_S, cycles.CycleCollector().check)
         cron.every(1.0, process_memory.return_unused)
         cron.every(1.0, Defragmenter(server).check)
         cron.every(1.0, self.check)

@@ -21,7 +21,12 @@ class BusyScript(Gate):
     """Script call that runs in a thread, and the gate that holds back all clients until the call ends."""
 
     def __init__(self, command: Command, args: Args) -> None:
-        self.command = command
+        # The command itself may refer to its client, which refers to this gate: a lasting cycle.
+        self.is_function = command.name.startswith("F")
+        """Whether FUNCTION KILL ends the call. Otherwise SCRIPT KILL ends it."""
+        self._is_eval = command.name == "EVAL"
+        self._subject = args[1] if command.runs_lua else command.wire_name
+        """The script of EVAL, or else the name of the call."""
         self.args = args
         """Request as the client has sent it, for FUNCTION STATS."""
         self.began_ns = perf_counter_ns()
@@ -38,11 +43,6 @@ class BusyScript(Gate):
         return CommandError(self.busy_error) if self.refuses else None
 
     @property
-    def is_function(self) -> bool:
-        """Whether FUNCTION KILL ends the call. Otherwise SCRIPT KILL ends it."""
-        return self.command.name.startswith("F")
-
-    @property
     def busy_error(self) -> str:
         """Error for other clients while the script runs for too long."""
         kind = "FUNCTION" if self.is_function else "SCRIPT"
@@ -51,9 +51,9 @@ class BusyScript(Gate):
     @property
     def name(self) -> bytes:
         """The function's name, or the script's SHA-1 digest."""
-        if self.command.name == "EVAL":
-            return hashlib.sha1(self.args[1], usedforsecurity=False).hexdigest().encode()
-        return self.args[1] if self.command.runs_lua else self.command.wire_name
+        if self._is_eval:
+            return hashlib.sha1(self._subject, usedforsecurity=False).hexdigest().encode()
+        return self._subject
 
     @property
     def has_written(self) -> bool:

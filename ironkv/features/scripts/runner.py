@@ -266,6 +266,7 @@ class Runner:
 
         def finished(result: ScriptResult) -> None:
             self.running = None
+            busy.context = None  # it refers back to `busy`
             busy.calls.publish()
             self._group.hold_state(None)
             clients.open_gate(busy)
@@ -356,7 +357,8 @@ class Runner:
                 context.charge_records(db.keyspace)
             encoded = context.take_effects()
         except Abandoned as end:
-            value = _refusal(call, end.reply) if type(end.reply) is TooCostly else end.reply
+            reason = end.reply.as_reply()
+            value = _refusal(call, reason) if type(reason) is TooCostly else reason
         except LacksMemory as lack:
             call.shortage = Shortage(lack.cost, call.shortage.promised if call.shortage else 0)
             value = Later.NEXT_ENTRY
@@ -487,7 +489,7 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
             context.env.check_index_access(context.client, command, db, args)
         return carry_out_write(context, command, db, args, now_ms)
     except CommandError as error:  # any other exception discards all effects of the call
-        return error.with_traceback(None)
+        return error.as_reply()
 
 
 def _run_part(context: Context, db: Database, part: Args | Unlogged, now_ms: int) -> Reply:

@@ -249,7 +249,7 @@ class Indexing(Feature, Observer):
             if not self.may_query(client, args, [(command, args)]):
                 return False
         except CommandError as error:
-            client.refuse(command, args, error.with_traceback(None))
+            client.refuse(command, args, error.as_reply())
             return True
         return reads.run(client, command, args)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import CommandError
@@ -32,31 +32,40 @@ def memory_of_prefixes(prefixes: Sequence[bytes]) -> int:
     return PREFIX_BYTES * len(prefixes) + sum(map(len, prefixes))
 
 
+def _keys_in(command: Command, args: Args) -> Sequence[bytes]:
+    try:
+        return command.key_args(args)
+    except CommandError:
+        return ()
+
+
+def _tracking_handler(command: Command, tracked: TrackedClient) -> Callable[[Database, Args, int], Reply]:
+    """Return a handler that tracks the keys of a read, and then runs that read."""
+
+    @interruptible
+    def read(db: Database, args: Args, now_ms: int) -> Reply:
+        tracked.tracking.add(tracked, _keys_in(command, args), db)
+        return command.handler(db, args, now_ms)
+
+    return read
+
+
 class CachedRead(Command):
     """Command of a request whose reply the client may cache."""
 
-    __slots__ = ("_command", "_tracked")
+    __slots__ = ("_tracked",)
     is_cached = True
 
     def __init__(self, command: Command, tracked: TrackedClient) -> None:
         for name in (*Traits.__slots__, *Command.__slots__):
             setattr(self, name, getattr(command, name))
         self._tracked = tracked
-        self._command = command
         if not command.runs_lua:
-            self.handler = self._read
-
-    @interruptible
-    def _read(self, db: Database, args: Args, now_ms: int) -> Reply:
-        self._tracked.tracking.add(self._tracked, self.keys_in(args), db)
-        return self._command.handler(db, args, now_ms)
+            self.handler = _tracking_handler(command, tracked)
 
     def keys_in(self, args: Args) -> Sequence[bytes]:
         """Return the keys of a request. An invalid one has none."""
-        try:
-            return self.key_args(args)
-        except CommandError:
-            return ()
+        return _keys_in(self, args)
 
     def script_ended(self, context: Context, args: Args) -> None:
         """Track the keys that a script, or a transaction with one, has read, before its reply is sent."""
@@ -129,6 +138,7 @@ class TrackedClient(Gate):
 
     def on_leave(self, client: Client) -> None:
         self.tracking.remove(self)
+        self._commands.clear()  # they refer back to this state, and the cycle would keep the client
 
     def _cached(self, command: Command, *, chosen: bool) -> Command:
         mode = self.mode

@@ -77,7 +77,7 @@ class LocalCommand(Unlogged):
             try:
                 self._meter.add(self, self._command, db, self._args)
             except CommandError as error:
-                self._reply = (error.with_traceback(None),)
+                self._reply = (error.as_reply(),)
         if self._reply is None:
             self._client.in_exec = True
             reply = self._server.loop.call(self._client, self._command, self._args)
@@ -129,7 +129,7 @@ class Read(Unlogged):
                 is_long = command.queries_index or work_ns > LONG_READ_NS or len(self.args) > LONG_READ_WORDS
                 reply = self._run(context, read, is_long)
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
         except WouldBlock:
             return NULL_ARRAY
         except ExpiryNotLogged:

@@ -200,7 +200,7 @@ class Transactions(Feature):
                 if not self._indexing.may_query(client, args, queue.commands):
                     return False
             except CommandError as error:
-                return self._abort(client, error.with_traceback(None))
+                return self._abort(client, error.as_reply())
         if self._admission.no_room is not None:
             for each, _ in queue.commands:
                 if (no_room := self._admission.refusal_for_room(each)) is not None:

@@ -825,12 +825,15 @@ class _Probing(_Dialled):
     """Second connection to a peer, only for probes, so that they never wait behind a large frame."""
 
     def _ready(self) -> None:
-        self.probe = PeerProber(self.transport.get_extra_info("socket"), self._ask)
-        self.links.probes(self.peer, self)
-        self._ask()  # so that the peer knows where to send busy heartbeats
+        transport = self.transport
+        links = self.links
 
-    def _ask(self) -> None:
-        self.transport.write(wire.busy_heartbeat(self.links.leads()))
+        def ask() -> None:  # a method would form a cycle with this link, which would never be freed
+            transport.write(wire.busy_heartbeat(links.leads()))
+
+        self.probe = PeerProber(transport.get_extra_info("socket"), ask)
+        links.probes(self.peer, self)
+        ask()  # so that the peer knows where to send busy heartbeats
 
     def _on_busy_heartbeat(self, term: int) -> None:
         self.probe.answered()

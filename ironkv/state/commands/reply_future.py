@@ -18,10 +18,11 @@ class WouldBlock(Exception):
 class ReplyFuture:
     """Future reply, which a LOCAL handler returns. The connection is suspended until `resolve`."""
 
-    __slots__ = ("_on_cancel", "_on_reply", "done", "idle", "interrupt", "memory", "waits")
+    __slots__ = ("_on_reply", "done", "idle", "interrupt", "memory", "on_cancel", "waits")
 
-    def __init__(self, on_cancel: Callable[[], None] = lambda: None) -> None:
-        self._on_cancel = on_cancel
+    def __init__(self, on_cancel: Callable[[], None] | None = None) -> None:
+        self.on_cancel = on_cancel
+        """Called if the client disconnects before the reply."""
         self._on_reply: Callable[[Reply], None] | None = None
         self.done = False
         self.interrupt: Callable[[Reply], None] | None = None
@@ -40,12 +41,22 @@ class ReplyFuture:
     def resolve(self, reply: Reply) -> None:
         """Set the reply. Only the first call has an effect."""
         if not self.done:
-            self.done = True
-            if self._on_reply is not None:
-                self._on_reply(reply)
+            on_reply = self._on_reply
+            self._end()
+            if on_reply is not None:
+                on_reply(reply)
 
     def cancel(self) -> None:
         """Abandon the reply because the client has disconnected."""
         if not self.done:
-            self.done = True
-            self._on_cancel()
+            on_cancel = self.on_cancel
+            self._end()
+            if on_cancel is not None:
+                on_cancel()
+
+    def _end(self) -> None:
+        """Drop the callbacks. They refer to the owners of this future, and such a cycle is never freed."""
+        self.done = True
+        self._on_reply = None
+        self.on_cancel = None
+        self.interrupt = None

@@ -120,7 +120,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
     try:
         return handler(db, part, now_ms)
     except CommandError as error:
-        reply = error.with_traceback(None)
+        reply = error.as_reply()
     except (ExpiryNotLogged, Fault, *LOCAL_FAILURES):
         raise
     except Exception as error:

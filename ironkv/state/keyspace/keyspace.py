@@ -224,7 +224,7 @@ class Keyspace:
         self.observers.keys_replaced(Replacement(Cause.SWAP, (first, second), keys_before=keys_before))
 
     def adopt(self, other: Keyspace, cause: Cause) -> None:
-        """Take over the whole state of `other`, which must not be used any more."""
+        """Take over the whole state of `other`, and close it."""
         self.stamp_ms = other.stamp_ms
         self.now_ms = other.stamp_ms
         self.applied_index = other.applied_index
@@ -234,7 +234,17 @@ class Keyspace:
                 database = self.database(index)
                 self._free_later(database)
                 database.adopt_keys(other.database(index))
+        other.close()
         self.report_new_state(cause)
+
+    def close(self) -> None:
+        """Let go of the state. This keyspace must not be used any more.
+
+        Its databases and tables refer back to it, and a node does not search its old objects for cycles. So
+        without this call, the whole state would stay in memory.
+        """
+        self.databases.clear()
+        del self.tables
 
     def report_new_state(self, cause: Cause) -> None:
         """Tell the observers that all tables and all keys were replaced."""

@@ -361,7 +361,7 @@ class Interpreter:
                 reply = self._caller.call(args)
             except CommandError as error:
                 self._failed = args[0]
-                reply = error.with_traceback(None)
+                reply = error.as_reply()
             kind = type(reply)
             if (kind is bytes and len(reply) < LONG_BYTES) or (kind is int and reply.bit_length() < 53):
                 return reply

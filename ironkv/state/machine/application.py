@@ -145,7 +145,7 @@ class Application:
         if isinstance(error, CommandError):
             check_failed(item)
             self.failures += 1
-            return error.with_traceback(None)  # the traceback refers to the replies: a cycle
+            return error.as_reply()  # the traceback refers to the replies: a cycle
         # Code and state are the same on every replica, so all of them get this error.
         log.error("entry %d: %r failed", self._keyspace.applied_index, item[0], exc_info=error)
         return CommandError("ERR internal error, see the node's log")

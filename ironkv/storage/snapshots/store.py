@@ -26,6 +26,7 @@ from __future__ import annotations
 import logging
 import struct
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, fields
 from itertools import chain, islice
 from pathlib import Path
@@ -409,8 +410,9 @@ class SnapshotStore:
         plan = self.plan(manifest)
         held = (self._image(group, index) for group, index in plan)
         try:
-            for done in loading(self.path, manifest, held, Keyspace(), {}, skips_keys=True):
-                yield done / len(plan)
+            with closing(Keyspace()) as keyspace:
+                for done in loading(self.path, manifest, held, keyspace, {}, skips_keys=True):
+                    yield done / len(plan)
         except MemoryError as error:  # a record may claim any size
             raise Damaged(f"{self.path}: a record does not fit into memory") from error
 

@@ -362,6 +362,7 @@ class SnapshotReceiver:
 
         def forget() -> None:
             """Delete the snapshot, because a restart could not load it either."""
+            keyspace.close()
             self._env.in_thread(
                 lambda: self._snapshots.forget_above(manifest.index - 1), lambda error: self.abandon()
             )

@@ -37,6 +37,7 @@ simulated:
     membership  operators that change the members, and nodes that ask to join
     history     the check that the replies are linearizable
     checks      invariants that hold at every moment, whatever fails
+    cycles      the check that unused objects of a node are freed without a full garbage collection
     branches    the branches of the code that the runs reach
 
 `tools/sim --replay SEED` replays one run with its trace, and `tools/sim --seeds N` does many runs.

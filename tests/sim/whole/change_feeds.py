@@ -131,6 +131,7 @@ class FeedClients:
                 made = exact.records.get((reader.copying.db, reader.copying.stream, record.id))
                 must(record == made, f"{reader.name} has read {record}, and the replay makes {made}")
         self.records = len(exact.records)
+        keyspace.close()
 
 
 class FeedCaller(Caller):

@@ -7,7 +7,6 @@ cluster must make progress.
 from __future__ import annotations
 
 import contextlib
-import gc
 import logging
 import shutil
 import tempfile
@@ -44,6 +43,7 @@ from tests.sim.whole.change_feeds import FeedClients
 from tests.sim.whole.checks import FIRST_USER, Checks, state_of_database
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
+from tests.sim.whole.cycles import Cycles
 from tests.sim.whole.exceptions import Exceptions
 from tests.sim.whole.knobs import Knobs
 from tests.sim.whole.lmdb import Disk, Lmdb
@@ -88,6 +88,7 @@ class Cluster:
         self.trace = trace
         self._depth = len(path.parts)
         self.world = World(seed)
+        self.cycles = Cycles()
         self.chance = chance = self.world.chance
         self.knobs = Knobs(seed, drawn=seed not in seeds.PLAIN, sized=seed not in seeds.UNSIZED)
         self.script_time = ScriptTime(self.knobs.chance("scripts"))
@@ -785,13 +786,9 @@ def run(seed: int, *, trace: bool = False, redis: Path | None = None) -> Cluster
     """Run one seed. Raises Violation, or any other error of the run."""
     with place() as path, log_level(logging.DEBUG if trace else logging.CRITICAL + 1):
         cluster = Cluster(seed, path, trace, redis)
-        collects = gc.isenabled()
-        gc.disable()
         try:
-            cluster.run()
+            with cluster.cycles.watching():
+                cluster.run()
         except (Broken, Unexpected) as broken:
             raise Violation(str(broken)) from broken
-        finally:
-            if collects:
-                gc.enable()
         return cluster

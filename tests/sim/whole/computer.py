@@ -219,6 +219,7 @@ class Computer:
         except (Fault, Stopped) as fault:
             reason = str(fault.fault if isinstance(fault, Stopped) else fault)
             self.cluster.tell(f"{self.name} does not start: {reason}")
+            self.cluster.cycles.search()
             if process is not None:
                 process.release()
             outdated = self.cluster.checks.is_outdated(self, reason)
@@ -439,6 +440,7 @@ class Process(OpenNode):
         """Release the directory's lock, as the system does when a process ends."""
         if not self._released:
             self._released = True
+            self.computer.cluster.cycles.search()
             self.scheduler.close()
             self.persistence.directory.close()
 

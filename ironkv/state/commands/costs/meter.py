@@ -93,29 +93,32 @@ class ReadMeter:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._spent_ns = 0
-        self._counted: dict[object, int] = {}
-        """Nanoseconds by read. A transaction begins again if it meets an expired key."""
+        self._counted: dict[int, int] = {}
+        """Nanoseconds by the `id` of a read. A transaction begins again if it meets an expired key.
+
+        A read refers to this meter, so the read itself as the key would form a cycle.
+        """
         self._held_bytes = 0
-        self._held: dict[object, int] = {}
-        """Bytes of the reply by read. All of them stay in memory until the transaction ends."""
+        self._held: dict[int, int] = {}
+        """Bytes of each reply. All of them stay in memory until the transaction ends."""
 
     def add(self, read: object, command: Command, db: Database, args: Args) -> int:
         """Add a read before it runs, and return its estimated nanoseconds.
 
         Raises TooCostly, and CommandError if the replies are too large.
         """
-        self._spent_ns -= self._counted.pop(read, 0)
-        self._held_bytes -= self._held.pop(read, 0)
+        self._spent_ns -= self._counted.pop(id(read), 0)
+        self._held_bytes -= self._held.pop(id(read), 0)
         if self._held_bytes > max(self._limits.reply_bytes, HELD_FREE):
             raise CommandError("OOM the replies of this transaction exceed maxmemory-clients: split it")
-        self._counted[read] = work = check_read(self._limits, command, db, args, self._spent_ns)
+        self._counted[id(read)] = work = check_read(self._limits, command, db, args, self._spent_ns)
         self._spent_ns += work
         return work
 
     def hold(self, read: object, reply: Reply) -> None:
         """Add the reply to a read of `add`."""
         if (size := size_of(reply)) >= SHORT:
-            self._held[read] = size
+            self._held[id(read)] = size
             self._held_bytes += size
 
 

@@ -52,18 +52,24 @@ def edited(
                 branch.below[member] = _Branch()
             branch = branch.below[member]
         branch.positions.append(position)
+    return _visit(change, outer_first, {0: trunk}, 0, root)
 
-    def visit(siblings: dict[Member, _Branch], member: Member, node: Node | None) -> Node | None:
-        branch = siblings[member]
-        if branch.below and node is not None and not outer_first:
-            node = with_members(node, branch.below, partial(visit, branch.below))
-        for position in branch.positions:
-            node = change(position, node)
-        if branch.below and node is not None and outer_first:
-            node = with_members(node, branch.below, partial(visit, branch.below))
-        return node
 
-    return visit({0: trunk}, 0, root)
+def _visit(
+    change: NodeChange, outer_first: bool, siblings: dict[Member, _Branch], member: Member, node: Node | None
+) -> Node | None:
+    """Return a node after the changes of its branch.
+
+    An inner function of `edited` would refer to itself, and that cycle would hold the written value.
+    """
+    branch = siblings[member]
+    if branch.below and node is not None and not outer_first:
+        node = with_members(node, branch.below, partial(_visit, change, outer_first, branch.below))
+    for position in branch.positions:
+        node = change(position, node)
+    if branch.below and node is not None and outer_first:
+        node = with_members(node, branch.below, partial(_visit, change, outer_first, branch.below))
+    return node
 
 
 def count_branches(locations: Iterable[Location]) -> int:
