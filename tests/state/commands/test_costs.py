@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import json
+import sys
 import tracemalloc
 from time import thread_time_ns
 
@@ -211,9 +212,10 @@ def test_estimates_bound_the_memory(db: Database) -> None:
             finally:
                 tracemalloc.stop()
             replaced = 10 << 20 if args[1] == b"str" else 0  # the old value was not traced
-            assert kept - replaced <= cost.memory + NOISE_BYTES + cost.scratch // 8 * (b"new" not in args), (
-                args[:4]
-            )
+            allowed = cost.memory + NOISE_BYTES + cost.scratch // 8 * (b"new" not in args)
+            if args[0] == b"BITOP" and sys.version_info >= (3, 14):
+                allowed += 2 << 20  # Python keeps small integers for reuse, with all their memory
+            assert kept - replaced <= allowed, args[:4]
 
 
 def test_no_estimate_fails_for_unknown_sizes_or_odd_arguments(db: Database) -> None:

@@ -190,6 +190,7 @@ def test_finished_capture_releases_a_cleared_database() -> None:
     """The thread that wrote the snapshot may keep its last request, which refers to the capture."""
     keyspace = Keyspace()
     value = random.Random(1).randbytes(1000)
+    own_references = sys.getrefcount(value)
     keyspace.database(0).set(b"key", value)
     imaging = Capture(keyspace)
     keyspace.flush()
@@ -198,7 +199,7 @@ def test_finished_capture_releases_a_cleared_database() -> None:
     assert value in b"".join(pieces)
     while keyspace.sweep(SLOTS):
         pass
-    assert sys.getrefcount(value) == 2, "the variable and the argument"
+    assert sys.getrefcount(value) == own_references
 
 
 def test_next_capture_includes_the_slots_of_an_abandoned_one() -> None:
