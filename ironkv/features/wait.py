@@ -5,6 +5,7 @@ https://redis.io/docs/latest/commands/wait/
 
 from __future__ import annotations
 
+from asyncio import TimerHandle
 from typing import NamedTuple
 
 from ironkv.errors import CommandError
@@ -53,8 +54,8 @@ class Waits(Feature):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self.waits: list[Wait] = []
-        """Waits without a reply."""
+        self.waits: dict[Wait, TimerHandle | None] = {}
+        """Waits without a reply, each with the timer of its timeout."""
         self.group.events.role_changed.subscribe(self._check)
 
     @serves("WAIT")
@@ -87,33 +88,42 @@ class Waits(Feature):
                 raise CommandError(NO_WAITAOF_AT_REPLICA if aof else NO_WAIT_AT_REPLICA)
             raise self.group.redirects.not_leader()
         driver = self.group.driver
-        future = ReplyFuture(on_cancel=self._drop_finished)
+        future = ReplyFuture()
         attached = client.state(Attached)
         entry = max(client.batch.index if client.batch else 0, attached.written_index if attached else 0)
         wait = Wait(entry, local, replicas, aof, future, attached is not None)
         if client.in_exec or wait.is_over(driver):  # a transaction cannot wait, and gets the present numbers
             return wait.reply(driver)
-        future.interrupt = lambda reply: future.resolve(
-            reply if isinstance(reply, CommandError) else wait.reply(driver)
+        future.on_cancel = lambda: self._drop(wait)
+        future.interrupt = lambda reply: self._end(
+            wait, reply if isinstance(reply, CommandError) else wait.reply(driver)
         )
-        self.waits.append(wait)
+        timer = None
+        if timeout_ms:
+            timer = self.group.scheduler.call_later(
+                timeout_ms / 1000, lambda: self._end(wait, wait.reply(driver))
+            )
+        self.waits[wait] = timer
         self.server.clients.blocked(client)
         self.group.events.raft_messages.subscribe(self._check)
-        if timeout_ms:
-            self.group.scheduler.call_later(timeout_ms / 1000, lambda: future.resolve(wait.reply(driver)))
         return future
 
     def _check(self) -> None:
         """Reply to each wait that is over, or to all if this node does not lead."""
-        for wait in self.waits:
+        for wait in [*self.waits]:
             if wait.is_proxied and not self.group.leading:
-                wait.future.resolve(self.group.redirects.not_leader())
+                self._end(wait, self.group.redirects.not_leader())
             elif not self.group.leading or wait.is_over(self.group.driver):
-                wait.future.resolve(wait.reply(self.group.driver))
-        self._drop_finished()
+                self._end(wait, wait.reply(self.group.driver))
 
-    def _drop_finished(self) -> None:
-        self.waits = [wait for wait in self.waits if not wait.future.done]
+    def _end(self, wait: Wait, reply: Reply) -> None:
+        self._drop(wait)
+        wait.future.resolve(reply)
+
+    def _drop(self, wait: Wait) -> None:
+        """Forget a wait. Its timer would otherwise keep it in memory for the whole timeout."""
+        if (timer := self.waits.pop(wait, None)) is not None:
+            timer.cancel()
         if not self.waits:
             self.group.events.raft_messages.unsubscribe(self._check)
 

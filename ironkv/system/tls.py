@@ -248,12 +248,15 @@ class _Acceptor:
         self._greeting[task] = None
         self._keep_handshakes(self._limits.handshakes())
         try:
-            with contextlib.suppress(OSError):
-                await self._loop.connect_accepted_socket(
-                    self._factory, sock, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S
-                )
+            await self._loop.connect_accepted_socket(
+                self._factory, sock, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S
+            )
+        except OSError as error:
+            # The frames of asyncio refer back to the error. That cycle would hold a buffer of 256 kB.
+            error.__traceback__ = None
         finally:
             self._greeting.pop(task, None)
+            del task  # a cancelled task refers to this frame: another such cycle
 
     def close(self) -> None:
         """Stop accepting connections. Handshakes in progress continue."""

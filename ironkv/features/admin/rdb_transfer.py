@@ -113,6 +113,7 @@ class RdbTransfer:
 
     def _end(self) -> None:
         self._ended = True
+        self._work = iter(())  # unfinished work refers back to this transfer, and would keep it for good
 
     def _keep_alive(self) -> None:
         if (self._writer is None or self._is_counting) and not self._ended:
@@ -165,6 +166,8 @@ class RdbTransfer:
         self._group.persistence.backup_records(self._manifest.index, after).then(self._fetched)
 
     def _fetched(self, reply: Reply) -> None:
+        if self._ended:
+            return
         if isinstance(reply, CommandError):
             self._abort(reply)
             return

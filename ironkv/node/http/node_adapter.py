@@ -98,7 +98,7 @@ class NodeAdapter:
 
         end = self._node.run_for_console(words, database, client, done)
         future.add_done_callback(
-            lambda _: self._loop.call_soon_threadsafe(end) if future.cancelled() else None
+            lambda ended: self._loop.call_soon_threadsafe(end) if ended.cancelled() else None
         )
         return future
 

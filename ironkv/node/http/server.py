@@ -183,6 +183,8 @@ class HttpServer:
             self._silent.discard(handler)
             if handler.transport is not None:
                 handler.transport.abort()
+            else:  # a failed TLS handshake is not reported, and the handler forms a cycle with its parser
+                handler.connection_lost(None)
 
     @web.middleware
     async def _note_served(self, request: web.Request, handler: Handler) -> web.StreamResponse:

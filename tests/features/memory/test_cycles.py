@@ -5,9 +5,11 @@ from __future__ import annotations
 import gc
 import weakref
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
+from ironkv.features.admin.rdb_transfer import RdbTransfer
 from ironkv.features.memory import cycles
 from tests.node.virtual import Maker
 from tests.sim.whole.cycles import Cycles
@@ -77,3 +79,46 @@ def test_a_client_leaves_no_cycle(make_cluster: Maker, name: str, requests: list
         client.vanish()
         del client
         cluster.advance(1_100)
+
+
+@pytest.mark.parametrize("leaves_after_ms", [0, 5, 20, 2_000])
+def test_an_abandoned_rdb_transfer_is_freed(make_cluster: Maker, leaves_after_ms: int) -> None:
+    cluster = make_cluster(1).boot()
+    leader = cluster.elect()
+    leader.client().ask(*(f"SET key:{number} {'x' * 200_000}" for number in range(10)))
+    with Cycles().watching():
+        client = leader.client()
+        client.transport.stuck = True
+        client.send("REPLCONF capa eof", "REPLCONF rdb-only 1", "SYNC")
+        cluster.advance(leaves_after_ms)
+        client.vanish()
+        cluster.advance(2_000)
+        # `Cycles` does not see this cycle: the collector closes its generator, and so takes it apart.
+        assert RdbTransfer not in map(type, gc.get_objects())
+
+
+def test_a_wait_that_has_timed_out_is_forgotten(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    leader = cluster.elect()
+    client = leader.client().send("WAIT 1 10")
+    cluster.advance(20)
+    assert client.take() == [0]
+    assert not leader.features.waits.waits
+
+
+def test_a_wait_that_has_its_reply_leaves_no_timer(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster().boot()
+    leader = cluster.elect("node1")
+    client = leader.client()
+    cluster.isolate("node3")
+    client.ask("SET key value")
+    call_later = Mock()
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.group.scheduler, "call_later", call_later)
+        client.send("WAIT 2 3600000")
+    cluster.heal()
+    cluster.advance(200)
+    assert client.take() == [2]
+    call_later.return_value.cancel.assert_called_once()

@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import shutil
 import signal
+import socket
 import ssl
 import urllib.error
 import urllib.request
+import weakref
+from asyncio import sslproto
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from aiohttp import web
 
-from ironkv.testing import Cluster, Node, wait_for
+from ironkv.config.settings import HttpSection
+from ironkv.node.http import server
+from ironkv.system import tls
+from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.node.http.conftest import TOKEN
+from tests.node.http.test_server import Hung
 from tests.server.test_tls import Authority
 
 
@@ -78,3 +88,36 @@ def test_node_with_tls_but_without_certificate_files_stops(tmp_path: Path) -> No
         assert "TLS needs tls.cert_file" in cluster.nodes[0].log_tail()
     finally:
         cluster.close()
+
+
+def test_failed_handshakes_are_freed_without_the_cycle_collector(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sessions: list[weakref.ref[object]] = []
+
+    class Session(sslproto.SSLProtocol):
+        def connection_made(self, transport: Any) -> None:
+            sessions.append(weakref.ref(self))
+            super().connection_made(transport)
+
+    connection_lost = Mock()
+    monkeypatch.setattr(sslproto, "SSLProtocol", Session)
+    monkeypatch.setattr(web.RequestHandler, "connection_lost", connection_lost)
+    monkeypatch.setattr(server, "FIRST_S", 0.05)
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    context = tls.server_context(Authority(tmp_path / "authority").files("node1"))
+    (port,) = free_ports(1)
+    serving = server.HttpServer(HttpSection(port=port), Hung(), context)
+    serving.start()
+    gc.disable()
+    try:
+        with socket.create_connection(("127.0.0.1", port)):
+            wait_for(lambda: sessions, "the first handshake begins")
+            socket.create_connection(("127.0.0.1", port)).close()  # it displaces the first one, and fails
+            wait_for(
+                lambda: [each() is None for each in sessions] == [True, True], "the buffers of TLS are freed"
+            )
+        wait_for(lambda: connection_lost.called, "the handler is told of the end")
+    finally:
+        gc.enable()
+        serving.stop()
