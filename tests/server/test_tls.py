@@ -278,7 +278,7 @@ def test_a_busy_heartbeat_amid_the_answer_to_a_probe_keeps_the_link(
         await until(lambda: sum(each.probes for end in (a, b) for each in end.links._accepted) == 2, "probes")
         await until(lambda: len(heard) == 2, "b has the probe of a, and the answer to its own")
         probing = b.links._probing["a"]
-        probing._ask()
+        probing.probe._ask()
 
         def as_signal_handler(frame: FrameType, event: str, argument: object) -> None:
             if event == moment and frame.f_code is ssl.SSLObject.write.__code__:
