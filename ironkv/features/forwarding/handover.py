@@ -30,7 +30,7 @@ from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
-from ironkv.server.states import Gate, Verdict
+from ironkv.server.states import Gate, State, Verdict
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.machine.items import BatchItem, Deferred, Item, Transaction
@@ -80,8 +80,10 @@ def tried_here(client: Client) -> Terms:
 
 
 @dataclass(slots=True, eq=False)
-class _TakenItems:
+class _TakenItems(State):
     """Items of one client that were taken out of refused batches."""
+
+    survives_reset = True
 
     client: Client
     term: int
@@ -94,6 +96,9 @@ class _TakenItems:
     """
     position: int = 0
     """Position in `batch.items` of the first item that is not forwarded or answered yet."""
+
+    def on_leave(self, client: Client) -> None:
+        self.batch.items = []  # they may refer to the departed client, which refers to the batch
 
 
 class Handover:
@@ -148,6 +153,7 @@ class Handover:
                 client.pending += 1
                 client.resume()
             client.batch = items.batch
+            client.enter(items)
             client.enter(OwedByFormerLeader())
             self._group.scheduler.call_later(0, partial(self._continue, items))
 
