@@ -38,6 +38,7 @@ from ironkv.replication.recovery import recover
 from ironkv.replication.scheduler import Scheduler
 from ironkv.server.budget import Budget
 from ironkv.server.connection import Connection
+from ironkv.state.commands.scripting.eval import lua
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
@@ -648,9 +649,24 @@ def directory_for_nodes(path: Path) -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(prefix="ironkv-virtual-", dir=path)
 
 
+def shrink_lua() -> None:
+    """Undo what earlier tests have done to the Lua state, which all tests of a process share.
+
+    While that state is large, it polls by real time even in a short script. Each poll advances the virtual
+    clock of scripts, so a busy machine would move that script to the thread.
+    """
+    runtime = lua._lua
+    while True:  # a collection only halves the buffers of Lua
+        before = runtime.get_memory_used()
+        runtime.gccollect()
+        if runtime.get_memory_used() >= before:
+            return
+
+
 def clusters(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Maker]:
     """Yield a function that makes clusters."""
     made: list[Cluster] = []
+    shrink_lua()
     with directory_for_nodes(path) as directory:
 
         def make(size: int = 3, **more: Any) -> Cluster:
