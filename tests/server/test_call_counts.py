@@ -24,7 +24,7 @@ from tests.node.virtual import Client, Cluster
 CALLS = {"SET, one client": 295, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 110}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 FORWARDED_CALLS = 204
-"""The same for a SET of one of 50 clients of a follower. Most calls are those of the session."""
+"""Calls per SET on all three nodes, when 50 clients write through a follower."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 APPLICATIONS = {
     "cache": 26, "sessions": 65, "rate limiter": 166, "queue": 88,
