@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import fork_server
+from tests import fork_server, process_state
 from tests.profiles import PROFILE
 
 # No deadlines: slowness of a busy machine is not a failure.
@@ -75,6 +75,11 @@ def collect_garbage() -> Iterator[None]:
     """Report an unclosed socket or file at the end of the module that has left it, not in some later test."""
     yield
     gc.collect()
+
+
+@pytest.fixture(autouse=True)
+def fresh_process_state() -> None:
+    process_state.reset()
 
 
 def reduce_examples(function: object, reduced: Callable[[int], int]) -> None:

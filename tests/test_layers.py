@@ -47,12 +47,12 @@ MAY_IMPORT: dict[str, set[str]] = {
     "state.lua": {"errors", "message_pack", "resp.doubles", "resp.replies"},
     "state.commands": {
         *STATE, "config.parameters", "errors", "histogram", "interruption", "message_pack", "resp",
-        "state.lua", "state.rdb", "state.search",
+        "state.lua", "state.rdb", "state.search", "system.clock",
     },
     "state.machine": {
         *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "resp", "state.commands",
     },
-    "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages"},
+    "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages", "system.clock"},
     "storage.snapshots": {*STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "storage"},
     "replication.peers": {
         "errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls",
@@ -63,7 +63,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "server": {
         "config.settings", "errors", "histogram", "interruption", "replication", "resp", "state",
-        "system.keepalive", "system.open_files", "system.tls",
+        "system.clock", "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
         "admin.client",  # only as a client of other servers: a migration's source and its Sentinels

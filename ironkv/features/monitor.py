@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from ironkv.errors import CommandError
@@ -14,6 +13,7 @@ from ironkv.server.states import State
 from ironkv.state.commands.admin.slowlog import without_secrets
 from ironkv.state.commands.table import Args, find
 from ironkv.state.keyspace.keyspace import DATABASES
+from ironkv.system import clock
 
 _ESCAPES: Final = {
     **{code: f"\\x{code:02x}" for code in (*range(32), *range(127, 256))},
@@ -58,7 +58,7 @@ class Monitors(Feature):
             self.server.loop.filters.remove(self._show_requests)
 
     def _show_requests(self, sender: Client, requests: list[Args], size: int) -> list[Args]:
-        now = time.time()
+        now = clock.wall_s()
         database = sender.db_index
         lines: list[str] = []
         heard = None
@@ -79,7 +79,7 @@ class Monitors(Feature):
     def show_script(self, database: int, args: Args) -> None:
         """Show a command that a script calls. The node that received the EVAL has already shown that."""
         if _is_shown(args):
-            lines = [_line(time.time(), database, "lua", args)]
+            lines = [_line(clock.wall_s(), database, "lua", args)]
             for listener in [*self.clients]:
                 self._show(listener, lines)
 

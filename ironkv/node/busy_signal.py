@@ -7,7 +7,6 @@ Other nodes end only queries and JSON reads. Every node ends a query that has ta
 
 from __future__ import annotations
 
-import time
 from types import FrameType
 
 from ironkv.features.scripts.runner import Runner, TakesLong
@@ -16,6 +15,7 @@ from ironkv.interruption import interrupt, reader_of
 from ironkv.replication.batch import RUNNING
 from ironkv.server.read_timer import QueryLacksMemory, ReadInterrupted
 from ironkv.server.server import Server
+from ironkv.system import clock
 
 
 class BusySignal:
@@ -31,7 +31,7 @@ class BusySignal:
 
     def handle(self, frame: FrameType | None) -> None:
         """Handle a signal that has interrupted `frame`. Raises the exception that ends a read, if any."""
-        now_s = time.monotonic()
+        now_s = clock.boot_s()
         blocked_s = now_s - self._group.cron.now_s
         elapsed_s = min(blocked_s, now_s - self._handled_s)
         self._handled_s = now_s

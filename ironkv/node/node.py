@@ -107,6 +107,7 @@ class Node:
 
     async def _start(self) -> None:
         cluster = self.settings.cluster
+        self.features.scripts.runner.lua.build()
         self._uploader.start()
         if cluster.enabled:
             await self._ports.open_cluster_port(self.group.links)

@@ -9,8 +9,9 @@ connections. So the proxy would grow for hours unless it asked for the collectio
 from __future__ import annotations
 
 import gc
-import time
 from typing import Final
+
+from ironkv.system import clock
 
 DEPARTED_MIN: Final = 16
 """Number of clients that may leave before a collection is due."""
@@ -30,9 +31,9 @@ class DepartedClients:
         """Count a client that has left, and run the cycle collector if that is due."""
         self._count += 1
         # A collection also visits the connected clients, and none of them is served meanwhile.
-        if self._count < max(DEPARTED_MIN, connected // 2) or time.monotonic() < self._next_s:
+        if self._count < max(DEPARTED_MIN, connected // 2) or clock.boot_s() < self._next_s:
             return
-        began_s = time.thread_time()
+        began_s = clock.cpu_s()
         gc.collect()
         self._count = 0
-        self._next_s = time.monotonic() + (time.thread_time() - began_s) / TIME_SHARE_MAX
+        self._next_s = clock.boot_s() + (clock.cpu_s() - began_s) / TIME_SHARE_MAX

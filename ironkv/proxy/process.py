@@ -21,7 +21,7 @@ from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.departed_clients import DepartedClients
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.sockets import ListeningSockets
-from ironkv.system import systemd, tls
+from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates
 from ironkv.system.keepalive import keep_alive
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
@@ -76,7 +76,7 @@ class ProxyPorts:
 
 
 class _SocketNetwork:
-    """`ProxyNetwork` of real sockets and the clock of the event loop."""
+    """`ProxyNetwork` of real sockets and the event loop."""
 
     def __init__(self, context: ssl.SSLContext | None, sni: str) -> None:
         self._context = context
@@ -85,7 +85,7 @@ class _SocketNetwork:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def now(self) -> float:
-        return self._loop.time()
+        return clock.boot_s()
 
     def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
         self._loop.call_later(delay_s, work)

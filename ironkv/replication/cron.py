@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
+
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.replication.scheduler import Scheduler
@@ -29,7 +30,7 @@ class Cron:
         """
         self._scheduler = scheduler
         self._run_raft_timer = run_raft_timer
-        self.now_s = time.monotonic()
+        self.now_s = clock.boot_s()
         """Monotonic time of the last turn in seconds. It is cheaper to read than the clock."""
         self.delay_s = 0.0
         """Seconds by which the last turn was late."""
@@ -49,7 +50,7 @@ class Cron:
         self._jobs_due_s.append(0.0)
 
     def start(self) -> None:
-        self._due_s = time.monotonic()
+        self._due_s = clock.boot_s()
         self._timer()
 
     def _timer(self) -> None:
@@ -58,14 +59,14 @@ class Cron:
         The event loop runs timers before it reads sockets. A follower would start an election while the
         leader's heartbeats wait to be read.
         """
-        if time.monotonic() - self._due_s > LATE_S:
+        if clock.boot_s() - self._due_s > LATE_S:
             # The second call_soon runs after the event loop has polled the sockets.
             self._scheduler.call_soon(lambda: self._scheduler.call_soon(self._turn))
         else:
             self._turn()
 
     def _turn(self) -> None:
-        now_s = time.monotonic()
+        now_s = clock.boot_s()
         # Measure here, not in `_timer`: reading what has arrived may take long, for example a large command.
         self._scheduler.guard(self._run_due, now_s, max(now_s - self._due_s, 0.0))
         self._due_s = now_s + self._wait_s  # the time that this turn takes counts as a pause, too

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
@@ -139,7 +138,7 @@ class Environment:
         group = self._group
         core = group.driver.core
         group.leading = group.driver.leading
-        group.stats.role_changed(time.time(), core.role, core.term, core.leader)
+        group.stats.role_changed(clock.wall_s(), core.role, core.term, core.leader)
         group.redirects.changed()
         before = self._led_term
         self._led_term = core.term if group.leading else 0

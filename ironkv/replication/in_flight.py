@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from itertools import islice, takewhile
-from time import perf_counter_ns
 from typing import Final
 
 from ironkv.errors import LOADING, UNKNOWN, NoRoom, NotAvailable, OutcomeUnknown, ReplyError
@@ -28,6 +27,7 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.items import Deferred, Item
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.system import clock
 
 _SUSPECT: Final = "UNKNOWN this node may differ from the other replicas: the write may have happened in part"
 
@@ -141,11 +141,11 @@ class InFlight:
         stats.last_commit_ms = took_ms = stats.now_ms - batch.began_ms
         stats.commits.add(int(1000 * took_ms))
         failures = machine.failures
-        began = perf_counter_ns()
+        began = clock.stopwatch_ns()
         self._running = batch
         batch.replies = machine.run(batch.index, batch.stamp_ms, batch.items, batch.receipts)
         self._running = None
-        self._events.batch_applied(batch, perf_counter_ns() - began, machine.failures != failures)
+        self._events.batch_applied(batch, clock.stopwatch_ns() - began, machine.failures != failures)
         if machine.suspect_index:
             batch.replies = [*map(_withheld, batch.answered(), batch.replies)]
 

@@ -8,8 +8,9 @@ and tries the work again when it is next due.
 from __future__ import annotations
 
 import logging
-import time
 from typing import Final, NamedTuple
+
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +38,7 @@ class Obstacles:
     def add(self, work: str, error: Exception) -> None:
         """Count a failure, and log it with its traceback unless the same work has just been logged."""
         self.count += 1
-        now_s = time.monotonic()
+        now_s = clock.boot_s()
         before = self._newest.get(work)
         if before is not None and now_s - before.logged_at_s < LOG_EVERY_S:
             self._newest[work] = _LastFailure(type(error).__name__, now_s, before.logged_at_s)
@@ -47,6 +48,6 @@ class Obstacles:
 
     def current(self) -> list[str]:
         """Return the work that has failed in the last `CURRENT_S`, such as `Eviction.check (MemoryError)`."""
-        since_s = time.monotonic() - CURRENT_S
+        since_s = clock.boot_s() - CURRENT_S
         recent = sorted(self._newest.items())
         return [f"{work} ({failure.kind})" for work, failure in recent if failure.failed_at_s > since_s]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -19,6 +18,7 @@ from ironkv.replication.group import Group
 from ironkv.state.keyspace.observers import Cause
 from ironkv.storage.journal import AFTER_A_LOSS
 from ironkv.storage.snapshots.store import Damaged, Manifest
+from ironkv.system import clock
 from ironkv.system.progress import progress
 
 log = logging.getLogger(__name__)
@@ -41,15 +41,15 @@ async def recover(
     `report` gets a line about the progress every few seconds. Raises Fault.
     """
     loaded = group.persistence.progress
-    started = reported = time.monotonic()
+    started = reported = clock.boot_s()
     pause_at = started + SLICE_S
     for task, share in Recovery(group).steps():
-        now = time.monotonic()
+        now = clock.boot_s()
         loaded.share = share
         loaded.took_s = now - started
         if now > pause_at:
             await asyncio.sleep(0)
-            now = time.monotonic()
+            now = clock.boot_s()
             pause_at = now + SLICE_S
             if now - reported > REPORT_EVERY_S:
                 reported = now
@@ -58,7 +58,7 @@ async def recover(
                 report(status)
             if is_stopping():
                 return False
-    loaded.share, loaded.took_s = 1.0, time.monotonic() - started
+    loaded.share, loaded.took_s = 1.0, clock.boot_s() - started
     group.replayed = group.persistence.journal.last_index
     log.info("recovered entry %d in %.2f s", group.machine.applied, loaded.took_s)
     return True

@@ -12,11 +12,9 @@ one entry lists all that may have been slow.
 from __future__ import annotations
 
 import functools
-import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from time import perf_counter_ns
 from typing import Final
 
 from ironkv.errors import ReplyError
@@ -41,6 +39,7 @@ from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.machine.items import Transaction
+from ironkv.system import clock
 
 DOMINANT: Final = 0.9
 """Share of a batch's arguments above which a command accounts for the time of its batch."""
@@ -154,11 +153,11 @@ class CommandStats:
                 self._announced = keyspace.applied_index
                 self._group.driver.announce_commit()
             timed_ns = self._timed_ns
-            began = perf_counter_ns()
+            began = clock.stopwatch_ns()
             try:
                 return handler(database, args, now_ms)
             finally:
-                ns = perf_counter_ns() - began
+                ns = clock.stopwatch_ns() - began
                 self._timed_ns = timed_ns + ns
                 usage.took(ns)
                 if ns >= self.slow_ns:
@@ -189,7 +188,7 @@ class CommandStats:
             yield command, [b"(one of %d)" % len(light), *shown], whole_ns
 
     def note_slow(self, command: Command, args: Args, ns: int, client: RequestSender | None) -> None:
-        now_s = time.time()
+        now_s = clock.wall_s()
         if ns >= self.slow_log.minimum and "skip_slowlog" not in command.flags:
             address, name = (client.address, client.name) if client is not None else ("", b"")
             self.slow_log.note(args, ns // 1000, now_s, address, name)
@@ -208,7 +207,7 @@ class CommandStats:
 
     def _note_large(self, kind: bytes, client: RequestSender, args: Args, size: int) -> None:
         if size >= self.logs[kind].minimum:
-            self.logs[kind].note(args, size, time.time(), client.address, client.name)
+            self.logs[kind].note(args, size, clock.wall_s(), client.address, client.name)
 
     # -- batches
 
@@ -231,7 +230,7 @@ class CommandStats:
         if self._slow or (calls and ns >= self.slow_ns):
             self._note_slow_batch(batch, ns)
         elif not batch.replies and ns >= self.slow_ns:  # the entry only removed expired keys
-            self.latencies.note("expire-cycle", ns / 1e6, time.time())
+            self.latencies.note("expire-cycle", ns / 1e6, clock.wall_s())
         if failed:
             _count_failures(batch)
 

@@ -13,7 +13,6 @@ by the driver, whose guard would end the process, and then the next leader would
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from time import perf_counter_ns
 from typing import TypeAlias
 
 from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
@@ -33,6 +32,7 @@ from ironkv.server.writes import Writes
 from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
+from ironkv.system import clock
 
 Filter: TypeAlias = Callable[[Client, list[Args], int], list[Args]]
 """(client, requests, their bytes) -> the requests to queue. It sees each chunk once, when it arrives."""
@@ -235,7 +235,7 @@ class RequestLoop:
 
         Its time counts as that of a read, but only an `interruptible` handler is ended when the time is up.
         """
-        began = perf_counter_ns()
+        began = clock.stopwatch_ns()
         try:
             if self._reads.timer.is_up and self._is_refused(client, command):
                 raise ReadInterrupted
@@ -255,7 +255,7 @@ class RequestLoop:
         except Exception as error:
             reply = internal_error(command.lower_name, error)
         if not command.is_poll:
-            self._command_stats.took(client, command, args, perf_counter_ns() - began)
+            self._command_stats.took(client, command, args, clock.stopwatch_ns() - began)
         client.is_current = client.is_confirmed  # it may have taken long, or ended READONLY
         if client.lost:  # its transaction has outlived it, and nothing else would end a new state
             client.forget()

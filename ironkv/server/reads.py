@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns
 from typing import Final
 
 from ironkv.errors import NO_ROOM_FOR_QUERY, CommandError, internal_error
@@ -34,6 +33,7 @@ from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.state.machine.items import Deferred, DraftRead, Transaction
 from ironkv.state.search.aggregation.pages import PagedResult
 from ironkv.state.slots import slot_of
+from ironkv.system import clock
 
 DEFER_BEHIND_MAX: Final = 256
 """Maximum number of owed replies behind which a read is deferred. Beyond, the read waits.
@@ -118,7 +118,7 @@ class Reads:
         `is_estimated` says that the read is already known to be within the limit for its work.
         """
         stats = self._stats
-        began = perf_counter_ns()
+        began = clock.stopwatch_ns()
         try:
             if self.timer.is_up and self.timer.refuses(client.id, command):
                 raise ReadInterrupted
@@ -156,11 +156,11 @@ class Reads:
         except ExpiryNotLogged:
             raise
         except WouldBlock:
-            stats.took(client, command, args, perf_counter_ns() - began)
+            stats.took(client, command, args, clock.stopwatch_ns() - began)
             raise
         except Exception as error:
             reply = internal_error(command.lower_name, error)
-        stats.took(client, command, args, perf_counter_ns() - began)
+        stats.took(client, command, args, clock.stopwatch_ns() - began)
         return reply
 
     @runs_reads

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
 
@@ -28,6 +27,7 @@ from ironkv.server.statistics import Statistics
 from ironkv.server.writes import Writes
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.costs.model import UNKNOWN
+from ironkv.system import clock
 
 Fields: TypeAlias = Iterable[tuple[str, object]]
 """Names and values of fields of INFO."""
@@ -91,7 +91,7 @@ class Server:
 
     def _sample(self) -> None:
         self.statistics.sample(self.group.cron.now_s)
-        self.group.stats.sample(time.time(), self.statistics.commands_processed)
+        self.group.stats.sample(clock.wall_s(), self.statistics.commands_processed)
 
     def _limit_work(self) -> None:
         given = self.settings.limits

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sized
 from operator import itemgetter
-from time import perf_counter_ns
 from typing import Final
 
 from ironkv.resp.replies import LARGE
@@ -21,6 +20,7 @@ from ironkv.server.writes import Writes
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.strings.strings import get_all
 from ironkv.state.commands.table import TABLE, Args, Command, command_named
+from ironkv.system import clock
 
 RUN_MIN: Final = 4
 """Minimum number of requests at which looking for a pipeline of one write pays off."""
@@ -91,13 +91,13 @@ class Shortcut:
         database = group.keyspace.databases[client.db_index]
         if database is None or not group.may_read(client.readonly):
             return None
-        began = perf_counter_ns()
+        began = clock.stopwatch_ns()
         try:
             wire = get_all(database, keys, client.proto)
         except MemoryError:
             return None
         if wire is not None:
-            stats.took_together(client, command, name, keys, perf_counter_ns() - began)
+            stats.took_together(client, command, name, keys, clock.stopwatch_ns() - began)
             statistics = self._statistics
             statistics.commands_processed += len(keys)
             statistics.bytes_in += size

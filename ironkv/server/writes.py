@@ -8,7 +8,6 @@ linearizable for the same reason as a read: while the lease holds, the state has
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import perf_counter_ns
 from typing import Final, TypeAlias
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
@@ -28,6 +27,7 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import NeedsState, Transaction, cost_of_size
+from ironkv.system import clock
 
 DraftItemMaker: TypeAlias = Callable[[Client, Command, Args | Transaction], NeedsState]
 
@@ -216,7 +216,7 @@ class Writes:
         database = keyspace.database(client.db_index)
         hits = keyspace.counters.hits
         misses = keyspace.counters.misses
-        began = perf_counter_ns()
+        began = clock.stopwatch_ns()
         try:
             count = count_noops(database, requests)
         except (CommandError, ExpiryNotLogged):  # the log decides
@@ -229,7 +229,7 @@ class Writes:
             keyspace.counters.hits = hits
             keyspace.counters.misses = misses
         if count:
-            command.usage.took(perf_counter_ns() - began, count)
+            command.usage.took(clock.stopwatch_ns() - began, count)
             client.answer(reply)  # as any other reply; only its repetitions are encoded in bulk
         if count > 1:
             client.answer_encoded(replies.encode(reply, client.proto) * (count - 1))

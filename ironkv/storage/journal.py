@@ -32,11 +32,9 @@ from __future__ import annotations
 import logging
 import secrets
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from time import perf_counter
 from typing import Any, Final, NoReturn
 
 import lmdb
@@ -52,6 +50,7 @@ from ironkv.storage.high_water import HighWaterMark
 from ironkv.storage.lmdb_env import open_env
 from ironkv.storage.wal import WriteAheadLog
 from ironkv.storage.wal_format import PAYLOAD_MAX
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
@@ -381,11 +380,11 @@ class Journal:
         """
         if self._failed:
             raise Fault("the journal failed before: no write may follow")
-        started = perf_counter()
+        started = clock.stopwatch_s()
         if not self._write_ahead or not self._append(persist):
             self._commit(persist, TRIM_ALONG + len(persist.entries))
         self.writes += 1
-        self.last_write_ms = (perf_counter() - started) * 1000.0
+        self.last_write_ms = (clock.stopwatch_s() - started) * 1000.0
 
     def _append(self, persist: Persist) -> bool:
         """Write to the write-ahead log. Return False if this write is for LMDB."""
@@ -417,7 +416,7 @@ class Journal:
         size = self._size_in_wal(persist)
         if size is None or self._failed or not self._wal.has_space(size):
             return False
-        self._started = perf_counter()
+        self._started = clock.stopwatch_s()
         try:
             self._starting = self._wal.start(self._encode(persist), writer)
         except OSError:
@@ -436,7 +435,7 @@ class Journal:
             self._take_back(error)
         self._appended()
         self.writes += 1
-        self.last_write_ms = (perf_counter() - self._started) * 1000.0
+        self.last_write_ms = (clock.stopwatch_s() - self._started) * 1000.0
 
     def _size_in_wal(self, persist: Persist) -> int | None:
         """Return the maximum size in bytes of a write in the write-ahead log; None if it is for LMDB."""
@@ -699,6 +698,6 @@ class Journal:
 def _set_aside(wal: Path) -> None:
     """Move a write-ahead log out of the journal's directory, because it has acknowledged writes."""
     if wal.exists():
-        kept = wal.parent.with_name(f"{wal.parent.name}.{WAL_FILE}.{time.time_ns()}")
+        kept = wal.parent.with_name(f"{wal.parent.name}.{WAL_FILE}.{int(clock.wall_s() * 1e9)}")
         wal.rename(kept)
         log.error("the journal %s has lost data.mdb; its write-ahead log is now %s", wal.parent, kept)

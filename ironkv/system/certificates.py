@@ -12,13 +12,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.system import x509
+from ironkv.system import clock, x509
 from ironkv.system.tls import Files, TlsError, peer_rejection
 
 log = logging.getLogger(__name__)
@@ -102,7 +101,7 @@ class Certificates:
         versions = self._versions()
         validity = _validity(files)
         own = validity["certificate"]
-        now = time.time()
+        now = clock.wall_s()
         if not own.not_before <= now <= own.not_after:
             period = f"{_shown(own.not_before)} to {_shown(own.not_after)}"
             raise TlsError(f"tls.cert_file {files.certificate} is only valid from {period}")

@@ -1,17 +1,21 @@
-"""Clocks: the node's steady clock, and the cluster clock, which a wrong clock of one machine cannot shift.
+"""Clocks: the one clock of a node, and the cluster clock, which a wrong clock of one machine cannot shift.
 
-`boot_ms` continues while the machine sleeps (CLOCK_BOOTTIME). Otherwise a suspended leader would wake up with
-a lease that it takes for valid. `ClusterClock` gives a leader the time for expiry.
+Code in a node or a proxy reads time only through this module, as in `clock.boot_s()`. So a test that injects
+another `Clock` controls all time (docs/decisions/0059-one-clock.md). Call the functions through the module
+each time: a reference that was stored earlier would still read the earlier clock.
+
+`ClusterClock` gives a leader the time for expiry.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 _SOURCE: Final = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
 STOPPABLE: Final = ("kvm-clock", "hyperv", "xen")
@@ -30,8 +34,47 @@ _ROUNDING_MS: Final = 0.001
 _BOOTTIME: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
-boot_s: Final = partial(time.clock_gettime, _BOOTTIME)
-"""Returns the seconds of a clock that never jumps and that includes suspension."""
+class Clock(NamedTuple):
+    """A source of time. Each field is a function, so a reading of the system's clock runs no Python code."""
+
+    boot_s: Callable[[], float]
+    """Steady time in seconds, for timeouts and leases. It never jumps, and continues while the machine is
+    suspended. Otherwise a suspended leader would wake up with a lease that it takes for valid."""
+    wall_s: Callable[[], float]
+    """Seconds since the epoch. An operator or NTP may set this time forward or back."""
+    stopwatch_ns: Callable[[], int]
+    """Nanoseconds for measuring how long a piece of work takes. Only differences have a meaning."""
+    stopwatch_s: Callable[[], float]
+    """The same stopwatch in seconds."""
+    cpu_s: Callable[[], float]
+    """Seconds of processor time that the calling thread has used."""
+    sleep: Callable[[float], None]
+    """Blocks the calling thread for the given seconds."""
+
+
+SYSTEM: Final = Clock(
+    boot_s=partial(time.clock_gettime, _BOOTTIME),
+    wall_s=time.time,
+    stopwatch_ns=time.perf_counter_ns,
+    stopwatch_s=time.perf_counter,
+    cpu_s=time.thread_time,
+    sleep=time.sleep,
+)
+"""The clock of the operating system."""
+
+boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep = SYSTEM
+
+
+@contextmanager
+def injected(clock: Clock) -> Iterator[None]:
+    """Make `clock` the clock of this process during the block."""
+    global boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep
+    before = Clock(boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep)
+    boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep = clock
+    try:
+        yield
+    finally:
+        boot_s, wall_s, stopwatch_ns, stopwatch_s, cpu_s, sleep = before
 
 
 def boot_ms() -> float:
@@ -54,7 +97,7 @@ def may_stop() -> bool:
 
 def wall_ms() -> float:
     """Return this machine's wall clock time in milliseconds since the epoch."""
-    return time.time() * 1000.0
+    return wall_s() * 1000.0
 
 
 class ClusterClock:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import tracemalloc
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from ironkv.errors import CommandError
 from ironkv.features import attachment, restoration
-from ironkv.features.limits import rate_limits
 from ironkv.proxy.restoring import restore_request
 from ironkv.server.loading import LoadingGate
 from ironkv.state.commands.table import every
@@ -22,13 +20,6 @@ def leader(make_cluster: Maker) -> VirtualNode:
     node = make_cluster().boot().elect()
     node.client().ask("ACL SETUSER ann on >secret ~a* &a +get +multi +exec +subscribe")
     return node
-
-
-@pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    now = [1000.0]
-    monkeypatch.setattr(rate_limits, "time", SimpleNamespace(monotonic=lambda: now[0]))
-    return now
 
 
 def restore(client: Any, *requests: str) -> Any:
@@ -122,21 +113,21 @@ def test_a_large_watch_has_no_position(leader: VirtualNode) -> None:
     assert replies[-1] == b"OK"
 
 
-def test_queued_commands_do_not_evade_a_rate_limit(leader: VirtualNode, clock: list[float]) -> None:
+def test_queued_commands_do_not_evade_a_rate_limit(leader: VirtualNode) -> None:
     leader.client().ask("CONFIG SET limits.rate_limit_user_commands 10")
     transaction = ["AUTH ann secret", "MULTI", *["GET a"] * 50]
     assert restore(leader.client(), *transaction).startswith(b"OK ")
-    clock[0] += 3
+    leader.cluster.now += 3_000
     assert restore(leader.client(), *transaction).startswith("-LIMITED")
     client = leader.client()
     assert restore(client, "AUTH ann secret").startswith(b"OK ")
     client.ask("MULTI")
     assert restore(client, "GET a") == "-ERR Command not allowed inside a transaction"
-    clock[0] += 2
+    leader.cluster.now += 2_000
     assert restore(leader.client(), *transaction).startswith(b"OK ")
 
 
-def test_guesses_of_passwords_are_limited(leader: VirtualNode, clock: list[float]) -> None:
+def test_guesses_of_passwords_are_limited(leader: VirtualNode) -> None:
     leader.client().ask("CONFIG SET limits.rate_limit_address_commands 2")
     client = leader.client()
     assert [restore(client, "AUTH ann guess")[:8] for _ in range(3)] == ["-WRONGPA", "-WRONGPA", "-LIMITED"]
@@ -153,19 +144,17 @@ def test_the_pipeline_of_an_old_proxy_ends_at_a_refused_multi(leader: VirtualNod
 
 
 @pytest.mark.parametrize("is_at_follower", [False, True])
-def test_a_rate_limit_fails_a_transaction_as_a_whole(
-    make_cluster: Maker, clock: list[float], is_at_follower: bool
-) -> None:
+def test_a_rate_limit_fails_a_transaction_as_a_whole(make_cluster: Maker, is_at_follower: bool) -> None:
     cluster = make_cluster(on_follower_write="forward").boot()
     leader = cluster.elect()
     client = (cluster.followers()[0] if is_at_follower else leader).client()
     client.ask("CONFIG SET limits.rate_limit_address_commands 3")
     client.ask("PING", "PING", "PING")
     assert [reply[:8] for reply in client.ask("MULTI", "INCR n")] == [b"OK", "-LIMITED"]
-    clock[0] += 1
+    leader.cluster.now += 1_000
     assert [reply[:10] for reply in client.ask("INCR n", "EXEC")] == [b"QUEUED", "-EXECABORT"]
     assert client.ask("MULTI", "DISCARD") == [b"OK", b"OK"]
-    clock[0] += 1
+    leader.cluster.now += 1_000
     assert client.ask("GET n") == [None]
 
 

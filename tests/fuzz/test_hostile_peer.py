@@ -84,8 +84,8 @@ parcels = st.one_of(
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    made = clusters(tmp_path, monkeypatch)
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    made = clusters(tmp_path)
     cluster = next(made)(on_follower_write="forward").boot()
     cluster.elect("node1")
     yield cluster

@@ -10,11 +10,11 @@ Nothing happens until the test allows it: `deliver` hands over frames, `finish` 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import shutil
 import socket
 import tempfile
-import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
@@ -23,9 +23,9 @@ from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
 from typing import Any, TypeVar
+from unittest import mock
 
 import hiredis
-import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings, validate
@@ -38,7 +38,7 @@ from ironkv.replication.recovery import recover
 from ironkv.replication.scheduler import Scheduler
 from ironkv.server.budget import Budget
 from ironkv.server.connection import Connection
-from ironkv.state.commands.scripting.eval import lua
+from ironkv.state.commands.scripting.redis_call import IN_LUA, STATE
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
@@ -151,7 +151,7 @@ class VirtualNode(OpenNode):
         self.faults: list[Fault] = []
         self._held: list[Callable[[], None]] | None = None
         super().__init__(settings)
-        self.features.scripts.runner.clock_ns = count(0, 2_000_000).__next__
+        self._charge_lua_polls()
         fix_script_time(self, 0.01)
         self.script_ms = 50.0
         self.loop: Any = Loop(self)
@@ -167,6 +167,18 @@ class VirtualNode(OpenNode):
         self.group.start()
         self.group.serve()
         self.cron.start()
+
+    def _charge_lua_polls(self) -> None:
+        """Advance the stopwatch whenever Lua polls, because Lua's own work never reads it."""
+        scripts = self.features.scripts
+        poll = scripts.runner._poll_slice
+
+        def charged_poll() -> None:
+            if scripts.activity.memory[STATE] == IN_LUA:
+                clock.sleep(self.cluster.clock.lua_poll_s)
+            poll()
+
+        scripts.runner._poll_slice = charged_poll  # type: ignore[method-assign]
 
     @property
     def id(self) -> str:
@@ -310,6 +322,7 @@ class Cluster:
         **limits: int,
     ) -> None:
         self.now = STARTED_MS
+        self.clock = VirtualClock(lambda: self.now)
         self.path = path
         self.name, self.first_port = "c", 7000
         """Name of the cluster, and client port of its first node. Cluster ports are higher by 1,000."""
@@ -624,16 +637,52 @@ class Error(Exception):
     pass
 
 
-def make_time_virtual(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clock, "boot_s", lambda: cluster.now / 1000.0)
-    times = SimpleNamespace(monotonic=lambda: cluster.now / 1000.0, time=time.time, time_ns=time.time_ns)
-    for module in ("replication.cron", "node.busy_signal"):
-        monkeypatch.setattr(f"ironkv.{module}.time", times)
-    monkeypatch.setattr(clock, "wall_ms", lambda: WALL_MS + cluster.now - STARTED_MS)
-    # The election timeouts decide which node leads and when. A test must meet the same ones in each run.
-    seeds = count()
-    chance = SimpleNamespace(Random=lambda: random.Random(next(seeds)))
-    monkeypatch.setattr("ironkv.replication.raft_core.random", chance)
+class VirtualClock:
+    """The clock of virtual nodes. `now_ms` returns the steady time, which only the test advances.
+
+    Work takes no steady time, but it does take time on the stopwatch, which also stands for the processor
+    time. Each reading adds `tick_ns`, so that a loop with a time limit ends, always after the same step.
+    """
+
+    def __init__(self, now_ms: Callable[[], float]) -> None:
+        self._now_ms = now_ms
+        self.ns = 0
+        """Time on the stopwatch. A test adds to it to make some work slow."""
+        self.tick_ns = 2_000
+        self.lua_poll_s = 0.002
+        """Seconds that Lua has computed whenever it polls. So a long script leaves the event loop."""
+
+    def stop_stopwatch(self) -> None:
+        """Let work take no time from now on."""
+        self.tick_ns = 0
+        self.lua_poll_s = 0.0
+
+    def _read_ns(self) -> int:
+        self.ns += self.tick_ns
+        return self.ns
+
+    def _read_s(self) -> float:
+        return self._read_ns() / 1e9
+
+    def _sleep(self, seconds: float) -> None:
+        self.ns += round(1e9 * seconds)
+
+    @contextlib.contextmanager
+    def applied(self) -> Iterator[None]:
+        """Inject this clock during the block, and make the election timeouts repeatable."""
+        virtual = clock.Clock(
+            boot_s=lambda: self._now_ms() / 1000.0,
+            wall_s=lambda: (WALL_MS + self._now_ms() - STARTED_MS) / 1000.0,
+            stopwatch_ns=self._read_ns,
+            stopwatch_s=self._read_s,
+            cpu_s=self._read_s,
+            sleep=self._sleep,
+        )
+        # The election timeouts decide which node leads and when. A test must meet the same ones in each run.
+        seeds = count()
+        chance = SimpleNamespace(Random=lambda: random.Random(next(seeds)))
+        with clock.injected(virtual), mock.patch("ironkv.replication.raft_core.random", chance):
+            yield
 
 
 Maker = Callable[..., Cluster]
@@ -649,30 +698,15 @@ def directory_for_nodes(path: Path) -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(prefix="ironkv-virtual-", dir=path)
 
 
-def shrink_lua() -> None:
-    """Undo what earlier tests have done to the Lua state, which all tests of a process share.
-
-    While that state is large, it polls by real time even in a short script. Each poll advances the virtual
-    clock of scripts, so a busy machine would move that script to the thread.
-    """
-    runtime = lua._lua
-    while True:  # a collection only halves the buffers of Lua
-        before = runtime.get_memory_used()
-        runtime.gccollect()
-        if runtime.get_memory_used() >= before:
-            return
-
-
-def clusters(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Maker]:
+def clusters(path: Path) -> Iterator[Maker]:
     """Yield a function that makes clusters."""
     made: list[Cluster] = []
-    shrink_lua()
-    with directory_for_nodes(path) as directory:
+    with directory_for_nodes(path) as directory, contextlib.ExitStack() as stack:
 
         def make(size: int = 3, **more: Any) -> Cluster:
             cluster = Cluster(Path(directory) / str(len(made)), size, **more)
             cluster.path.mkdir()
-            make_time_virtual(cluster, monkeypatch)
+            stack.enter_context(cluster.clock.applied())
             made.append(cluster)
             return cluster
 

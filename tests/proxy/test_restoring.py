@@ -2,22 +2,15 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from ironkv.features.limits import rate_limits
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Cluster, VirtualNode
 from tests.proxy.virtual import Application, VirtualProxy
-
-
-@pytest.fixture(autouse=True)
-def _virtual_rates(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rate_limits, "time", SimpleNamespace(monotonic=lambda: cluster.now / 1000))
 
 
 def configure(cluster: Cluster, setting: str) -> None:

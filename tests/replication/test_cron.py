@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from ironkv.replication.cron import Cron
+from ironkv.system import clock
 
 
 class _Loop:
@@ -34,20 +35,20 @@ class _Loop:
         work()
 
 
-def test_time_spent_on_reading_messages_counts_as_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_spent_on_reading_messages_counts_as_a_pause() -> None:
     loop = _Loop()
-    monkeypatch.setattr("ironkv.replication.cron.time.monotonic", lambda: loop.now_s)
     pauses_ms: list[float] = []
 
     def run_raft_timer(pause_ms: float) -> float:
         pauses_ms.append(pause_ms)
         return 50.0
 
-    Cron(loop, run_raft_timer, 50.0).start()  # type: ignore[arg-type]
-    loop.run_timer()
-    loop.now_s += 0.1  # one request delays the timer by 50 ms
-    loop.run_timer()
-    loop.ready.popleft()()
-    loop.now_s += 0.4  # another one arrives before the late turn
-    loop.ready.popleft()()
+    with clock.injected(clock.SYSTEM._replace(boot_s=lambda: loop.now_s)):
+        Cron(loop, run_raft_timer, 50.0).start()  # type: ignore[arg-type]
+        loop.run_timer()
+        loop.now_s += 0.1  # one request delays the timer by 50 ms
+        loop.run_timer()
+        loop.ready.popleft()()
+        loop.now_s += 0.4  # another one arrives before the late turn
+        loop.ready.popleft()()
     assert pauses_ms == pytest.approx([0, 0, 450])

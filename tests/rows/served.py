@@ -78,7 +78,7 @@ def serving(path: Path) -> Iterator[Served]:
     logging.getLogger().addHandler(errors)
     try:
         with pytest.MonkeyPatch.context() as patch:
-            for make_cluster in clusters(path, patch):
+            for make_cluster in clusters(path):
                 yield Served(make_cluster, errors, patch)
     finally:
         logging.getLogger().removeHandler(errors)

@@ -32,16 +32,6 @@ APPLICATIONS = {
 }  # fmt: skip
 """Calls per operation of multiplexing clients, on a single node."""
 GROWTH = 1.15
-CLOCKS = (
-    "ironkv.server.reads.perf_counter_ns",
-    "ironkv.server.command_stats.perf_counter_ns",
-    "ironkv.server.loop.perf_counter_ns",
-    "ironkv.server.shortcut.perf_counter_ns",
-    "ironkv.features.scripts.runner.perf_counter_ns",
-    "ironkv.state.commands.scripting.redis_call.perf_counter",
-    "ironkv.replication.in_flight.perf_counter_ns",
-)
-"""Clocks that stand still here. On a busy machine, a request would need further calls to count as slow."""
 PACKAGE = str(Path(ironkv.__file__).parent)
 
 
@@ -78,9 +68,8 @@ def send(cluster: Cluster, clients: list[Client], request: str) -> None:
 def test_calls_per_request_do_not_grow(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    for clock in CLOCKS:
-        monkeypatch.setattr(clock, lambda: 0)
     cluster = make_cluster(3).boot()
+    cluster.clock.stop_stopwatch()
     leader = cluster.elect()
     clients = [leader.client() for _ in range(50 if "50" in what else 1)]
     request = REQUESTS[what[:4].strip(",")]
@@ -93,9 +82,8 @@ def test_calls_per_request_do_not_grow(
 def test_calls_per_forwarded_request_do_not_grow(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for clock in CLOCKS:
-        monkeypatch.setattr(clock, lambda: 0)
     cluster = make_cluster(3, on_follower_write="forward").boot()
+    cluster.clock.stop_stopwatch()
     cluster.elect("node1")
     cluster.advance(100)
     clients = [cluster.nodes["node2"].client() for _ in range(50)]
@@ -109,12 +97,10 @@ def test_calls_per_forwarded_request_do_not_grow(
 def test_calls_per_operation_of_an_application_do_not_grow(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    for clock in CLOCKS:
-        monkeypatch.setattr(clock, lambda: 0)
     monkeypatch.setattr(workloads, "KEYS", 100)
     cluster = make_cluster(1).boot()
+    cluster.clock.stop_stopwatch()
     leader = cluster.elect()
-    leader.features.scripts.runner.clock_ns = lambda: 0
     client = leader.client()
     for request in (*workloads.SETUP, workloads.LOGIN):
         client.raw(chunk_of([request]).data)
@@ -137,6 +123,7 @@ def test_calls_per_operation_of_an_application_do_not_grow(
 @pytest.mark.parametrize("state", ["BLPOP other 0", "WATCH other"])
 def test_client_that_waits_for_another_key_costs_a_pipeline_nothing(make_cluster: Maker, state: str) -> None:
     cluster = make_cluster(1).boot()
+    cluster.clock.stop_stopwatch()
     client = cluster.elect().client()
 
     def calls() -> int:

@@ -10,37 +10,24 @@ from ironkv.replication.batch import Batch
 from ironkv.server.command_stats import CommandStats
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.table import TABLE
+from ironkv.system import clock
 from tests.node.virtual import Client, Maker
 
 MS = 1_000_000
-CLOCK_READERS = ("command_stats", "loop", "reads", "shortcut")
 
 
-class Clock:
-    """Clock of the statistics. It advances only when a test says so."""
+def slowed(handler: Callable[..., object], ns: int) -> Callable[..., object]:
+    def slow_handler(*args: object) -> object:
+        clock.sleep(ns / 1e9)
+        return handler(*args)
 
-    def __init__(self) -> None:
-        self.now_ns = 0
-
-    def slowed(self, handler: Callable[..., object], ns: int) -> Callable[..., object]:
-        def slow_handler(*args: object) -> object:
-            self.now_ns += ns
-            return handler(*args)
-
-        return slow_handler
+    return slow_handler
 
 
 @pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    clock = Clock()
-    for module in CLOCK_READERS:
-        monkeypatch.setattr(f"ironkv.server.{module}.perf_counter_ns", lambda: clock.now_ns)
-    return clock
-
-
-@pytest.fixture
-def client(make_cluster: Maker, clock: Clock) -> Client:
+def client(make_cluster: Maker) -> Client:
     client = make_cluster(1).boot().elect().client()
+    client.node.cluster.clock.stop_stopwatch()
     client.ask("CONFIG RESETSTAT", "SLOWLOG RESET")
     return client
 
@@ -68,12 +55,12 @@ def apply(client: Client, ns: int, *lines: str) -> None:
 
 
 def test_reads_and_local_commands_are_timed_one_by_one(
-    client: Client, stats: CommandStats, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    client: Client, stats: CommandStats, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     strlen = TABLE[b"STRLEN"]
     handlers = client.node.server.loop.handlers
-    monkeypatch.setattr(strlen, "handler", clock.slowed(strlen.handler, 40 * MS))
-    monkeypatch.setitem(handlers, "ECHO", clock.slowed(handlers["ECHO"], 20 * MS))
+    monkeypatch.setattr(strlen, "handler", slowed(strlen.handler, 40 * MS))
+    monkeypatch.setitem(handlers, "ECHO", slowed(handlers["ECHO"], 20 * MS))
     client.ask("GET a", "STRLEN a", "PING", "ECHO x", "GET b")
     assert counted(TABLE[b"GET"].usage) == (2, 0, 0)
     assert counted(strlen.usage) == (1, 0, 40 * MS)

@@ -217,13 +217,11 @@ def test_obstacle_is_shown_until_a_minute_after_its_last_failure(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = cluster.leader()
-    monkeypatch.setattr("ironkv.replication.obstacles.time.monotonic", lambda: now_s)
-    now_s = 1000.0
     with monkeypatch.context() as patch:
         patch.setattr(type(leader.features.memory.eviction), "is_active", property(failing(Planted())))
         cluster.advance(300)
     assert b"Eviction.check (Planted)" in leader.client().call(b"INFO", b"stats")
-    now_s += CURRENT_S
+    cluster.now += 1000 * CURRENT_S
     assert b"ironkv_obstacles:\r\n" in leader.client().call(b"INFO", b"stats")
 
 

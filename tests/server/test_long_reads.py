@@ -100,8 +100,7 @@ def test_a_script_leaves_the_event_loop_amid_a_long_read(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow_down(monkeypatch, leader, b"slow", 0.1)
-    times = iter([0, 10**9])
-    monkeypatch.setattr(leader.features.scripts.runner, "clock_ns", lambda: next(times, 10**9))
+    leader.cluster.clock.tick_ns = 20_000_000
     monkeypatch.setattr(leader.features.scripts.runner, "_poll_slice", lambda: None)
     client = leader.client()
     client.ask("EVAL_RO return(redis.call('GEOPOS','slow','a')) 0")
@@ -162,8 +161,7 @@ def test_medium_reads_of_a_transaction_in_the_script_thread_add_up(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
-    times = iter(range(10**6))
-    monkeypatch.setattr("ironkv.features.scripts.runner.perf_counter", lambda: 1e9 + 0.6 * next(times))
+    cluster.clock.tick_ns = 200_000_000  # a read spans three ticks, so it takes 0.6 s
     replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "INCR a", "EXEC")
     assert replies[-1] == [b"OK", *[PLACE] * 4, "ended", "ended", 2]
 

@@ -21,7 +21,7 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.journal import Journal
-from tests.node.virtual import Cluster, make_time_virtual
+from tests.node.virtual import Cluster
 from tests.profiles import scaled
 from tests.storage.lossy.disk import Disk, Step, compiled, recorded
 
@@ -101,18 +101,17 @@ class Marked:
     ],
 )
 def test_durable_entries_survive_a_power_cut(
-    recorder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str, node: str, seed: int
+    recorder: Path, tmp_path: Path, what: str, node: str, seed: int
 ) -> None:
     marked = Marked(tmp_path / "disk" / node, record(recorder, tmp_path, what, node, seed))
     assert marked.durable[-1] > 20
     found = 0
     for path, durable in marked.cuts(tmp_path / "cuts", random.Random(seed)):
         cluster = Cluster(path, 3 if what == "install" else 1)
-        make_time_virtual(cluster, monkeypatch)
-        cluster.boot(node)  # raises the error that would stop a node
-        booted = cluster.nodes[node]
-        assert booted.core.last_index >= durable
-        cluster.crash(node)
+        with cluster.clock.applied():
+            cluster.boot(node)  # raises the error that would stop a node
+            assert cluster.nodes[node].core.last_index >= durable
+            cluster.crash(node)
         with OfflineNode(path / node) as stopped:
             state = stopped.state(stopped.last)
         if state.applied in marked.digests:

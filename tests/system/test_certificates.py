@@ -13,7 +13,7 @@ import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from ironkv.system import certificates, tls
+from ironkv.system import certificates, clock, tls
 from ironkv.system.certificates import Certificates
 
 
@@ -125,14 +125,14 @@ def test_invalid_files_keep_the_old_certificate(
     assert not server.certificates.error
 
 
-def test_certificate_is_loaded_once_it_becomes_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_certificate_is_loaded_once_it_becomes_valid(tmp_path: Path) -> None:
     # OpenSSL has its own clock.
     server = Watched(tmp_path, names=())
     later = time.time() + 120
     second = server.secret.renew(server.authority, not_before=datetime.now(UTC) + timedelta(minutes=1))
     assert server.expiry_after(2) == server.first
-    monkeypatch.setattr(certificates.time, "time", lambda: later)
-    assert server.expiry_after(certificates.RETRY_CHECKS) == second
+    with clock.injected(clock.SYSTEM._replace(wall_s=lambda: later)):
+        assert server.expiry_after(certificates.RETRY_CHECKS) == second
 
 
 def test_node_that_its_peers_know_by_another_name_is_renewed(tmp_path: Path) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hmac
 import logging
-import time
 from functools import partial
 from typing import Any, Final
 
@@ -36,6 +35,7 @@ from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
@@ -294,7 +294,7 @@ class Authorizer(Feature, Observer):
     def _log_denial(self, client: Client, denial: Denial) -> None:
         in_multi = client.in_exec or any("x" in state.flags for state in client.states)
         line = line_of(client, self.group.cron.now_s)
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = int(clock.wall_ms())
         context = b"multi" if in_multi else b"toplevel"
         self.accounts.log.add(denial.reason, context, denial.object, denial.user, line, now_ms)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from typing import Final
 
 from ironkv.errors import CommandError, ReplyError
@@ -23,6 +22,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.rdb.payload import dump
 from ironkv.state.types.packing import readable
 from ironkv.state.types.values import encoding
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 REFUSED: Final = (
@@ -151,7 +151,7 @@ def _sleep(client: Client, args: Args) -> Reply:
         amount = (0, 0)
     if not isinstance(amount, long_double.Infinite):
         mantissa, exponent = amount
-        time.sleep(max(0.0, min(mantissa * 2.0**exponent, SLEEP_MAX_S)))
+        clock.sleep(max(0.0, min(mantissa * 2.0**exponent, SLEEP_MAX_S)))
     return OK
 
 

@@ -11,7 +11,6 @@ import hashlib
 import os
 import re
 import resource
-import time
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -48,7 +47,7 @@ Facts = Iterator[tuple[str, object]]
 
 
 def _clock() -> Facts:
-    yield "clock_usec", time.time_ns() // 1000
+    yield "clock_usec", int(clock.wall_s() * 1e6)
     yield "clock_source", clock.source()
     yield "clock_may_stop", int(clock.may_stop())
     yield "cores", len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 from ironkv.errors import CommandError
 from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text
@@ -13,6 +11,7 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.admin.latency import EVENTS, LatencyEvent
 from ironkv.state.commands.table import Args, Command, every
+from ironkv.system import clock
 
 
 class LatencyMonitor(Feature):
@@ -34,10 +33,10 @@ class LatencyMonitor(Feature):
             written.unsubscribe(self._on_journal_written)
 
     def _on_journal_written(self) -> None:
-        self._latencies.note("aof-fsync-always", self.group.persistence.journal.last_write_ms, time.time())
+        self._latencies.note("aof-fsync-always", self.group.persistence.journal.last_write_ms, clock.wall_s())
 
     def _on_turn(self) -> None:
-        self._latencies.note("event-loop", 1000 * self.group.cron.delay_s, time.time())
+        self._latencies.note("event-loop", 1000 * self.group.cron.delay_s, clock.wall_s())
 
     @serves("LATENCY|LATEST")
     def latency_latest(self, client: Client, args: Args) -> Reply:

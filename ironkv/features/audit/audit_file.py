@@ -11,12 +11,12 @@ import logging
 import os
 import sys
 import threading
-import time
 from collections.abc import Hashable
 from datetime import UTC, datetime
 from typing import Final
 
 from ironkv.errors import Fault
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class AuditFile:
     def write_limited(self, kind: Hashable, record: dict[str, object]) -> None:
         """Write a record, or only count it if there are too many of its kind."""
         with self._lock:
-            now_s = time.monotonic()
+            now_s = clock.boot_s()
             credit, credited_s = self._credits.get(kind, (BURST, now_s))
             credit = min(credit + RECORDS_PER_S * (now_s - credited_s), BURST)
             is_allowed = credit >= 1
@@ -61,13 +61,13 @@ class AuditFile:
     def write_omitted(self) -> None:
         """Write the number of omitted records, if there are any."""
         with self._lock:
-            full_s = time.monotonic() - BURST / RECORDS_PER_S
+            full_s = clock.boot_s() - BURST / RECORDS_PER_S
             self._credits = {kind: each for kind, each in self._credits.items() if each[1] > full_s}
             if self._omitted and self._written({"omitted": self._omitted}):
                 self._omitted = 0
 
     def _written(self, record: dict[str, object]) -> bool:
-        now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds")
+        now = datetime.fromtimestamp(clock.wall_s(), UTC).isoformat(timespec="milliseconds")
         try:
             self._append(json.dumps({"time": now, **record}).encode() + b"\n")
         except OSError as error:  # a full disk must not prevent the FLUSHALL that would free it

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import secrets
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,6 +24,7 @@ from ironkv.replication.messages import Message
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.state.tables.feature_level import FACTS
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.features.admin.config import ConfigCommands
@@ -218,4 +218,4 @@ class FactsExchange(Feature):
 
 
 def _now_us() -> int:
-    return time.time_ns() // 1000
+    return int(clock.wall_s() * 1e6)

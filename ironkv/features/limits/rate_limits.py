@@ -13,7 +13,6 @@ failover would make a client fail that has kept to its limit. So they have bucke
 
 from __future__ import annotations
 
-import time
 from collections.abc import Hashable
 from enum import Enum
 from itertools import takewhile
@@ -27,6 +26,7 @@ from ironkv.server.own_connection import OwnConnection
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import State
 from ironkv.state.commands.table import Args, RejectedName, meant_by
+from ironkv.system import clock
 
 SETTINGS: Final = (
     "limits.rate_limit_address_commands",
@@ -138,7 +138,7 @@ class RateLimits(Feature):
         if isinstance(client, OwnConnection):  # a limit for applications must not stop the archive
             return requests
         rates = self.rates
-        now_s = time.monotonic()
+        now_s = clock.boot_s()
         address = client.address.rpartition(":")[0]
         wanted = len(requests)
         within = allowed = self._take(
@@ -201,7 +201,7 @@ class RateLimits(Feature):
         ]
         if client.authenticated:
             limits.append(("user", client.user, rates.user_commands, rates.user_bytes))
-        now_s = time.monotonic()
+        now_s = clock.boot_s()
         return [
             (kind, self._filled((allowance, kind, name), commands or UNBOUNDED, size or UNBOUNDED, now_s))
             for kind, name, commands, size in limits

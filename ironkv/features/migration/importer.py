@@ -18,7 +18,6 @@ import logging
 import secrets
 import ssl
 import threading
-import time
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
@@ -48,6 +47,7 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables import feature_level
 from ironkv.state.tables.migration import Migration, Phase, SourceSentinels
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
@@ -117,7 +117,7 @@ class RedisImporter(Feature, ReplyReceiver):
         self._sent: deque[tuple[SourceLink, Received, float]] = deque()
         """Parts that are submitted but not applied yet, each with its link and its monotonic time of arrival.
         """
-        self._contact_s = time.monotonic()
+        self._contact_s = clock.boot_s()
         """Monotonic time up to which this node was in contact with the source, or had no need to be."""
         self._number = 0
         """Number of the migration to which `_contact_s` belongs."""
@@ -152,7 +152,7 @@ class RedisImporter(Feature, ReplyReceiver):
         """Open or close the link, as the state of the migration and the role of this node require."""
         group = self.group
         state = self.keyspace.migration
-        now = time.monotonic()
+        now = clock.boot_s()
         if not group.leading or state is None or state.phase is Phase.STOPPED:
             self.close()
             self._contact_s = now
@@ -342,9 +342,9 @@ class RedisImporter(Feature, ReplyReceiver):
         self._waiting.clear()
         state = self.keyspace.migration
         if why and state is not None and state.phase is Phase.TRANSFER:
-            self._retry_at = time.monotonic() + RETRY_TRANSFER_S
+            self._retry_at = clock.boot_s() + RETRY_TRANSFER_S
         else:
-            self._retry_at = time.monotonic() + RETRY_S
+            self._retry_at = clock.boot_s() + RETRY_S
         if why and why != self._trouble:
             address = link.state.address
             log.warning("the connection to the Redis server %s has ended: %s", address, why)
@@ -377,11 +377,11 @@ class RedisImporter(Feature, ReplyReceiver):
             log.error("the migration has stopped: %s", why)
             values = [why.encode("utf-8", "replace")]
             stop = Received(EffectKind.STOP, values)
-            self._write(link, stop, link.state.number, values, time.monotonic(), FREE)
+            self._write(link, stop, link.state.number, values, clock.boot_s(), FREE)
 
     def _receive(self, link: SourceLink, token: bytes, received: Received) -> None:
         if link is self._link:
-            self._waiting.append((token, received, time.monotonic()))
+            self._waiting.append((token, received, clock.boot_s()))
             if len(self._waiting) == 1:
                 self._log_waiting()
 
@@ -507,7 +507,7 @@ class RedisImporter(Feature, ReplyReceiver):
                 logged.append(item)
                 continue
             command = find(item)
-            context = redis_call.Context(activity=self._scripts.activity)
+            context = redis_call.Context(activity=self._scripts.activity, lua=self._scripts.runner.lua)
             source_commands.change_libraries(context, draft.database(0), item, keyspace.now_ms)
             if source_commands.loads_library(command):
                 logged += [effect for effect in context.effects if type(effect) is list]
@@ -540,7 +540,7 @@ class RedisImporter(Feature, ReplyReceiver):
         if state is None or not self.group.leading:
             return None
         link = self._link_of(state)
-        now = time.monotonic()
+        now = clock.boot_s()
         rate = 0.0
         left_s = None
         if link is None:
@@ -582,7 +582,7 @@ class RedisImporter(Feature, ReplyReceiver):
         Followers know of it only once the source counts as lost, after `LOST_AFTER_S`.
         """
         state = self.keyspace.migration
-        now = time.monotonic()
+        now = clock.boot_s()
         if state is None or state.phase is Phase.STOPPED:
             return 0.0
         if state.lost_at_ms:  # this node's clock may be behind that of the leader

@@ -44,6 +44,7 @@ from ironkv.state.rdb.formats.reader import CHUNK
 from ironkv.state.rdb.saved_indexes import SavedIndexes
 from ironkv.state.tables.indexes import create_command
 from ironkv.state.tables.migration import Migration, Phase
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
@@ -249,7 +250,7 @@ class SourceLink:
         """Size of the transfer; 0 if the source does not announce it."""
         self.expected_keys = 0
         """Number of keys at the source; 0 if it refuses INFO."""
-        self.began_s = time.monotonic()
+        self.began_s = clock.boot_s()
         """Monotonic time at which the transfer began."""
         self.heard_s = self.began_s
         """Monotonic time at which data last arrived."""
@@ -309,7 +310,7 @@ class SourceLink:
 
     def _expect_transfer(self) -> None:
         self.copies = True
-        self.heard_s = time.monotonic()
+        self.heard_s = clock.boot_s()
 
     def _receive(self, wire: Wire) -> None:
         """Ask the source to continue its stream or to transfer all keys, and then follow the stream."""
@@ -417,12 +418,12 @@ class SourceLink:
         self.replaces_keys = True
         self._give(Received(EffectKind.BEGIN, [self._new_token]))
         self.token = self._new_token
-        self.began_s = time.monotonic()
+        self.began_s = clock.boot_s()
 
         def more(size: int) -> bytes:
             data = next(pieces, b"")
             self.received += len(data)
-            self.heard_s = time.monotonic()
+            self.heard_s = clock.boot_s()
             if self.closed:
                 raise Closed
             if self.received - self._key_begins > VALUE_BYTES:
@@ -504,7 +505,7 @@ class SourceLink:
 
         After a transfer that ends with a mark, the source sends nothing until it gets the first ACK.
         """
-        self.heard_s = time.monotonic()
+        self.heard_s = clock.boot_s()
         self.online = True
         self.copies = False
         while not self.closed:
@@ -514,7 +515,7 @@ class SourceLink:
                 # them is committed, or this replica would never appear to have caught up.
                 self.settled = stream.settled
                 self._acked = stream.settled
-            now = time.monotonic()
+            now = clock.boot_s()
             if now >= self._next_ack or (stream.wants_ack and not in_flight):
                 stream.wants_ack = False
                 self._next_ack = now + ACK_S

@@ -7,7 +7,6 @@ served, because they can end the script. Unlike in Redis, so is INFO: an operato
 from __future__ import annotations
 
 import hashlib
-from time import perf_counter_ns
 
 from ironkv.errors import CommandError
 from ironkv.server.client import Client
@@ -15,6 +14,7 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.redis_call import Abandoned, Context
 from ironkv.state.commands.table import Args, Command
+from ironkv.system import clock
 
 
 class BusyScript(Gate):
@@ -29,7 +29,7 @@ class BusyScript(Gate):
         """The script of EVAL, or else the name of the call."""
         self.args = args
         """Request as the client has sent it, for FUNCTION STATS."""
-        self.began_ns = perf_counter_ns()
+        self.began_ns = clock.stopwatch_ns()
         self.calls = CallStats()
         self.context: Context | None = None
         self.end: Abandoned | None = None
@@ -61,7 +61,7 @@ class BusyScript(Gate):
 
     @property
     def took_ms(self) -> int:
-        return (perf_counter_ns() - self.began_ns) // 1_000_000
+        return (clock.stopwatch_ns() - self.began_ns) // 1_000_000
 
     def poll(self) -> None:
         """Raise `end` if somebody has asked the call to end. The script's thread calls this regularly."""

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from time import perf_counter, perf_counter_ns
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError, internal_error
 from ironkv.features.acl.authorization import Authorizer
@@ -34,6 +33,7 @@ from ironkv.state.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.call_stats import CallStats
+from ironkv.state.commands.scripting.lua_state import LuaState
 from ironkv.state.commands.scripting.read_keys import ReadKeys
 from ironkv.state.commands.scripting.redis_call import (
     Abandoned,
@@ -50,6 +50,7 @@ from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.state.machine.items import Later, NeedsState, Outcome, Prepared, Transaction
 from ironkv.state.machine.shards import slot_fence
 from ironkv.state.tables import encoding_limits
+from ironkv.system import clock
 
 
 class TakesLong(ScriptInterrupt):
@@ -168,10 +169,9 @@ class Runner:
         self._authorizer = authorizer
         self._pubsub = pubsub
         self._monitors = monitors
-        self.clock_ns: Callable[[], int] = perf_counter_ns
-        """Clock that measures how long a script holds the event loop, in nanoseconds."""
+        self.lua = LuaState()
         self._slice_ends_ns = 0
-        """Time of `clock_ns` at which the current call must leave the event loop."""
+        """Time of `clock.stopwatch_ns` at which the current call must leave the event loop."""
         self.budget = Budget(server.group)
         """Time budget of the calls in batches. Reads have their own, so that neither starves the other."""
         self.running: BusyScript | None = None
@@ -203,7 +203,7 @@ class Runner:
     @property
     def is_overdue(self) -> bool:
         """Whether the call on the event loop has used up its time there."""
-        return self.clock_ns() > self._slice_ends_ns
+        return clock.stopwatch_ns() > self._slice_ends_ns
 
     # -- on a draft
 
@@ -291,7 +291,7 @@ class Runner:
         failures = len(self._command_stats.failed)
         context = self._context(call, self._poll_slice, self._command_stats)
         context.before_long_write = _leave_loop
-        began_ns = self.clock_ns()
+        began_ns = clock.stopwatch_ns()
         self._slice_ends_ns = began_ns + budget.SLICE_NS
         try:
             return self._result(call, db, now_ms, context)
@@ -299,7 +299,7 @@ class Runner:
             self._command_stats.keep_first(calls, failures)  # the script will run again
             raise
         finally:
-            charged.spend(self.clock_ns() - began_ns)
+            charged.spend(clock.stopwatch_ns() - began_ns)
 
     def _poll_slice(self) -> None:
         """Raise TakesLong if the call has used up its time on the event loop."""
@@ -308,7 +308,7 @@ class Runner:
 
     def _context(self, call: ScriptCall, poll: Callable[[], None], calls: CallStats) -> Context:
         admission = self._admission
-        context = Context(self._activity, calls, poll, perf_counter() + redis_call.POLL_S)
+        context = Context(self._activity, calls, poll, clock.stopwatch_s() + redis_call.POLL_S, self.lua)
         context.no_room = admission.confirmed_no_room()
         context.env = self
         context.client = call.client
@@ -334,7 +334,7 @@ class Runner:
 
     def _result(self, call: ScriptCall, db: Database, now_ms: int, context: Context) -> ScriptResult:
         """Run a request to its end. Raises TakesLong and ExpiryNotLogged."""
-        began = perf_counter_ns()
+        began = clock.stopwatch_ns()
         original = call.original
         encoded = None
         # A new leader may have admitted the request before it applied the freeze of the slot.
@@ -369,7 +369,7 @@ class Runner:
         finally:
             self.context = None
             encoding_limits.active = encoding_limits.DEFAULT
-        return ScriptResult(self, call, value, context, encoded, perf_counter_ns() - began)
+        return ScriptResult(self, call, value, context, encoded, clock.stopwatch_ns() - began)
 
     def deliver(self, result: ScriptResult) -> Reply:
         """Return the reply of a script call after its effects are committed.
@@ -450,11 +450,11 @@ class Runner:
             return read()
         if timer.is_up and timer.refuses(client.id, command):
             raise timer.error()
-        began_s = perf_counter()
+        began_s = clock.stopwatch_s()
         try:
             return self._group.scheduler.run_on_loop(read) if is_long else read()
         finally:
-            timer.count(client.id, command, perf_counter() - began_s)
+            timer.count(client.id, command, clock.stopwatch_s() - began_s)
 
 
 def _has_watched_feed_changed(call: ScriptCall, draft: Draft) -> bool:
@@ -494,7 +494,7 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
 
 def _run_part(context: Context, db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
     """Return the reply to one command of a transaction, or the command if it is answered after the commit."""
-    if (now_s := perf_counter()) > context.polls_at_s:
+    if (now_s := clock.stopwatch_s()) > context.polls_at_s:
         context.polls_at_s = now_s + redis_call.POLL_S
         context.poll()
         context.check_size()

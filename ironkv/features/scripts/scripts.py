@@ -28,7 +28,7 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.scripting.eval import asks_to_debug, lua
+from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.scripting.fcall import Declaration, declaration_of, needs_no_log
 from ironkv.state.commands.scripting.function_libraries import ENGINE
 from ironkv.state.commands.scripting.redis_call import ActivityRecorder
@@ -82,8 +82,9 @@ class Scripts(Feature):
 
     def _limit_lua(self) -> None:
         """Keep scripts from taking the memory that this node needs to apply entries."""
-        if self.running is None:
-            lua.fit_into(machine_memory.below_limits())
+        lua = self.runner.lua
+        if lua.is_built and self.running is None:
+            lua.interpreter.fit_into(machine_memory.below_limits())
 
     @property
     def running(self) -> BusyScript | None:

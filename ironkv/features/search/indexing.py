@@ -17,7 +17,6 @@ import contextlib
 import logging
 import math
 from collections.abc import Iterable
-from time import perf_counter_ns
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
@@ -35,6 +34,7 @@ from ironkv.state.search.indexer import LocalIndex, import_engine, indexer_of, i
 from ironkv.state.tables.migration import Phase
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
@@ -211,13 +211,13 @@ class Indexing(Feature, Observer):
         slows_writers = self.group.leading and (migration is None or migration.phase is Phase.STOPPED)
         is_hurried = not slows_writers and indexer.backlog > self._backlog_max
         limit_ns = HURRIED_SLICE_NS if is_hurried else SLICE_NS
-        began_ns = perf_counter_ns()
+        began_ns = clock.stopwatch_ns()
         steps = 0
         took_ns = 0
         while indexer.unfinished and steps < SLICE_STEPS and took_ns < limit_ns:
             indexer.step()
             steps += 1
-            took_ns = perf_counter_ns() - began_ns
+            took_ns = clock.stopwatch_ns() - began_ns
         self._spent_ns += took_ns
         self._step_ns += (max(took_ns / steps, STEP_MIN_NS) - self._step_ns) / 4
 

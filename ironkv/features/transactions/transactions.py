@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns
 from typing import Final
 
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyError
@@ -41,6 +40,7 @@ from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command
 from ironkv.state.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import Transaction
+from ironkv.system import clock
 
 QUEUED: Final = Status(b"QUEUED")
 
@@ -393,9 +393,9 @@ class Transactions(Feature):
 
     def _execute(self, client: Client, parts: list[Part], index: int) -> Reply:
         keyspace = self.keyspace
-        began = perf_counter_ns()
+        began = clock.stopwatch_ns()
         reply = execute(keyspace.database(index), keyspace.now_ms, 0, parts, apply_part)
-        self._exec_command.usage.took(perf_counter_ns() - began)
+        self._exec_command.usage.took(clock.stopwatch_ns() - began)
         return reply
 
     def _is_void(self, watch: Watch) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
-import time
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,6 +21,7 @@ from ironkv.node.http.history import INTERVAL_S, History
 from ironkv.node.http.json_api import json_response
 from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
@@ -141,7 +141,7 @@ class Console:
         history = self._history
         rewritten_s = 0.0
         pause_s = 2
-        await asyncio.to_thread(history.load, time.time())
+        await asyncio.to_thread(history.load, clock.wall_s())
         while True:
             with contextlib.suppress(Busy):
                 stats = await self._ask(self._source.stats)
@@ -163,7 +163,7 @@ class Console:
 
     async def _lines(self, request: web.Request) -> web.Response:
         span_s = _number(request.query.get("span", "3600"), 86_400)
-        return json_response(self._history.lines(time.time(), span_s))
+        return json_response(self._history.lines(clock.wall_s(), span_s))
 
     # -- membership changes
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
@@ -21,6 +20,7 @@ from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.features.health.exchange import ANSWER_S, FactsOfNode, GatheredFacts
 from ironkv.node.http.node_api import Busy
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.node.http.node_api import AskNode, NodeApi
@@ -77,8 +77,8 @@ class Findings:
 
     async def current(self) -> HealthVerdict:
         """Return a recent verdict. Concurrent requests share one. Raises Busy."""
-        if self._newest is None or (self._newest.done() and time.monotonic() - self._began_at > FRESH_S):
-            self._began_at = time.monotonic()
+        if self._newest is None or (self._newest.done() and clock.boot_s() - self._began_at > FRESH_S):
+            self._began_at = clock.boot_s()
             self._newest = asyncio.create_task(self._judge())
         return await asyncio.shield(self._newest)
 

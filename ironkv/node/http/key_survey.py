@@ -10,12 +10,12 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable
 from sys import getsizeof
-from time import perf_counter_ns
 from typing import Any, Final
 
 from ironkv.state.commands.admin.memory import KEY_BYTES, footprint
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import SLOTS, slot_of
+from ironkv.system import clock
 
 STEP_NS: Final = 3_000_000
 """Time of one step, once a second. Clients wait for it."""
@@ -46,14 +46,14 @@ class KeySurvey:
 
     def scan_some(self, keyspace: Keyspace, hottest: Iterable[tuple[int, bytes]]) -> None:
         """Visit some more slots, after the keys that are used most."""
-        until = perf_counter_ns() + STEP_NS
+        until = clock.stopwatch_ns() + STEP_NS
         owned = keyspace.database(0).owned
         for index, key in hottest:
             if (value := keyspace.database(index).values[slot_of(key)].get(key)) is not None:
                 self._big[index, key] = KEY_BYTES + getsizeof(key) + footprint(value, SAMPLES)
         databases = keyspace.used()
         # Read the clock only after every eighth slot, because that costs as much as visiting several keys.
-        while self._visited % 8 or perf_counter_ns() < until:
+        while self._visited % 8 or clock.stopwatch_ns() < until:
             for database in databases if owned[self._slot] else ():
                 self._visit(database.index, database.values[self._slot])
             self._slot = (self._slot + STRIDE) % SLOTS

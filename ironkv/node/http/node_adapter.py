@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import logging
 import ssl
-import time
 from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
 from itertools import islice
@@ -21,6 +20,7 @@ from ironkv.node.http.key_survey import KeySurvey
 from ironkv.node.http.node_stats import collect_stats
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.slots import slot_of
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.features.health.exchange import GatheredFacts
@@ -189,4 +189,4 @@ class NodeAdapter:
 
     def silent_s(self) -> float:
         """Return the seconds since the last timer. While the node loads, no timer runs: return 0 then."""
-        return 0.0 if self._node.group.loading else time.monotonic() - self._node.group.cron.now_s
+        return 0.0 if self._node.group.loading else clock.boot_s() - self._node.group.cron.now_s

@@ -6,7 +6,6 @@ They are collected on the node's loop, which takes well under a millisecond.
 from __future__ import annotations
 
 import os
-import time
 from typing import TYPE_CHECKING, Any
 
 from ironkv.config.settings import http_port_of
@@ -14,6 +13,7 @@ from ironkv.features.cluster.status import raft_status
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.resp.quoting import quoted
 from ironkv.state.commands.table import every
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.node.node import Node
@@ -31,7 +31,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "version": node.features.info.version,
         "run_id": node.server.run_id,
         "pid": os.getpid(),
-        "time": time.time(),
+        "time": clock.wall_s(),
         "uptime": node.features.info.uptime_s,
         "cluster": node.settings.cluster.name if node.settings.cluster.enabled else None,
         "loading": node.group.loading,

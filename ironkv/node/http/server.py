@@ -8,7 +8,6 @@ import logging
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -21,6 +20,7 @@ from ironkv.node.http.console import Console
 from ironkv.node.http.findings import Findings
 from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
+from ironkv.system import clock
 from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
 from ironkv.system.tls import Port, PortLimits
 
@@ -216,12 +216,12 @@ class HttpServer:
 
     async def _collect(self) -> dict[str, Any]:
         async with self._collecting:
-            await asyncio.sleep(self._collected_at + STATS_PAUSE_S - time.monotonic())
+            await asyncio.sleep(self._collected_at + STATS_PAUSE_S - clock.boot_s())
             self._next_stats = None
             try:
                 return await self._ask(self._source.stats)
             finally:
-                self._collected_at = time.monotonic()
+                self._collected_at = clock.boot_s()
 
     # -- answers
 

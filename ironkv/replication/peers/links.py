@@ -17,7 +17,6 @@ import asyncio
 import logging
 import socket
 import ssl
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, Protocol, cast
 
@@ -346,7 +345,7 @@ class Links:
                     link.transport.write(wire.published(some))
 
     def _missed(self, peer: str, count: int) -> None:
-        now = asyncio.get_running_loop().time()
+        now = clock.boot_s()
         self.missed += count
         if count and now >= self._log_missed_at:
             self._log_missed_at = now + LOG_MISSED_S
@@ -357,7 +356,7 @@ class Links:
     def is_busy(self, peer: str) -> bool:
         """Return whether a silent peer still runs, and probe it again."""
         probing = self._probing.get(peer)
-        return probing is not None and peer in self._dialled and probing.probe.check(time.monotonic())
+        return probing is not None and peer in self._dialled and probing.probe.check(clock.boot_s())
 
     def send_busy_heartbeat(self) -> None:
         """Send a busy heartbeat to every peer that probes this node. A signal handler may call this."""
@@ -395,7 +394,7 @@ class Links:
             self._incarnations[peer] = incarnation
             self.events.on_incarnation(peer, incarnation)
             return
-        now = asyncio.get_running_loop().time()
+        now = clock.boot_s()
         if self._stale_incarnations.get((peer, incarnation), now) > now:
             raise wire.WireError("its data directory has been replaced by another")
         log.warning("%s has connected with another data directory than before", peer)

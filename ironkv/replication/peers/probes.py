@@ -28,10 +28,11 @@ import signal
 import socket
 import sys
 import termios
-import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Final
+
+from ironkv.system import clock
 
 BUSY_LIMIT_S: Final = 5.0
 """Maximum seconds for which a peer that does not answer probes still counts as busy."""
@@ -61,7 +62,7 @@ class CpuTimer:
 
     def __init__(self, busy: Callable[[FrameType | None], None]) -> None:
         self._busy = busy
-        self._used_s = time.thread_time()
+        self._used_s = clock.cpu_s()
 
     def start(self) -> None:
         signal.signal(signal.SIGPROF, self._expired)
@@ -74,7 +75,7 @@ class CpuTimer:
     def _expired(self, number: int, frame: FrameType | None) -> None:
         """Handle the signal. The process has used the time, but perhaps in other threads."""
         before = self._used_s
-        self._used_s = time.thread_time()
+        self._used_s = clock.cpu_s()
         if self._used_s - before > BUSY_CPU_S / 4:
             self._busy(frame)
 

@@ -23,7 +23,6 @@ from __future__ import annotations
 from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from operator import itemgetter, ne
-from time import perf_counter_ns
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ironkv.errors import CommandError
@@ -38,6 +37,7 @@ from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import BRACE, slot_of
 from ironkv.state.types.sets import Set
+from ironkv.system import clock
 
 BULK_MIN: Final = 4
 """Minimum number of calls in a bulk. Shorter bulks gain nothing."""
@@ -149,13 +149,13 @@ def _end_of_pairs(items: list[Any], at: int) -> int:
 
 
 def _set_strings(db: Database, calls: list[Args]) -> list[Reply]:
-    began = perf_counter_ns()
+    began = clock.stopwatch_ns()
     pairs: Args = []
     for args in calls:
         pairs += args[1:]
     set_pairs(db, pairs)
     if not db.keyspace.for_others:  # MSET is a heavy command, so its calls are timed
-        TABLE[b"MSET"].usage.took(perf_counter_ns() - began, len(calls))
+        TABLE[b"MSET"].usage.took(clock.stopwatch_ns() - began, len(calls))
     return [OK] * len(calls)
 
 

@@ -24,8 +24,8 @@ NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
 
 
 @pytest.fixture
-def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Maker]:
-    yield from clusters(tmp_path, monkeypatch)
+def make(tmp_path: Path) -> Iterator[Maker]:
+    yield from clusters(tmp_path)
 
 
 @pytest.fixture

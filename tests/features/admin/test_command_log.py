@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 
-from ironkv.server import command_stats
 from tests.node.virtual import Maker
 
 LARGE = 1 << 20
@@ -173,14 +170,11 @@ def test_slow_removal_of_an_expired_key_is_a_latency_event(
 ) -> None:
     cluster = make_cluster().boot()
     client = cluster.elect().client()
-    monkeypatch.setattr(command_stats, "time", SimpleNamespace(time=lambda: cluster.now / 1000))
-    monkeypatch.setattr("ironkv.state.keyspace.garbage.LARGE_ELEMENTS", 10**9)  # the set is freed at once
-    client.ask(
-        "SADD a " + " ".join(map(str, range(0, 10**9, 5_000))), "CONFIG SET latency-monitor-threshold 1"
-    )
+    client.ask("SADD a x", "CONFIG SET latency-monitor-threshold 1")
+    cluster.clock.tick_ns = 2_000_000
     client.ask("PEXPIRE a 2000")
     cluster.advance(6_000)
-    # The durations are real, so any command may be slow. None runs in the second in which the key is removed.
+    # All work is slow here, and so is each command. None runs in the second in which the key is removed.
     size, removals, commands = client.ask("DBSIZE", "LATENCY HISTORY expire-cycle", "LATENCY HISTORY command")
     assert size == 0
     assert removals

@@ -32,8 +32,7 @@ def oracle() -> Iterator[Oracle]:
 
 @pytest.fixture(scope="module")
 def make(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Maker]:
-    with pytest.MonkeyPatch.context() as patch:
-        yield from clusters(Path(tmp_path_factory.mktemp("nodes")), patch)
+    yield from clusters(Path(tmp_path_factory.mktemp("nodes")))
 
 
 @pytest.fixture

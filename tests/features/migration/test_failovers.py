@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -27,9 +26,6 @@ def cluster(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = make_cluster(on_follower_write="forward")
     monkeypatch.setattr(SourceLink, "run", lambda link: None)
     monkeypatch.setattr(SentinelPoller, "start", lambda poller: None)
-    for module in ("importer", "source"):
-        clock = SimpleNamespace(monotonic=lambda: cluster.now / 1000.0)
-        monkeypatch.setattr(f"ironkv.features.migration.{module}.time", clock)
     cluster.boot().elect("node1")
     return cluster.advance(1_000)
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
-
 from ironkv.cli.online.migrate import summary
 from ironkv.features.migration.importer import RedisImporter
 from ironkv.state.tables.migration import Migration, Phase
+from ironkv.system import clock
 
 
 def progress(**link: Any) -> Any:
@@ -37,10 +36,9 @@ def progress(**link: Any) -> Any:
     return RedisImporter.progress(importer)
 
 
-def test_keys_of_an_earlier_transfer_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    began_s = 1_000.0
-    clock = SimpleNamespace(monotonic=lambda: began_s + 10)
-    monkeypatch.setattr("ironkv.features.migration.importer.time", clock)
+@clock.injected(clock.SYSTEM._replace(boot_s=lambda: 1_000.0))
+def test_keys_of_an_earlier_transfer_do_not_count() -> None:
+    began_s = 990.0
     found = progress(token=b"old", received=1, began_s=began_s)
     assert round(found.keys_per_second, -2) == 3_000
     assert round(found.left_s) == 10

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.state.commands.scripting.eval import lua
 from ironkv.state.keyspace import slot_codec
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
@@ -53,7 +52,6 @@ def test_libraries_survive_failovers_and_snapshots(make_cluster: Maker) -> None:
     cluster.crash(leader.id)
     cluster.advance(3_000)
     successor = cluster.elect(behind)
-    lua._forget()  # the nodes of a test share one Lua state, but a new leader has not loaded the library
     first, *others, last = successor.client().ask(
         "FCALL count 1 n", "FCALL_RO look 1 n", "FLUSHALL", "FCALL count 1 n"
     )

@@ -228,8 +228,7 @@ def test_a_blocked_client_is_served_before_later_commands(leader: VirtualNode) -
 
 
 def test_transactions_with_scripts_are_atomic(cluster: Cluster, leader: VirtualNode) -> None:
-    # Polls follow the real time. On a busy machine they would move the transaction to the thread.
-    leader.features.scripts.runner.clock_ns = lambda: 0
+    cluster.clock.stop_stopwatch()
     client = leader.client()
     other = leader.client()
     client.ask("SET a 1", "WATCH a", "MULTI", "INCR a")
@@ -448,7 +447,7 @@ def test_memory_of_lua_follows_the_limit_of_the_process(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits: list[int] = []
-    monkeypatch.setattr("ironkv.state.commands.scripting.eval.lua.fit_into", limits.append)
+    monkeypatch.setattr(leader.features.scripts.runner.lua.interpreter, "fit_into", limits.append)
     monkeypatch.setattr(machine_memory, "below_limits", lambda: 100 << 20)
     cluster.advance(1_100)
     assert set(limits) == {100 << 20}
@@ -624,13 +623,17 @@ def time_scripts(node: VirtualNode) -> list[int]:
     runner = node.features.scripts.runner
     times_ns = [0]
 
-    def clock_ns() -> int:
+    run = runner._result
+
+    def slow_run(*args: Any) -> Any:
         if not times_ns[-1]:
             node.scheduler.call_later(0, lambda: times_ns.append(0))
         times_ns[-1] += 2_000_000
-        return sum(times_ns)
+        node.cluster.clock.ns += 2_000_000
+        return run(*args)
 
-    runner.clock_ns = clock_ns
+    node.cluster.clock.stop_stopwatch()
+    runner._result = slow_run
     runner.budget, node.server.reads.budget = Budget(node.group), Budget(node.group)
     return times_ns
 

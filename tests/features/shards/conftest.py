@@ -16,8 +16,9 @@ from tests.node.virtual import directory_for_nodes
 def shards(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shards]:
     with directory_for_nodes(tmp_path) as directory:
         made = Shards(Path(directory), monkeypatch)
-        yield made
-        made.close()
+        with made.clock.applied():
+            yield made
+            made.close()
 
 
 @pytest.fixture

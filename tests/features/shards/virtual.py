@@ -15,7 +15,7 @@ from ironkv.features.shards.messages import Envelope, decode_envelope
 from ironkv.replication.peers.links import Address, Links
 from ironkv.replication.peers.wire import WireError
 from ironkv.state.tables.sharding import Sharding
-from tests.node.virtual import STARTED_MS, Client, Cluster, VirtualNode, make_time_virtual
+from tests.node.virtual import STARTED_MS, Client, Cluster, VirtualClock, VirtualNode
 
 
 class Shard(Cluster):
@@ -28,6 +28,7 @@ class Shard(Cluster):
         self.path.mkdir()
         self.is_shard = True
         self.now = now
+        self.clock = shards.clock
         self._events = shards.events
         self._order = shards.order
         self.name = f"shard{number}"
@@ -71,7 +72,7 @@ class Shards:
         self.all: list[Shard] = []
         self.passes: Callable[[Envelope, Shard], bool] = lambda envelope, to: True
         self._messages: deque[tuple[Address, bytes]] = deque()
-        make_time_virtual(self, monkeypatch)  # type: ignore[arg-type]
+        self.clock = VirtualClock(lambda: self.now)
         monkeypatch.setattr(directory, "ShardLinks", self._links)
 
     def _links(self, links: Links) -> Shards:

@@ -17,8 +17,8 @@ ABORTED = "-EXECABORT Transaction discarded because of previous errors."
 
 
 @pytest.fixture
-def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Maker]:
-    yield from clusters(tmp_path, monkeypatch)
+def make(tmp_path: Path) -> Iterator[Maker]:
+    yield from clusters(tmp_path)
 
 
 @pytest.fixture

@@ -184,7 +184,7 @@ class Cluster:
         self.world = World(seed)
         self.chance = chance = self.world.chance
         self.knobs = Thresholds(seed)
-        self.script_time = ScriptTime(self.knobs.chance("scripts"))
+        self.script_time = ScriptTime(self.knobs.chance("scripts"), self.world.stopwatch)
         reads = chance.choice(("lease", "lease", "read_index"))
         self.raft: dict[str, Any] = {"heartbeat_ms": 50, "election_timeout_ms": 110, "reads": reads}
         self.has_setting = chance.random() < 0.7

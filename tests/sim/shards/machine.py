@@ -218,7 +218,6 @@ class Process(OpenNode):
         self._known: dict[str, int] = {}
         """Incarnations of the peers."""
         super().__init__(machine.shard.settings(machine))
-        self.features.scripts.runner.clock_ns = self.cluster.script_time.now_ns
         self.persistence.directory.incarnation = machine.incarnation
         self.scheduler._loop = Loop(machine)  # type: ignore[arg-type,assignment]
         self.links.feature_levels |= {each.id: feature_level.LEVEL for each in machine.shard.machines}

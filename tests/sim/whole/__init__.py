@@ -5,7 +5,7 @@ journal, snapshots and their transfer, recovery, compaction and the state machin
 simulated:
 
     world       time and random numbers: clocks that drift and jump, an event queue
-    outside     the clocks and random numbers of all modules, so that a seed repeats its run
+    outside     the random numbers of all modules, so that a seed repeats its run
     knobs       the thresholds that each seed draws: sizes of batches, chunks and buffers, often tiny
     script_time the drawn time of scripts, which moves some of them to the thread
     long_reads  the signal that ends a long read, or makes further reads wait

@@ -91,7 +91,7 @@ class Cluster:
         self.cycles = Cycles()
         self.chance = chance = self.world.chance
         self.knobs = Knobs(seed, drawn=seed not in seeds.PLAIN, sized=seed not in seeds.UNSIZED)
-        self.script_time = ScriptTime(self.knobs.chance("scripts"))
+        self.script_time = ScriptTime(self.knobs.chance("scripts"), self.world.stopwatch)
         self.weather = self.storm = troubles.draw(chance)
         self.is_feed_history = seed >= seeds.FEED_HISTORIES
         """Whether the only clients are those of change feeds. They may then flush all databases."""

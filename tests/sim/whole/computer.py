@@ -398,7 +398,6 @@ class Process(OpenNode):
         The node sends its replies over these connections.
         """
         super().__init__(settings)
-        self.features.scripts.runner.clock_ns = computer.cluster.script_time.now_ns
         self.persistence.directory.incarnation = computer.incarnation
         self.loop: Any = Loop(computer)
         self.scheduler._loop = self.loop

@@ -9,33 +9,28 @@ from __future__ import annotations
 import contextlib
 import random
 from collections.abc import Iterator
+from typing import Any
 from unittest import mock
 
-from ironkv.features.scripts import runner
+from ironkv.features.scripts.runner import Runner, ScriptResult
 from ironkv.resp.replies import Reply
-from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.redis_call import IN_COMMAND, POLL_S, STATE, ScriptCommands
 from ironkv.state.commands.table import Args
+from tests.sim.whole.world import Stopwatch
 
 SLOW_CALLS_MS = (2, 4, 8, 30, 70)
 """Durations of a slow call. Each is above `POLL_S`, so the call itself polls."""
 
 
 class ScriptTime:
-    """Clock of all scripts of one run."""
+    """Durations of all scripts of one run."""
 
-    def __init__(self, chance: random.Random) -> None:
+    def __init__(self, chance: random.Random, stopwatch: Stopwatch) -> None:
         assert min(SLOW_CALLS_MS) > 1000 * POLL_S
         self._chance = chance
         self._slow_share = chance.choice((0.02, 0.1, 0.4))
         self._thread_ms = chance.choice((2, 15, 60))
-        self._now_ns = 0
-
-    def now_ns(self) -> int:
-        return self._now_ns
-
-    def now_s(self) -> float:
-        return self._now_ns / 1e9
+        self._stopwatch = stopwatch
 
     def thread_run(self, longest_ms: float) -> tuple[float, float]:
         """Draw the ms for which a run in the thread lasts before its commands, and after them."""
@@ -49,13 +44,21 @@ class ScriptTime:
 
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
-        """Replace the clocks that scripts read during the block."""
+        """Let the stopwatch show the drawn durations of scripts during the block."""
         call = ScriptCommands.call
         poll = ScriptCommands.poll
+        run_on_loop = Runner.run_on_loop
+
+        def timed_run(*args: Any) -> ScriptResult:
+            self._stopwatch.is_stopped = True
+            try:
+                return run_on_loop(*args)
+            finally:
+                self._stopwatch.is_stopped = False
 
         def timed_call(calls: ScriptCommands, args: Args) -> Reply:
             if self._chance.random() < self._slow_share:
-                self._now_ns += 1_000_000 * self._chance.choice(SLOW_CALLS_MS)
+                self._stopwatch.advance(self._chance.choice(SLOW_CALLS_MS) / 1000)
             return call(calls, args)
 
         def poll_in_calls(calls: ScriptCommands) -> None:
@@ -65,7 +68,6 @@ class ScriptTime:
         with (
             mock.patch.object(ScriptCommands, "call", timed_call),
             mock.patch.object(ScriptCommands, "poll", poll_in_calls),
-            mock.patch.object(redis_call, "perf_counter", self.now_s),
-            mock.patch.object(runner, "perf_counter", self.now_s),
+            mock.patch.object(Runner, "run_on_loop", timed_run),
         ):
             yield

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
+from ironkv.system import clock
 from tests.sim.whole import outside
 
 if TYPE_CHECKING:
@@ -51,6 +52,27 @@ class Memory:
         pass
 
 
+class Stopwatch:
+    """Clock for durations within one turn of the event loop. Each reading advances it, some by much."""
+
+    def __init__(self, chance: random.Random) -> None:
+        self._chance = chance
+        self._ns = 0
+        self.is_stopped = False
+        """Whether only `advance` lets time pass."""
+
+    def advance(self, seconds: float) -> None:
+        self._ns += int(1e9 * seconds)
+
+    def read_ns(self) -> int:
+        if not self.is_stopped:
+            self._ns += 20_000_000 if self._chance.random() < 0.01 else 5_000
+        return self._ns
+
+    def read_s(self) -> float:
+        return self.read_ns() / 1e9
+
+
 class World:
     """The simulated world. `now` is the true time in ms since the run began."""
 
@@ -58,6 +80,7 @@ class World:
         self._seed = seed
         self.chance = random.Random(seed)
         self.now = 0.0
+        self.stopwatch = Stopwatch(random.Random(f"{seed} stopwatch"))
         self._events: list[tuple[float, int, Callable[[], Any]]] = []
         self._order = count()
         self.turn_of: Computer | None = None
@@ -95,9 +118,15 @@ class World:
 
         Only one world may do so.
         """
+        simulated = clock.Clock(
+            boot_s=lambda: self.steady_ms() / 1000.0,
+            wall_s=lambda: self.wall_ms() / 1000.0,
+            stopwatch_ns=self.stopwatch.read_ns,
+            stopwatch_s=self.stopwatch.read_s,
+            cpu_s=self.stopwatch.read_s,
+            sleep=self.stopwatch.advance,
+        )
         replaced = {
-            "ironkv.system.clock.boot_s": lambda: self.steady_ms() / 1000.0,
-            "ironkv.system.clock.wall_ms": self.wall_ms,
             "ironkv.features.memory.counted_memory.process_memory": memory,
             "ironkv.state.commands.admin.process_memory._resident": lambda: (
                 1 << 26,
@@ -120,9 +149,8 @@ class World:
             "ironkv.replication.persistence.IoThread": worker,
         }
         with contextlib.ExitStack() as stack:
-            stack.enter_context(
-                outside.replaced(outside.replacements(self._seed, self.steady_ms, self.wall_ms))
-            )
+            stack.enter_context(clock.injected(simulated))
+            stack.enter_context(outside.replaced(outside.replacements(self._seed)))
             for name, what in replaced.items():
                 stack.enter_context(mock.patch(name, what))
             yield

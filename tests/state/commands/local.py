@@ -40,6 +40,8 @@ class Local:
         self.keyspace = Keyspace()
         self.keyspace.feature_level = feature_level.LEVEL
         self.index = self.writes = 0
+        self.context = Context()
+        """Context of the last command. All commands share its Lua state."""
         self.now_ms = now_ms
         """Clock in milliseconds. None means the real clock."""
 
@@ -64,7 +66,7 @@ class Local:
 
     def _run(self, args: list[bytes]) -> Reply:
         now_ms = time.time_ns() // 1_000_000 if self.now_ms is None else self.now_ms
-        self.context = Context()
+        self.context = Context(lua=self.context.lua)
         row = find(args)
         if row.check is not None:
             row.check(args)

@@ -12,12 +12,10 @@ import random
 import sys
 from pathlib import Path
 
-import pytest
-
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace import slot_codec
-from tests.node.virtual import Client, Cluster, VirtualNode, make_time_virtual
+from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.replication.test_recovery import TAIL, talk
 
 
@@ -95,8 +93,7 @@ WORKS = {"serve": (serve, 1), "install": (install, 3), "fold": (fold, 1)}
 def main(what: str, folder: str, name: str, seed: str) -> None:
     work, size = WORKS[what]
     cluster = Cluster(Path(folder), size, snapshot=TAIL)
-    with pytest.MonkeyPatch.context() as patch:
-        make_time_virtual(cluster, patch)
+    with cluster.clock.applied():
         work(cluster, Marks(Path(folder), name), random.Random(int(seed)))
         for node in cluster.nodes.values():
             node.close()

@@ -23,8 +23,9 @@ import resource
 import sys
 from contextlib import suppress
 from functools import cache
-from time import perf_counter, thread_time
 from typing import Any, Final
+
+from ironkv.system import clock
 
 _STATM: Final = "/proc/self/statm"
 """Pages: address space, resident, resident and backed by files, and more."""
@@ -108,12 +109,12 @@ class _ProcessMemory:
         """Return the bytes in use. They are measured again if that takes at most `share` of the time."""
         resident, of_files = _resident()
         own = resident - of_files
-        now = perf_counter()
+        now = clock.stopwatch_s()
         if self._allocators is not None and now - self._measured_s >= self._took_s / share:
-            began = thread_time()  # a busy machine stretches the measurement, but does not make it cost more
+            began = clock.cpu_s()  # a busy machine stretches the measurement, but does not make it cost more
             self.unused = max(0, own - self._allocators.allocated())
-            self._took_s = thread_time() - began
-            self._measured_s = perf_counter()
+            self._took_s = clock.cpu_s() - began
+            self._measured_s = clock.stopwatch_s()
             self.measurements += 1
         used = max(own - self.unused, 0)
         self.peak = max(self.peak, used)

@@ -20,13 +20,12 @@ from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.state.commands.containers import container
-from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.scripting.redis_call import Abandoned, Context, NoCommands, ScriptCommands
 from ironkv.state.commands.scripting.refused_scripts import check_refused
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.lua.interpreter import SCRIPT_BYTES, Interpreter
+from ironkv.state.lua.interpreter import SCRIPT_BYTES
 from ironkv.state.tables.scripts import ScriptCache
 from ironkv.state.tables.size_limits import ENTRY_BYTES, LOADED_SCRIPTS_BYTES, check_total
 
@@ -38,9 +37,6 @@ KNOWN_SCRIPTS: Final = 512
 """Number of scripts whose SHA-1 and flags are cached. Hashing takes longer than a short script runs."""
 KNOWN_BYTES: Final = 16 << 20
 """Maximum bytes of the texts in such a cache."""
-
-lua: Final = Interpreter(REDIS_VERSION)
-"""Lua interpreter of this process. It holds compiled scripts and the variables of libraries."""
 
 
 class Script(NamedTuple):
@@ -182,6 +178,7 @@ def _run(context: Context, db: Database, script: Script, args: Args, now_ms: int
     end = 3 + parse_numkeys(args)
     keys = args[3:end]
     commands = commands_for(context, db, script.flags, keys, now_ms, read_only)
+    lua = context.lua.interpreter
     return enter_lua(context, db, script.sha, lua.run, script.sha, script.source, keys, args[end:], commands)
 
 
@@ -205,6 +202,7 @@ def enter_lua(context: Context, db: Database, sha: bytes, run: Callable[[*Given]
 def compile_script(context: Context, db: Database, text: bytes) -> Script:
     """Parse and compile a script. Raises CommandError."""
     script = script_of(text)
+    lua = context.lua.interpreter
     enter_lua(context, db, script.sha, lua.compile, script.sha, script.source, NoCommands(context))
     return script
 

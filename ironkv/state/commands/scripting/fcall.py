@@ -9,7 +9,6 @@ from typing import Final
 
 from ironkv.errors import CommandError, NotInteger
 from ironkv.resp.replies import Reply
-from ironkv.state.commands.scripting import eval
 from ironkv.state.commands.scripting.eval import commands_for, enter_lua, parse_numkeys, script_of
 from ironkv.state.commands.scripting.function_libraries import code_of
 from ironkv.state.commands.scripting.redis_call import Context
@@ -46,8 +45,9 @@ def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bo
     commands = commands_for(context, db, function.flags, keys, now_ms, read_only)
     code = code_of(library.text)
     argv = args[3 + count :]
+    lua = context.lua.interpreter
     return enter_lua(
-        context, db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, commands
+        context, db, code.sha, lua.call, function.name, code.sha, code.source, keys, argv, commands
     )
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Collection, Sequence
-from time import monotonic
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
@@ -18,7 +17,7 @@ from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Members, Reply, Status
 from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.patterns import matcher
-from ironkv.state.commands.scripting import effects, eval
+from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.scripting.eval import cached_by_text, enter_lua
 from ironkv.state.commands.scripting.redis_call import Context, NoCommands
 from ironkv.state.commands.table import Args, Route, command
@@ -30,6 +29,7 @@ from ironkv.state.tables.libraries import Function, Libraries, Library
 from ironkv.state.tables.migration import READ_ONLY
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import LIBRARIES_BYTES, check_total
+from ironkv.system import clock
 
 ENGINE: Final = b"LUA"
 LOADING_S: Final = 1
@@ -87,12 +87,12 @@ class _LibraryLoad(NoCommands):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self._deadline = monotonic() + LOADING_S
+        self._deadline = clock.boot_s() + LOADING_S
 
     def poll(self) -> None:
         """Raise CommandError if the code takes too long, or another exception that ends the script call."""
         super().poll()
-        if monotonic() > self._deadline:
+        if clock.boot_s() > self._deadline:
             raise CommandError("ERR Error registering functions: ERR FUNCTION LOAD timeout")
 
 
@@ -101,7 +101,8 @@ def _loaded(context: Context, db: Database, text: bytes, others: Libraries) -> L
     code = code_of(text)
     if code.name in others:
         raise library_exists(code.name)
-    found = enter_lua(context, db, code.sha, eval.lua.functions, code.sha, code.source, _LibraryLoad(context))
+    lua = context.lua.interpreter
+    found = enter_lua(context, db, code.sha, lua.functions, code.sha, code.source, _LibraryLoad(context))
     if not found:
         raise CommandError("ERR No functions registered")
     return Library(code.name, text, tuple(map(Function.from_plain, found)))

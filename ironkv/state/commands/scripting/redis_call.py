@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
 from operator import length_hint
-from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
 
 from msgspec import Struct, field
@@ -30,6 +29,7 @@ from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.routing import refusal_in_script
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.effects import EFFECTS, MESSAGE
+from ironkv.state.commands.scripting.lua_state import LuaState
 from ironkv.state.commands.scripting.read_keys import ReadKeys
 from ironkv.state.commands.slot_checks import (
     NO_WAIT_AT_REPLICA,
@@ -45,6 +45,7 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.migration import READ_ONLY
 from ironkv.state.tables.sharding import Sharding
+from ironkv.system import clock
 
 EFFECTS_BYTES: Final = 128 << 20
 """Maximum bytes of the effects of one script, as the log holds them."""
@@ -154,7 +155,9 @@ class Context(Struct):
     poll: Callable[[], None] = lambda: None
     """Called every few milliseconds while the script runs. It raises an exception to end the script."""
     polls_at_s: float = 0.0
-    """Time of the next poll, by `perf_counter`."""
+    """Time of the next poll, by `clock.stopwatch_s`."""
+    lua: LuaState = field(default_factory=LuaState)
+    """Lua state in which the script runs. All calls on one node share it."""
     has_polled: bool = False
     """Whether a command has found a poll due."""
     permissions: Permissions | None = None
@@ -263,7 +266,7 @@ class Context(Struct):
                 self.meter.add(cost)
             except TooCostly as error:
                 raise Abandoned(error) from None
-            if (now_s := perf_counter()) > self.polls_at_s:
+            if (now_s := clock.stopwatch_s()) > self.polls_at_s:
                 self.polls_at_s = now_s + POLL_S
                 self.has_polled = True
                 self.poll()
@@ -278,7 +281,7 @@ class Context(Struct):
             return b""
         # A script that ends before its first poll cannot have produced large effects, so it gets a cheaper
         # check.
-        is_large = self.has_polled or not self.is_script or perf_counter() > self.polls_at_s
+        is_large = self.has_polled or not self.is_script or clock.stopwatch_s() > self.polls_at_s
         if is_large:
             self.check_size()
         item = bytearray(FIRST_BYTES)
@@ -376,7 +379,7 @@ class ScriptCommands:
         """
         context = self._context
         self._memory[STATE] = IN_COMMAND
-        began = perf_counter()
+        began = clock.stopwatch_s()
         command = None if self._is_checked or began > context.polls_at_s else command_named(args[0])
         try:
             if (
@@ -410,7 +413,7 @@ class ScriptCommands:
             raise
         finally:
             if command is not None:
-                self._stats.seconds.append(perf_counter() - began)
+                self._stats.seconds.append(clock.stopwatch_s() - began)
                 self._stats.commands.append(command)
             self._memory[STATE] = IN_LUA
 
@@ -598,13 +601,13 @@ def _metered(
         raise Abandoned(error) from None
     if cost.work > LONG_WRITE_NS:
         context.before_long_write()
-    began = perf_counter()
+    began = clock.stopwatch_s()
     if cost.memory:
         reply = meter.store(command, db, args, now_ms, cost.memory)
     else:
         reply = command.handler(db, args, now_ms)
         meter.release(command, db, args)
-    meter.took_ns += int(1e9 * (perf_counter() - began))
+    meter.took_ns += int(1e9 * (clock.stopwatch_s() - began))
     return reply
 
 
