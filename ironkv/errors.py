@@ -64,6 +64,10 @@ class NotInteger(CommandError):
         super().__init__("ERR value is not an integer or out of range")
 
 
+class LimitExceeded(CommandError):
+    """A write exceeds one of the leader's `WriteLimits`. It is not logged. The text names the limit."""
+
+
 class NotAvailable(ReplyError):
     """The request cannot be served now or by this node. Nothing was done."""
 

@@ -27,6 +27,7 @@ from ironkv.server.statistics import Statistics
 from ironkv.server.writes import Writes
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.costs.model import UNKNOWN
+from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.system import clock
 
 Fields: TypeAlias = Iterable[tuple[str, object]]
@@ -98,4 +99,5 @@ class Server:
         limits = self.admission.limits
         limits.write_ns = 1_000_000 * given.max_write_work_ms or UNKNOWN
         limits.read_ns = 1_000_000 * given.max_read_work_ms or UNKNOWN
+        limits.of_writes = WriteLimits()
         self.admission.forget()

@@ -22,6 +22,7 @@ from ironkv.state.keyspace.counters import KeyspaceCounters
 from ironkv.state.keyspace.database import Database, ExpiryNotLogged
 from ironkv.state.keyspace.garbage import Garbage
 from ironkv.state.keyspace.observers import Cause, Observers, Replacement
+from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.state.tables.registry import TABLES, Tables
@@ -63,8 +64,8 @@ class Keyspace:
 
     __slots__ = (
         "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "counters", "databases",
-        "for_others", "garbage", "logged_form", "now_ms", "observers", "outdated_members", "packing_due",
-        "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables", "unpacked",
+        "for_others", "garbage", "limits", "logged_form", "now_ms", "observers", "outdated_members",
+        "packing_due", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables", "unpacked",
     )  # fmt: skip
 
     # These three tables decide how commands of all kinds behave, so they have shorter names.
@@ -94,6 +95,8 @@ class Keyspace:
         """Whether a script has called the command. SORT then sorts the members of sets, as Redis does."""
         self.logged_form: list[bytes] | None = None
         """Command to log for a script's write (`Database.log_as`); None for the request itself."""
+        self.limits: WriteLimits | None = None
+        """The leader's limits while it runs a client's write on a draft; None while an entry is applied."""
         self.read_rng = read_rng or random.Random()
         """Random generator for reads. Their results may differ between nodes."""
         self._seeded_rng: tuple[int, random.Random] | None = None

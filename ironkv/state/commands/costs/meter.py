@@ -24,6 +24,7 @@ from ironkv.state.commands.costs.model import (
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import LOCAL, Args, Command
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.write_limits import WriteLimits
 
 DELETING_NS: Final = 10_000_000_000
 """Work that the deletes of one request may always take, whatever the limit for writes is."""
@@ -44,6 +45,8 @@ class Limits(Struct):
     write_ns: int = UNKNOWN
     read_ns: int = UNKNOWN
     reply_bytes: int = UNKNOWN
+    of_writes: WriteLimits = field(default_factory=WriteLimits)
+    """Value of `Keyspace.limits` while a write runs on a draft."""
 
 
 class TooCostly(CommandError):

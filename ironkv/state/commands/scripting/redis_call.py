@@ -563,6 +563,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     handler = command.handler
     before = draft.counters.changes
     meter = context.meter
+    draft.limits = None if meter is None else meter.limits.of_writes
     if meter is not None and len(args) >= command.estimated_from and command.has_estimate(args):
         handler = partial(_metered, context, meter, command)
         meter = None
@@ -577,6 +578,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
         raise
     finally:
         draft.applying = False
+        draft.limits = None
     if meter is not None and meter.stored:
         meter.release(command, db, args)
     if draft.packing_due:
