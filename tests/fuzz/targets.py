@@ -9,13 +9,13 @@ first. Checksums protect against accidents only: an attacker can compute them.
 from __future__ import annotations
 
 import contextlib
+import json
 import tempfile
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Final
-from unittest import mock
 from zlib import crc32
 
 from ironkv.config import settings as config
@@ -29,10 +29,11 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
-from ironkv.state.types.json import cbor, nodes
+from ironkv.state.types.json import cbor
 from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.json.effort import Effort
 from ironkv.state.types.json.path_parser import compile_path
+from ironkv.state.types.json.paths import DocumentReader
 from ironkv.state.types.json.text import canonical, check_syntax, encode
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
@@ -196,14 +197,12 @@ JSON_TEXT: Final = b'{"a":[1,2.5,"ab",true,null,{"a":[[]],"b":"^a"}],"b":{"a":{"
 
 
 def json_paths(data: bytes) -> None:
-    """Compile a JSON path. It has the same matches in each form of a document."""
+    """Compile a JSON path. It has the same matches in a text and in its decoded value."""
     with contextlib.suppress(CommandError):
         path = compile_path(data)
-        expected = [encode(value) for value in path.values(JsonDocument(JSON_TEXT).decoded())]
-        for split_bytes in (4, 30, nodes.SPLIT_BYTES):
-            with mock.patch.object(nodes, "SPLIT_BYTES", split_bytes):
-                matches = path.find(JsonDocument(JSON_TEXT), Effort.limited(0))
-                assert [nodes.text_of(node) for _, node in matches] == expected
+        expected = [encode(value) for value in path.values(json.loads(JSON_TEXT))]
+        matches = path.find(DocumentReader(JsonDocument(JSON_TEXT), Effort.limited(0)))
+        assert [node for _, node in matches] == expected
 
 
 def json_texts(data: bytes) -> None:

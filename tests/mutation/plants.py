@@ -1933,10 +1933,10 @@ PLANTS: Final = (
         JSON,
     ),
     Plant(
-        "a change of a split JSON document changes a block of the old one",
-        "state/types/json/nodes.py",
-        "return contents.copy()",
-        "return contents",
+        "a JSON path may open any number of bytes",
+        "state/types/json/effort.py",
+        "if self.opened_bytes > self.opened_max:",
+        "if False:",
         JSON,
     ),
     Plant(

@@ -10,7 +10,6 @@ from typing import Final
 from ironkv.state.commands.table import Args, find
 from ironkv.state.keyspace.keyspace import DATABASES, Database, Keyspace
 from ironkv.state.slots import slot_of
-from ironkv.state.types.json.effort import Effort
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.value_types import copied, type_of
 from ironkv.state.types.values import Value
@@ -205,9 +204,6 @@ class Data:
             self.db.set(key, original.unpacked())
         elif type_of(original).is_immutable:
             self.db.set(key, copied(original))
-            # Splitting copies a document, and only the slow way of tracing can tell that from growth.
-            if key in (b"json", b"json-names", b"json-wide"):
-                self.stored(key).descend(["a"], Effort())
         else:
             self.db.set(key, original.copy())
             # The tables of a copy are full. Their next growth is paid for by the elements that they hold.

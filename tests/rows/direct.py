@@ -19,7 +19,6 @@ from ironkv.state.commands.key_specs import keys_and_uses
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.routing import classify
 from ironkv.state.commands.table import LOCAL, SHORT_REQUEST, WORD_NS, WRITE, Args, Command
-from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.packing import PackedValue
 from tests.rows import limits
 from tests.rows.data import NOW_MS, Data
@@ -124,10 +123,6 @@ class Trial:
         packed = [key for key in dict.fromkeys(args[1:3]) if type(data.stored(key)) is PackedValue]
         self._cost += Sizes(data.db, 0).unpacking(packed)
         """The estimate, and the unpacking of the first keys, which is bounded by `packing.ELEMENTS_MAX`."""
-        # Splitting a document is a change of its form, too, which any read may make. It happens only once,
-        # and adds the names of large objects and some 5 %.
-        documents = [each for each in map(data.stored, {*args[1::3]}) if type(each) is JsonDocument]
-        self._cost += Cost(0, sum(each.size for each in documents) // 6)
 
     def excess(self, above: float) -> Excess:
         if self._cost.work > RUN_MAX_NS:

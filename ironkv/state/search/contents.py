@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from functools import cache
 from typing import Final, TypeAlias
 
 import numpy as np
@@ -25,7 +26,8 @@ from ironkv.state.search.vectors import VectorRows
 from ironkv.state.tables.indexes import FieldType, IndexDefinition, IndexField
 from ironkv.state.types.field_expiry import NEVER
 from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.effort import Effort, opened_max_for
+from ironkv.state.types.json.path_parser import compile_path
 from ironkv.state.types.values import Value
 
 FieldStore: TypeAlias = Postings | NumberColumn | PlaceColumn | VectorRows
@@ -71,6 +73,8 @@ class IndexContents:
         self._by_deadline = SortedList()
         """The same, as pairs of the time and the key."""
         self._extractor = Extractor(definition)
+        self._compile = cache(compile_path)
+        """Compiles each path of the definition once, for the first document."""
         self._sorted_fields = [field for field in definition.fields if _has_sort_text(field)]
         self._begin_empty()
 
@@ -213,8 +217,10 @@ class IndexContents:
         """
         self._forget(key)
         self.set_deadline(key, deadline_ms)
-        effort = Effort.as_if_text(PATHS_NS_MAX, PATHS_BYTES_MAX) if type(value) is JsonDocument else None
-        document = LoadedDocument(self.definition, value, effort=effort)
+        effort = None
+        if type(value) is JsonDocument:
+            effort = Effort(PATHS_NS_MAX, PATHS_BYTES_MAX, opened_max_for(value.size))
+        document = LoadedDocument(self.definition, value, effort=effort, compile_=self._compile)
         try:
             extracted = self._extractor.extract(document)
             sort_texts = list(map(document.sort_value, self._sorted_fields))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from typing import Any, Final
 
 from ironkv.errors import CommandError
@@ -12,9 +13,8 @@ from ironkv.state.tables.indexes import DocumentType, FieldType, IndexDefinition
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import text_of
 from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import MATCH_BYTES
+from ironkv.state.types.json.paths import MATCH_BYTES, DocumentReader, JsonPath
 from ironkv.state.types.json.text import Decoded, count_values, decode, encode
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.values import Value
@@ -55,12 +55,20 @@ def identifier_of(definition: IndexDefinition, name: bytes) -> bytes | None:
 class LoadedDocument:
     """One document. Its methods raise CommandError if a JSON path takes too much work or memory."""
 
-    __slots__ = ("_decoded", "_definition", "_dialect", "_effort", "_stored", "_value")
+    __slots__ = ("_compile", "_decoded", "_definition", "_dialect", "_effort", "_reader", "_stored", "_value")
 
     def __init__(
-        self, definition: IndexDefinition, value: Value | None, dialect: int = 2, effort: Effort | None = None
+        self,
+        definition: IndexDefinition,
+        value: Value | None,
+        dialect: int = 2,
+        effort: Effort | None = None,
+        compile_: Callable[[bytes], JsonPath] = compile_path,
     ) -> None:
-        """Wrap a value that has the type of the index. `effort` limits all its paths together."""
+        """Wrap a value that has the type of the index.
+
+        `effort` limits all its paths together. `compile_` may know paths that are compiled already.
+        """
         self._value: dict[bytes, bytes] | Hash | JsonDocument
         if type(value) is PackedValue:
             items = iter(value.items())  # a plain dict is built in half the time of a Hash
@@ -72,6 +80,8 @@ class LoadedDocument:
         self._definition = definition
         self._dialect = dialect
         self._effort = effort
+        self._compile = compile_
+        self._reader: DocumentReader | None = None
         self._decoded: Decoded = _NOT_DECODED
 
     def select(self, identifier: bytes) -> list[Any]:
@@ -80,11 +90,11 @@ class LoadedDocument:
         if not isinstance(value, JsonDocument):
             text = value.get(identifier)
             return [] if text is None else [text]
-        path = compile_path(identifier)
         if self._decoded is _NOT_DECODED:
             if value.size > DECODED_BYTES_MAX:
                 return [_decoded(text, self._meter(value)) for text in self._texts(value, identifier)]
-            self._decoded = value.decoded()
+            self._decoded = decode(value.text())
+        path = self._compile(identifier)
         return path.values(self._decoded, self._meter(value) if path.selectors else None)
 
     def size_bytes(self) -> int:
@@ -157,7 +167,9 @@ class LoadedDocument:
     def _texts(self, document: JsonDocument, path: bytes) -> list[bytes]:
         if path == b"$":
             return [document.text()]
-        return [text_of(node) for _, node in compile_path(path).find(document, self._meter(document))]
+        if self._reader is None:
+            self._reader = DocumentReader(document, self._meter(document))
+        return [node for _, node in self._compile(path).find(self._reader)]
 
     def _encoded(self, document: JsonDocument, path: bytes) -> list[bytes]:
         """Return what `_texts` returns, for a small document. `[0,0][0,0]…` repeats a value without limit."""

@@ -13,14 +13,13 @@ from __future__ import annotations
 
 from copy import deepcopy
 from itertools import chain, combinations
-from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
 from tests.node.virtual import Error
 from tests.sim.checks import must
-from tests.sim.whole import knobs, scenes, seeds
+from tests.sim.whole import scenes, seeds
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import NOT_DONE, NOT_YET, SCRIPT
 from tests.state.commands.json.model import FAILS, Call, Model
@@ -150,12 +149,4 @@ def clients_of(cluster: Cluster, seed: int) -> list[DocumentClient]:
     chance = cluster.knobs.chance("documents")
     if cluster.is_serial or seed in seeds.WITHOUT_JSON or chance.random() < 0.5:
         return []
-    draw_split_bytes(cluster.knobs, chance)
     return [DocumentClient(cluster, number) for number in range(CLIENTS)]
-
-
-def draw_split_bytes(drawn: knobs.Knobs, chance: Random) -> None:
-    """Let most runs with documents split them. The real threshold is far above their size."""
-    if chance.random() < 0.7:
-        name = "state.types.json.nodes.SPLIT_BYTES"
-        drawn.constants.setdefault(name, chance.choice(knobs.CONSTANTS[name]))

@@ -153,8 +153,6 @@ CONSTANTS: Final[Table] = {
     "state.types.packing.BYTES_MAX": (4, 30),
     "state.types.packing.UNPACKED_MAX": (0, 0, 2),
     "state.types.packing.PACKED_AT_ONCE": (0, 1),
-    "state.types.json.nodes.SPLIT_BYTES": (4, 30, 100),
-    "state.types.json.nodes.FEW_NAMES": (0, 1),
     "state.types.json.document.CHUNK_BYTES": (7, 100),
     "state.commands.costs.json_estimates.SMALL_BYTES": (0,),
     "state.commands.json.access.CHECKED_BYTES_MAX": (0,),

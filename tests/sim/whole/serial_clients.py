@@ -13,7 +13,7 @@ from tests.serial.grammar import Scale
 from tests.serial.operations import Operation, Outcome, Session
 from tests.serial.workload import Workload
 from tests.sim.checks import must
-from tests.sim.whole import documents, seeds
+from tests.sim.whole import seeds
 from tests.sim.whole.bystanders import BYSTANDERS, Bystander
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.troubles import Weather
@@ -117,8 +117,6 @@ class SerialClients:
         json_share = 0.0
         if cluster.seed not in seeds.WITHOUT_JSON:
             json_share = cluster.knobs.chance("documents").choice((0.0, 0.0, 0.2, 0.6))
-        if json_share:
-            documents.draw_split_bytes(cluster.knobs, cluster.knobs.chance("splitting"))
         self.workload = Workload(self.chance, ("source", 6379), scale, json_share)
         self.clients = [SerialClient(self, f"client {number}") for number in range(CLIENTS)]
         self.compared = 0

@@ -7,13 +7,13 @@ import tracemalloc
 from itertools import product
 from random import Random
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from ironkv.state.search.extraction import INDEXED_BYTES_MAX, TERMS_MAX
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import Effort
-from tests.state.search.small_index import SmallIndex, floats, hash_of, json_of
+from ironkv.state.types.json.path_parser import compile_path
+from tests.state.search.small_index import SmallIndex, floats, hash_of
 
 VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
 
@@ -148,26 +148,20 @@ def test_a_change_does_not_copy_the_many_words_of_one_stem() -> None:
     assert not postings.variants(stem)
 
 
-@pytest.mark.parametrize("path", ["$.data[0]", "$.*[0]"])
-@pytest.mark.parametrize(("limit_ns", "is_indexed"), [(4_000_000, False), (12_000_000, True)])
-def test_a_large_document_is_left_out_whether_or_not_this_node_has_split_it(
-    path: str, limit_ns: int, is_indexed: bool, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("path", "limit_ms"), [("$.data[{}]", 12), ("$.*[{}]", 3)])
+def test_the_fields_of_an_index_share_the_work_of_reading_a_large_document(
+    path: str, limit_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.state.search.contents.PATHS_NS_MAX", limit_ns)
-    contents = SmallIndex(f"ON JSON SCHEMA {path} AS n NUMERIC").contents
-    for is_split in (False, True):
-        document = json_of({"data": [1] * 50_000})
-        assert isinstance(document, JsonDocument)
-        if is_split:
-            document.descend(["data"], Effort())
-        contents.put(b"key", document)
-        assert (b"key" in contents) == is_indexed
+    fields = " ".join(f"{path.format(number)} AS n{number} NUMERIC" for number in range(3))
+    for limit_ns, is_indexed in ((1_000_000 * limit_ms, True), (300_000 * limit_ms, False)):
+        monkeypatch.setattr("ironkv.state.search.contents.PATHS_NS_MAX", limit_ns)
+        index = SmallIndex(f"ON JSON SCHEMA {fields}", key={"data": [1] * 50_000})
+        assert (b"key" in index.contents) == is_indexed
 
 
-def test_the_fields_of_an_index_share_the_work_of_splitting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ironkv.state.search.contents.PATHS_NS_MAX", 12_000_000)
-    fields = " ".join(f"$.data[{number}] AS n{number} NUMERIC" for number in range(3))
-    index = SmallIndex(f"ON JSON SCHEMA {fields}", key={"data": [1] * 50_000})
-    assert b"key" in index.contents
-    index.contents.put(b"key", index.values[b"key"])
-    assert b"key" in index.contents
+def test_an_index_compiles_each_path_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    compiled = mock.Mock(wraps=compile_path)
+    monkeypatch.setattr("ironkv.state.search.contents.compile_path", compiled)
+    index = SmallIndex("ON JSON SCHEMA $.a AS a TAG SORTABLE", one={"a": "x"}, two={"a": "y" * 70_000})
+    assert len(index.contents) == 2
+    compiled.assert_called_once_with(b"$.a")

@@ -23,21 +23,12 @@ from ironkv.errors import CommandError
 from ironkv.state.commands.costs.model import FREE, UNCHANGED, UNKNOWN, Cost, Growth, Sizes
 from ironkv.state.commands.json.reads import parse_get
 from ironkv.state.commands.table import Args, cost_of, cost_of_arguments, growth_of
-from ironkv.state.types.json.document import CHUNK_BYTES, JsonDocument, Location
+from ironkv.state.types.json.document import CHUNK_BYTES, JsonDocument
 from ironkv.state.types.json.editing import BRANCH_BYTES, count_branches
-from ironkv.state.types.json.effort import Effort, TooMuchEffort
-from ironkv.state.types.json.nodes import (
-    FEW_NAMES,
-    MEMBER_BYTES,
-    MEMBER_NS,
-    OPENED_MEMBER_BYTES,
-    OPENED_MEMBER_NS,
-    SCAN_BYTE_NS,
-    Node,
-    count_values_in,
-)
+from ironkv.state.types.json.effort import MEMBER_NS, SCAN_BYTE_NS, Effort, TooMuchEffort, opened_max_for
+from ironkv.state.types.json.nodes import Location, Node
 from ironkv.state.types.json.path_parser import PARSE_BYTE_NS, compile_path
-from ironkv.state.types.json.paths import JsonPath
+from ironkv.state.types.json.paths import DocumentReader, JsonPath
 from ironkv.state.types.json.text import DEPTH_MAX, canonical_size, count_slow_numbers, count_values, depth_of
 
 SMALL_BYTES: Final = 8 << 10
@@ -48,6 +39,8 @@ PATH_NS: Final = 8_000
 """Work for a path, or for a write to one match, whatever the sizes are."""
 LEVEL_NS: Final = 4_000
 """Work for each level of a location, to open a container and to close it again."""
+MEMBER_BYTES: Final = 80
+"""Memory for each member of an opened container."""
 PARSE_BYTE_WORK_NS: Final = 8
 VALUE_NS: Final = 150
 VALUE_BYTES: Final = 80
@@ -84,16 +77,12 @@ class _PathTrial(Struct):
     """Their locations, likewise."""
     repeats: int = 0
     """Number of pairs of matches with the same location, as from `[0,0]`."""
-    resplitting_ns: int = 0
-    """Further work on a replica that has not split the same containers (`Effort.resplitting_ns`)."""
-    opening: Cost = FREE
-    """Cost of opening all blocks of the large objects with matches, as a change of many members does."""
 
     def count_values(self) -> int:
         """Return an upper bound of the values and names within the matched values."""
         if self.nodes is None or self.size <= SMALL_BYTES:
             return self.size // 2 + self.count
-        return sum(map(count_values_in, self.nodes))
+        return sum(map(count_values, self.nodes))
 
 
 def _document_bytes(sizes: Sizes, key: bytes) -> int:
@@ -111,7 +100,7 @@ def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
     if path.selectors and growth is not UNCHANGED:
         return _PathTrial(Cost(2 * UNKNOWN))
     if document is None or growth is not UNCHANGED or (size <= SMALL_BYTES and not path.selectors):
-        # At worst, each level has to be split, and every second byte is a member.
+        # At worst, each level has to be opened, and every second byte is a member.
         depth = min(len(path.steps), DEPTH_MAX)
         work = PATH_NS + LEVEL_NS * depth + size * (SCAN_BYTE_NS * (depth + 1) + MEMBER_NS // 2)
         scratch = size * (2 + MEMBER_BYTES // 2 + LEVEL_COPIES * depth)
@@ -119,35 +108,30 @@ def _try_path(sizes: Sizes, key: bytes, path: JsonPath) -> _PathTrial:
     effort = Effort.limited(size)
     effort.work_max_ns = min(effort.work_max_ns, sizes.work_max)
     try:
-        matches = path.find(document, effort)
+        matches = path.find(DocumentReader(document, effort))
     except TooMuchEffort:
         # A read would fail in the same way. A write must not be logged, because applying it has no limit.
         return _PathTrial(Cost(max(effort.work_ns, sizes.work_max + 1)))
     except CommandError:
         # The handler fails in the same way, but only after it has parsed its values and come this far. So the
         # error must not leave the estimate, which would make the request free.
-        cost = Cost(PATH_NS + effort.work_ns, 0, effort.held_bytes + _splitting_bytes(path, effort))
-        return _PathTrial(cost, resplitting_ns=effort.resplitting_ns)
+        cost = Cost(PATH_NS + effort.work_ns, 0, effort.held_bytes + _opening_bytes(document, effort))
+        return _PathTrial(cost)
     lengths = [len(location) for location, _ in matches]
     nodes = [node for _, node in matches]
     held = effort.held_bytes if path.selectors else 0
-    cost = Cost(PATH_NS + effort.work_ns, 0, held + _splitting_bytes(path, effort))
+    cost = Cost(PATH_NS + effort.work_ns, 0, held + _opening_bytes(document, effort))
     trial = _PathTrial(cost, len(matches), sum(map(len, nodes)), sum(lengths), max(lengths, default=0), nodes)
-    trial.resplitting_ns = effort.resplitting_ns
     trial.locations = [location for location, _ in matches]
-    if len(matches) > FEW_NAMES:
-        work = OPENED_MEMBER_NS * effort.object_members
-        trial.opening = Cost(work, 0, OPENED_MEMBER_BYTES * effort.largest_object)
     if len(matches) > 1:
         occurrences = Counter(trial.locations)
         trial.repeats = sum(count * (count - 1) // 2 for count in occurrences.values())
     return trial
 
 
-def _splitting_bytes(path: JsonPath, effort: Effort) -> int:
-    """Return the memory for the large containers on a path, on a replica that has split none of them."""
-    copies = LEVEL_COPIES if path.selectors else 1  # a change finds a definite path already split
-    return effort.splitting_bytes + copies * effort.passed_bytes
+def _opening_bytes(document: JsonDocument, effort: Effort) -> int:
+    """Return the memory for the containers on a path."""
+    return 3 * MEMBER_BYTES * count_values(document.text()) + 3 * effort.opened_bytes
 
 
 def _parsing_paths(texts: Sequence[bytes]) -> Cost:
@@ -178,6 +162,15 @@ def _path_of(args: Args) -> bytes:
 def _reading(sizes: Sizes, key: bytes, text: bytes, byte_ns: int, value_ns: int = 0) -> Cost:
     """Return the cost of a read that needs this work for each byte and each value of its matches."""
     path = compile_path(text)
+    if not (path.selectors or value_ns):
+        # Running the path would double the time of the read, so the size decides unless that refuses it.
+        size = _document_bytes(sizes, key)
+        opened = min(size * len(path.steps), opened_max_for(size))
+        work = (
+            PATH_NS + PARSE_BYTE_NS * len(text) + SCAN_BYTE_NS * opened + (MEMBER_NS // 16 + byte_ns) * size
+        )
+        if size > SMALL_BYTES and work < sizes.work_max // 2:
+            return Cost(work, 0, size)
     trial = _try_path(sizes, key, path)
     work = trial.cost.work + PARSE_BYTE_NS * len(text) + byte_ns * trial.size + LEVEL_NS // 4 * trial.count
     if value_ns:
@@ -247,9 +240,9 @@ cost_of("JSON.DEBUG|MEMORY")(lambda sizes, args: _reading(sizes, args[2], _path_
 
 @cost_of("JSON.ARRLEN", "JSON.OBJLEN")
 def _length(sizes: Sizes, args: Args) -> Cost:
-    """Count the search twice. Counting the members of a value costs no more than finding or splitting it."""
+    """Count the search, and the opening of its matches."""
     cost = _reading(sizes, args[1], _path_of(args), 0)
-    return Cost(2 * cost.work + MEMBER_NS // 4 * min(cost.scratch, 2 * SMALL_BYTES))
+    return Cost(cost.work + MEMBER_NS // 16 * cost.scratch)
 
 
 @cost_of("JSON.ARRINDEX")
@@ -278,19 +271,17 @@ def _changing(
     else:
         branches = 0
         memory = 0
-        rewritten = added + min(_document_bytes(sizes, key), 4 * SMALL_BYTES) + (trial.size if added else 0)
+        rewritten = added + _document_bytes(sizes, key)
     work = (
         2 * trial.cost.work
         + LEVEL_NS * trial.levels // (4 if path.selectors else 1)
         + LEVEL_NS * max(0, branches - trial.count)
         + (PATH_NS + match_ns) * max(1, trial.count)
         + SCAN_BYTE_NS * (trial.depth + 1) * rewritten
-        + trial.resplitting_ns
-        + trial.opening.work
         # A value that matches again is opened again, with all that its earlier matches have added to it.
         + MEMBER_NS // 2 * added * trial.repeats
     )
-    scratch = trial.cost.scratch + trial.opening.scratch + 3 * rewritten + BRANCH_BYTES * branches
+    scratch = trial.cost.scratch + 3 * rewritten + BRANCH_BYTES * branches
     return _parsing_paths([text]) + Cost(work, memory, scratch), trial
 
 
@@ -346,9 +337,6 @@ def _merge(sizes: Sizes, args: Args) -> Cost:
     count = trial.count_values()
     levels = min(depth_of(patch), DEPTH_MAX)
     work = SCAN_BYTE_NS * levels * passed + MEMBER_NS * count
-    if trial.size > SMALL_BYTES and patch.count(b":") > FEW_NAMES:
-        # The patch may open all blocks of an object. A member's name and value count as two.
-        work += OPENED_MEMBER_NS * count // 2
     scratch = cost.scratch + MEMBER_BYTES * count + (3 + LEVEL_COPIES * levels) * passed
     return parsing + parsing + cost + Cost(work, 0, scratch)
 
@@ -362,10 +350,9 @@ def _adds_elements(name: str, first: int) -> None:
 
 
 def _changing_arrays(sizes: Sizes, args: Args, added: int = 0, match_ns: int = 0) -> Cost:
-    """Return the cost of a write that opens each matched array a few times, or only some of its blocks."""
+    """Return the cost of a write that opens each matched array."""
     cost, trial = _changing(sizes, args[1], _path_of(args), added, match_ns)
-    opened = min(trial.size, trial.count * 2 * SMALL_BYTES)
-    return cost + Cost(MEMBER_NS // 2 * opened, 0, MEMBER_BYTES * 2 * SMALL_BYTES)
+    return cost + Cost(MEMBER_NS // 4 * trial.size)
 
 
 _adds_elements("JSON.ARRAPPEND", 3)

@@ -10,12 +10,12 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables import feature_level
-from ironkv.state.types.json.document import JsonDocument, Location
-from ironkv.state.types.json.editing import DOCUMENT_BYTES_MAX, edited
+from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.json.editing import DOCUMENT_BYTES_MAX, NodeChange, edited
 from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import Node, kind_of
+from ironkv.state.types.json.nodes import Location, Node, kind_of
 from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import JsonPath, PathMatch
+from ironkv.state.types.json.paths import DocumentReader, JsonPath
 from ironkv.state.types.json.text import check_depth, check_syntax
 
 CHECKED_BYTES_MAX: Final = 128 << 10
@@ -105,7 +105,7 @@ def existing_document(db: Database, key: bytes) -> JsonDocument:
 
 def read_matches(document: JsonDocument, path: JsonPath, effort: Effort | None = None) -> list[Node]:
     """Return the values that a read's path matches. Raises CommandError if that needs too much effort."""
-    return [node for _, node in path.find(document, effort or Effort.limited(document.size))]
+    return [node for _, node in path.find(DocumentReader(document, effort or Effort.limited(document.size)))]
 
 
 def reply_for_each(nodes: list[Node], kind: int, answer: Callable[[Node], Reply]) -> list[Reply]:
@@ -116,18 +116,27 @@ def reply_for_each(nodes: list[Node], kind: int, answer: Callable[[Node], Reply]
 # -- writing
 
 
-def write_matches(document: JsonDocument, path: JsonPath) -> list[PathMatch]:
-    """Return the matches of a write's path. There is no limit here, because the leader has estimated it."""
-    return path.find(document, Effort())
+class DocumentEditor(DocumentReader):
+    """A document while one write searches it, and builds its next root."""
 
+    __slots__ = ()
 
-def check_growth(document: JsonDocument, locations: Sequence[Location], values: Sequence[bytes]) -> None:
-    """Raise CommandError if a document would be too large or too deep with these values at each location."""
-    if document.size + len(locations) * sum(map(len, values)) > DOCUMENT_BYTES_MAX:
-        raise CommandError(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
-    if enclosing := max(map(len, locations), default=0):
-        for value in values:
-            check_depth(value, enclosing)
+    def __init__(self, db: Database, document: JsonDocument) -> None:
+        super().__init__(document, Effort())
+
+    def check_growth(self, locations: Sequence[Location], values: Sequence[bytes]) -> None:
+        """Raise CommandError if these values at each location would make the root too large or too deep."""
+        if len(self.root) + len(locations) * sum(map(len, values)) > DOCUMENT_BYTES_MAX:
+            raise CommandError(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
+        if enclosing := max(map(len, locations), default=0):
+            for value in values:
+                check_depth(value, enclosing)
+
+    def edited(
+        self, locations: Sequence[Location], change: NodeChange, *, outer_first: bool = False
+    ) -> Node | None:
+        """Return the root after these changes, as `editing.edited` does. Raises CommandError."""
+        return edited(self.root, locations, change, self.effort, outer_first=outer_first)
 
 
 def store(db: Database, key: bytes, root: Node | None, event: bytes) -> None:
@@ -155,15 +164,15 @@ def change_matches(
     `elements` or `suffix` is what the change adds to each match. Return the reply for each match, which is
     null for one of another kind, and the locations of the others by their positions among the replies.
     """
-    document = existing_document(db, key)
-    matches = write_matches(document, path)
+    editor = DocumentEditor(db, existing_document(db, key))
+    matches = path.find(editor)
     suitable = {at: location for at, (location, node) in enumerate(matches) if kind_of(node) in kinds}
     positions = list(suitable)
     locations = list(suitable.values())
     if elements:
-        check_growth(document, [(*location, 0) for location in locations], elements)
+        editor.check_growth([(*location, 0) for location in locations], elements)
     if suffix:
-        check_growth(document, locations, [suffix])
+        editor.check_growth(locations, [suffix])
     replies: list[Reply] = [None] * len(matches)
     has_changed = False
 
@@ -176,7 +185,7 @@ def change_matches(
         has_changed = True
         return new
 
-    root = edited(document.root, locations, change_one)
+    root = editor.edited(locations, change_one)
     if has_changed:
         store(db, key, root, event)
     return replies, suitable

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 
 import msgspec
+from msgspec import Raw
 
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Reply
@@ -28,18 +28,16 @@ from ironkv.state.commands.json.access import (
 )
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.document import Location
 from ironkv.state.types.json.effort import Effort
 from ironkv.state.types.json.nodes import (
     ARRAY,
+    Location,
     Node,
     absolute_index,
+    closed,
     count_members,
-    find_member,
     kind_of,
-    members_of,
-    spliced,
-    text_of,
+    open_array,
 )
 from ironkv.state.types.json.path_parser import compile_path
 from ironkv.state.types.json.paths import JsonPath
@@ -47,6 +45,8 @@ from ironkv.state.types.json.text import canonical, decode
 
 NO_ARRAY: Final = "not an array"
 ARRAYS: Final = b"["
+DECODING_FACTOR: Final = 8
+"""Multiple of a text that decoding it may take. Python has four bytes for each letter beside an emoji."""
 _encode_sorted: Final = msgspec.json.Encoder(order="sorted").encode
 
 
@@ -82,8 +82,9 @@ def json_arrappend(db: Database, args: Args, now_ms: int) -> Reply:
     values = [canonical(text) for text in args[3:]]
 
     def append(array: Node) -> tuple[Node, Reply]:
-        count = count_members(array)
-        return spliced(array, count, count, values), count + len(values)
+        elements = open_array(array)
+        elements += map(Raw, values)
+        return closed(elements), len(elements)
 
     changed = change_matches(db, args[1], path, ARRAYS, append, b"json.arrappend", elements=values)
     return all_or_last(path, changed, NO_ARRAY)
@@ -102,11 +103,13 @@ def json_arrinsert(db: Database, args: Args, now_ms: int) -> Reply:
     values = [canonical(text) for text in args[4:]]
 
     def insert(array: Node) -> tuple[Node, Reply]:
-        count = count_members(array)
+        elements = open_array(array)
+        count = len(elements)
         if not -count <= index <= count:
             raise CommandError("ERR index out of bounds")
         position = absolute_index(index, count)
-        return spliced(array, position, position, values), count + len(values)
+        elements[position:position] = map(Raw, values)
+        return closed(elements), len(elements)
 
     changed = change_matches(db, args[1], path, ARRAYS, insert, b"json.arrinsert", elements=values)
     return _all_or_outermost(path, changed)
@@ -126,11 +129,11 @@ def json_arrpop(db: Database, args: Args, now_ms: int) -> Reply:
     path, index = _parse_arrpop(args)
 
     def pop(array: Node) -> tuple[Node | None, Reply]:
-        position = _nearest_index(index, count_members(array))
-        found = find_member(array, position, Effort())
-        if found is None:
+        elements = open_array(array)
+        if not elements:
             return None, None
-        return spliced(array, position, position + 1), text_of(found[1])
+        removed = elements.pop(_nearest_index(index, len(elements)))
+        return closed(elements), bytes(removed)
 
     return _all_or_outermost(path, change_matches(db, args[1], path, ARRAYS, pop, b"json.arrpop"))
 
@@ -145,12 +148,13 @@ def json_arrtrim(db: Database, args: Args, now_ms: int) -> Reply:
     path, start, stop = _parse_arrtrim(args)
 
     def trim(array: Node) -> tuple[Node, Reply]:
-        count = count_members(array)
+        elements = open_array(array)
+        count = len(elements)
         first = absolute_index(start, count)
         end = min(_nearest_index(stop, count) + 1, count)
         if first >= end:
             return b"[]", 0
-        return spliced(spliced(array, end, count), 0, first), end - first
+        return closed(elements[first:end]), end - first
 
     return _all_or_outermost(path, change_matches(db, args[1], path, ARRAYS, trim, b"json.arrtrim"))
 
@@ -188,6 +192,8 @@ def json_arrindex(db: Database, args: Args, now_ms: int) -> Reply:
     start = integer(args[4]) if len(args) > 4 else 0
     stop = integer(args[5]) if len(args) > 5 else 0
     document = find_document(db, args[1])
+    effort = Effort.limited(0 if document is None else document.size)
+    effort.hold(DECODING_FACTOR * len(args[3]))
     wanted = canonical(args[3])
     if document is None:
         raise CommandError(NO_PATH)
@@ -195,18 +201,19 @@ def json_arrindex(db: Database, args: Args, now_ms: int) -> Reply:
     wanted_sorted = _encode_sorted(decode(wanted)) if b"{" in wanted else None
 
     def search(array: Node) -> int:
-        count = count_members(array)
+        elements = open_array(array)
+        count = len(elements)
         first = _nearest_index(start, count)
         end = min(absolute_index(stop, count), count) if stop else count
-        for index, (_, element) in enumerate(islice(members_of(array), first, end), first):
+        for index, element in enumerate(elements[first:end], first):
             if len(element) != len(wanted):
                 continue
-            text = text_of(element)
+            text = bytes(element)
             if text == wanted or (wanted_sorted and _encode_sorted(decode(text)) == wanted_sorted):
                 return index
         return -1
 
-    nodes = read_matches(document, path)
+    nodes = read_matches(document, path, effort)
     if not path.is_legacy:
         return reply_for_each(nodes, ARRAY, search)
     if not nodes:

@@ -32,15 +32,12 @@ from ironkv.state.types.json.nodes import (
     STRING,
     Node,
     count_members,
-    count_values_in,
-    footprint_of,
     kind_of,
-    names_of,
-    text_of,
+    open_object,
 )
 from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import JsonPath
-from ironkv.state.types.json.text import Decoded, decode, encode
+from ironkv.state.types.json.paths import DocumentReader, JsonPath
+from ironkv.state.types.json.text import Decoded, count_values, decode, encode
 
 RESP_VALUE_BYTES: Final = 32
 """Memory that JSON.RESP counts for each value of its reply."""
@@ -113,27 +110,27 @@ def json_get(db: Database, args: Args, now_ms: int) -> Reply:
     document = find_document(db, args[1])
     if document is None:
         return None
-    effort = Effort.limited(document.size)
+    reader = DocumentReader(document, Effort.limited(document.size))
     is_legacy = all(path.is_legacy for path in paths.values())
     if len(texts) == 1:
-        reply = _matches_as_text(document, paths[texts[0]], is_legacy, effort)
+        reply = _matches_as_text(reader, paths[texts[0]], is_legacy)
     else:
         members = [
-            b"%b:%b" % (encode(text.decode()), _matches_as_text(document, path, is_legacy, effort))
+            b"%b:%b" % (encode(text.decode()), _matches_as_text(reader, path, is_legacy))
             for text, path in paths.items()
         ]
         reply = b"{%b}" % b",".join(members)
-    return _laid_out(reply, layout, effort) if any(layout) else reply
+    return _laid_out(reply, layout, reader.effort) if any(layout) else reply
 
 
-def _matches_as_text(document: JsonDocument, path: JsonPath, is_legacy: bool, effort: Effort) -> bytes:
+def _matches_as_text(reader: DocumentReader, path: JsonPath, is_legacy: bool) -> bytes:
     """Return the text of the first match, or that of an array of all matches. Raises CommandError."""
-    nodes = [document.root] if path.is_root else read_matches(document, path, effort)
+    nodes = [reader.root] if path.is_root else [node for _, node in path.find(reader)]
     if not is_legacy:
-        return b"[%b]" % b",".join(map(text_of, nodes))
+        return b"[%b]" % b",".join(nodes)
     if not nodes:
         raise CommandError(NO_PATH)
-    return text_of(nodes[0])
+    return nodes[0]
 
 
 def _laid_out(text: bytes, layout: TextLayout, effort: Effort) -> bytes:
@@ -165,11 +162,11 @@ def json_mget(db: Database, args: Args, now_ms: int) -> Reply:
     effort = Effort.limited(sum(document.size for document in documents.values()))
     texts = {}
     for key, document in documents.items():
-        nodes = [document.root] if path.is_root else read_matches(document, path, effort)
+        nodes = [document.text()] if path.is_root else read_matches(document, path, effort)
         if not path.is_legacy:
-            texts[key] = b"[%b]" % b",".join(map(text_of, nodes))
+            texts[key] = b"[%b]" % b",".join(nodes)
         elif nodes:
-            texts[key] = text_of(nodes[0])
+            texts[key] = nodes[0]
     return [texts.get(key) for key in args[1:-1]]
 
 
@@ -192,7 +189,7 @@ def json_type(db: Database, args: Args, now_ms: int) -> Reply:
 def _type_name(node: Node) -> bytes:
     if kind_of(node) in _TYPE_NAMES:
         return _TYPE_NAMES[kind_of(node)]
-    return b"integer" if text_of(node).lstrip(b"-").isdigit() else b"number"
+    return b"integer" if node.lstrip(b"-").isdigit() else b"number"
 
 
 @json_read("JSON.RESP", -2)
@@ -208,8 +205,8 @@ def json_resp(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError(NO_PATH)
     replies = []
     for node in nodes[:1] if path.is_legacy else nodes:
-        effort.hold(RESP_VALUE_BYTES * count_values_in(node))
-        replies.append(_as_reply(decode(text_of(node))))
+        effort.hold(RESP_VALUE_BYTES * count_values(node))
+        replies.append(_as_reply(decode(node)))
     return replies[0] if path.is_legacy else replies
 
 
@@ -251,7 +248,7 @@ def json_objkeys(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _encoded_names(node: Node) -> list[bytes]:
-    return [name.encode() for name in names_of(node)]
+    return [name.encode() for name in open_object(node)]
 
 
 @json_read("JSON.OBJLEN", -2)
@@ -291,7 +288,7 @@ def json_debug_memory(db: Database, args: Args, now_ms: int) -> Reply:
     document = find_document(db, args[2])
     if document is None:
         return 0 if path.is_legacy else []
-    sizes = [footprint_of(node) for node in read_matches(document, path)]
+    sizes = [len(node) for node in read_matches(document, path)]
     if path.is_legacy and not sizes:
         raise CommandError(NO_PATH)
     return sizes[0] if path.is_legacy else sizes

@@ -29,7 +29,7 @@ from ironkv.state.commands.json.access import (
 )
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.nodes import BOOLEANS, NUMBERS, STRING, Node, kind_of, text_of
+from ironkv.state.types.json.nodes import BOOLEANS, NUMBERS, STRING, Node, kind_of
 from ironkv.state.types.json.path_parser import compile_path
 from ironkv.state.types.json.text import canonical, check_syntax, decode, encode
 
@@ -69,7 +69,7 @@ def _calculate(db: Database, args: Args, operation: Callable[[Any, Any], int | f
     path = compile_path(args[2])
 
     def calculate(node: Node) -> tuple[Node, Reply]:
-        number = decode(text_of(node))
+        number = decode(node)
         if all(type(each) is int and each <= INT64_MAX for each in (number, operand)):
             result = operation(number, operand)
         else:
@@ -133,7 +133,7 @@ def json_strappend(db: Database, args: Args, now_ms: int) -> Reply:
     def append(node: Node) -> tuple[Node, Reply]:
         if suffix[0] != STRING:
             raise wrong_kind("string")
-        joined = text_of(node)[:-1] + suffix[1:]
+        joined = node[:-1] + suffix[1:]
         return joined, _string_length(joined)
 
     changed = change_matches(db, args[1], path, b'"', append, b"json.strappend", suffix=suffix)
@@ -142,8 +142,7 @@ def json_strappend(db: Database, args: Args, now_ms: int) -> Reply:
 
 def _string_length(node: Node) -> int:
     """Return the bytes of a string in UTF-8, without quotes and escapes."""
-    text = text_of(node)
-    return len(decode(text).encode()) if b"\\" in text else len(text) - 2
+    return len(decode(node).encode()) if b"\\" in node else len(node) - 2
 
 
 @json_read("JSON.STRLEN", -2)

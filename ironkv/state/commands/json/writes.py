@@ -7,21 +7,19 @@ from typing import Final, NamedTuple
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.json.access import (
-    check_growth,
+    DocumentEditor,
     check_texts,
     existing_document,
     find_document,
     json_write,
     optional_path,
     store,
-    write_matches,
 )
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.document import JsonDocument, Location
-from ironkv.state.types.json.editing import edited, merged, outermost
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import ARRAY, NUMBERS, OBJECT, Node, kind_of
+from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.json.editing import merged, outermost
+from ironkv.state.types.json.nodes import ARRAY, NUMBERS, OBJECT, Location, Node, kind_of
 from ironkv.state.types.json.path_parser import compile_path
 from ironkv.state.types.json.paths import JsonPath
 from ironkv.state.types.json.text import canonical, decode
@@ -41,12 +39,12 @@ class _Targets(NamedTuple):
     """Whether the one location is that of a member which its object does not have yet."""
 
 
-def _find_targets(document: JsonDocument, path: JsonPath, condition: bytes = b"") -> _Targets:
+def _find_targets(editor: DocumentEditor, path: JsonPath, condition: bytes = b"") -> _Targets:
     """Return the matches of a path, or else the member that it can add. `condition` is NX, XX or empty.
 
     Only a definite path that ends with a name can add something. Raises CommandError for other paths.
     """
-    locations = [location for location, _ in write_matches(document, path)]
+    locations = [location for location, _ in path.find(editor)]
     if condition == b"XX" or (locations and condition != b"NX"):
         return _Targets(locations)
     if path.selectors:
@@ -56,19 +54,17 @@ def _find_targets(document: JsonDocument, path: JsonPath, condition: bytes = b""
     *steps, name = path.steps
     if isinstance(name, int):
         raise CommandError("ERR array index out of range")
-    parent = document.descend(steps, Effort())
+    parent = editor.descend(steps)
     if parent is None or kind_of(parent[1]) != OBJECT:
         return _Targets([])
     return _Targets([(*parent[0], name)], is_new=True)
 
 
-def _with_value(document: JsonDocument, targets: _Targets, value: bytes) -> Node | None:
+def _with_value(editor: DocumentEditor, targets: _Targets, value: bytes) -> Node | None:
     """Return the root of a document that has a value at these targets. Raises CommandError."""
     locations = outermost(targets.locations)
-    check_growth(document, locations, [value])
-    return edited(
-        document.root, locations, lambda _, old: value if old is not None or targets.is_new else None
-    )
+    editor.check_growth(locations, [value])
+    return editor.edited(locations, lambda _, old: value if old is not None or targets.is_new else None)
 
 
 # -- JSON.SET, JSON.MSET, JSON.MERGE
@@ -107,10 +103,11 @@ def json_set(db: Database, args: Args, now_ms: int) -> Reply:
         return OK
     if document is None:
         raise CommandError(NOT_AT_ROOT)
-    targets = _find_targets(document, path, condition)
+    editor = DocumentEditor(db, document)
+    targets = _find_targets(editor, path, condition)
     if not targets.locations:
         return None
-    store(db, args[1], _with_value(document, targets, value), b"json.set")
+    store(db, args[1], _with_value(editor, targets, value), b"json.set")
     return OK
 
 
@@ -136,15 +133,15 @@ def json_mset(db: Database, args: Args, now_ms: int) -> Reply:
         if not path.is_root:
             if original is None:
                 raise CommandError(NOT_AT_ROOT)
-            targets = _find_targets(original, path)
+            targets = _find_targets(DocumentEditor(db, original), path)
             if not targets.locations:
                 continue
-            root = _with_value(changed.get(key, original), targets, value)
+            root = _with_value(DocumentEditor(db, changed.get(key, original)), targets, value)
         assert root is not None
         changed[key] = JsonDocument(root)
         changed_keys.append(key)
     for key in changed_keys:
-        store(db, key, changed[key].root, b"json.mset")
+        store(db, key, changed[key].text(), b"json.mset")
     return OK
 
 
@@ -159,18 +156,18 @@ def json_merge(db: Database, args: Args, now_ms: int) -> Reply:
     text = canonical(args[3])
     root: Node | None = text
     if document is not None:
-        targets = _find_targets(document, path)
+        editor = DocumentEditor(db, document)
+        targets = _find_targets(editor, path)
         if not targets.locations:
             return None
         if targets.is_new:
-            root = _with_value(document, targets, text)
+            root = _with_value(editor, targets, text)
         else:
-            check_growth(document, targets.locations, [text])
+            editor.check_growth(targets.locations, [text])
             patch = decode(text)
-            root = edited(
-                document.root,
+            root = editor.edited(
                 targets.locations,
-                lambda _, old: None if old is None else merged(old, patch),
+                lambda _, old: None if old is None else merged(old, patch, editor.effort),
                 outer_first=True,
             )
     elif not path.is_root:
@@ -196,9 +193,10 @@ def json_del(db: Database, args: Args, now_ms: int) -> Reply:
     if path.is_root:
         store(db, args[1], None, b"json.del")
         return 1
-    locations = outermost(location for location, _ in write_matches(document, path))
+    editor = DocumentEditor(db, document)
+    locations = outermost(location for location, _ in path.find(editor))
     if locations:
-        root = edited(document.root, locations, lambda _, old: None)
+        root = editor.edited(locations, lambda _, old: None)
         store(db, args[1], None if root in _EMPTY_CONTAINERS else root, b"json.del")
     return len(locations)
 
@@ -207,14 +205,14 @@ def json_del(db: Database, args: Args, now_ms: int) -> Reply:
 def json_clear(db: Database, args: Args, now_ms: int) -> Reply:
     """Empty arrays and objects, set numbers to 0, and return how many changed: JSON.CLEAR key [path]."""
     path = optional_path(args)
-    document = existing_document(db, args[1])
+    editor = DocumentEditor(db, existing_document(db, args[1]))
     locations = [
         location
-        for location, node in write_matches(document, path)
+        for location, node in path.find(editor)
         if kind_of(node) in _CLEARED and node not in _ALREADY_CLEAR
     ]
     if locations:
-        root = edited(document.root, outermost(locations), _cleared)
+        root = editor.edited(outermost(locations), _cleared)
         store(db, args[1], root, b"json.clear")
     return len(locations)
 

@@ -87,11 +87,7 @@ class JsonType(ValueType):
     length_unit = "bytes"
 
     def footprint(self, value: JsonDocument, samples: int) -> int:
-        return getsizeof(value) + _EMPTY_BYTES + value.footprint()
-
-    def elements_to_free(self, value: JsonDocument) -> int:
-        """Count the blocks that the document may be split into: about eight for each chunk."""
-        return 8 * len(value)
+        return getsizeof(value) + _EMPTY_BYTES + value.size
 
     def weight(self, value: JsonDocument) -> int:
         return value.size

@@ -1,13 +1,14 @@
 """JSON documents, and the paths that select values in them (docs/decisions/0048-json-documents.md).
 
-A document is immutable, canonical JSON text. A write makes a new document, which shares most of a large one.
-Nothing here changes an object that others can see, except for one assignment in `JsonDocument.descend`. So a
-read may be interrupted anywhere, and a script's thread may read a document while the event loop does.
+A document is immutable, canonical JSON text, and a write makes a new document. So a command costs the same
+on every replica, and after a restart (docs/decisions/0061-json-text-only.md). Nothing here changes an object
+that others can see, except for one assignment in `JsonDocument.text`. So a read or a trial may be interrupted
+anywhere, and a script's thread may read a document while the event loop does.
 
 Reading order
     text          canonical text: what clients may send, and how it is stored
     effort        the meter that ends a path which needs too much work or memory
-    nodes         a value within a document: its text, or the blocks of a large array or object
+    nodes         the values within a document, and changes of arrays and objects
     document      the value of a key
     selectors     what the parts of a path select
     paths         a compiled path, and its matches

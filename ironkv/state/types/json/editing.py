@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
-from ironkv.state.types.json.document import Location
-from ironkv.state.types.json.nodes import OBJECT, Member, Node, kind_of, with_members
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.nodes import OBJECT, Location, Member, Node, kind_of, with_members
 from ironkv.state.types.json.text import Decoded, encode, trimmed
 
 DOCUMENT_BYTES_MAX: Final = 512 << 20
@@ -35,14 +35,19 @@ class _Branch:
 
 
 def edited(
-    root: Node, locations: Sequence[Location], change: NodeChange, *, outer_first: bool = False
+    root: Node,
+    locations: Sequence[Location],
+    change: NodeChange,
+    effort: Effort,
+    *,
+    outer_first: bool = False,
 ) -> Node | None:
     """Return the root after calling `change` for each location, or None if the root itself is removed.
 
     Each container is opened once, however many locations lie within it. Inner values are changed before the
     containers around them, because a change of an array may move its elements. With `outer_first` the order
     is the reverse. `change` gets None for a missing member of an existing object. Any other location that
-    does not exist is skipped.
+    does not exist is skipped. Raises TooMuchEffort.
     """
     trunk = _Branch()
     for position, location in enumerate(locations):
@@ -52,23 +57,30 @@ def edited(
                 branch.below[member] = _Branch()
             branch = branch.below[member]
         branch.positions.append(position)
-    return _visit(change, outer_first, {0: trunk}, 0, root)
+    effort.begin_path()
+    return _visit(change, effort, outer_first, {0: trunk}, 0, root)
 
 
 def _visit(
-    change: NodeChange, outer_first: bool, siblings: dict[Member, _Branch], member: Member, node: Node | None
+    change: NodeChange,
+    effort: Effort,
+    outer_first: bool,
+    siblings: dict[Member, _Branch],
+    member: Member,
+    node: Node | None,
 ) -> Node | None:
     """Return a node after the changes of its branch.
 
     An inner function of `edited` would refer to itself, and that cycle would hold the written value.
     """
     branch = siblings[member]
+    visit_below = partial(_visit, change, effort, outer_first, branch.below)
     if branch.below and node is not None and not outer_first:
-        node = with_members(node, branch.below, partial(_visit, change, outer_first, branch.below))
+        node = with_members(node, branch.below, visit_below, effort)
     for position in branch.positions:
         node = change(position, node)
     if branch.below and node is not None and outer_first:
-        node = with_members(node, branch.below, partial(_visit, change, outer_first, branch.below))
+        node = with_members(node, branch.below, visit_below, effort)
     return node
 
 
@@ -96,14 +108,14 @@ def outermost(locations: Iterable[Location]) -> list[Location]:
     return found
 
 
-def merged(node: Node | None, patch: Decoded) -> Node:
-    """Return a value with a merge patch applied (RFC 7396)."""
+def merged(node: Node | None, patch: Decoded, effort: Effort) -> Node:
+    """Return a value with a merge patch applied (RFC 7396). Raises TooMuchEffort."""
     if type(patch) is not dict:
         return trimmed(encode(patch))
     if node is None or kind_of(node) != OBJECT:
         node = b"{}"
 
     def change(name: str, old: Node | None) -> Node | None:
-        return None if patch[name] is None else merged(old, patch[name])
+        return None if patch[name] is None else merged(old, patch[name], effort)
 
-    return with_members(node, patch, change)
+    return with_members(node, patch, change, effort)

@@ -3,10 +3,9 @@
 The length of a path says little about its cost. `$..*..*..*` selects each value of a deep document thousands
 of times, and each further `[0,0]` doubles the matches. Only running the path shows what it needs.
 
-A read runs its path with a limit. The leader estimates a write by running its path in the same way, before
-the write is logged. Applying a write has no limit, so the numbers here are no part of the replicated rules,
-and they may depend on the form that a document has on this node. An index is the exception, because each node
-decides by itself whether to leave a document out (`Effort.as_if_text`).
+A read runs its path with a limit, and so does a write on the leader's draft, before the write is logged.
+Applying a write has no limit, so the numbers here are no part of the replicated rules. The counts depend only
+on the path and on the text of the document, so all nodes leave the same documents out of an index.
 """
 
 from __future__ import annotations
@@ -24,69 +23,54 @@ CALL_NS_MAX: Final = 250_000_000
 HELD_FLOOR: Final = 32 << 20
 HELD_PER_BYTE: Final = 4
 """Bytes that the matches and the reply may always take, and what each byte of the documents adds to that."""
-COPIED_FACTOR: Final = 2
-"""Multiple of those bytes that the containers which one path splits may have together."""
+OPENED_FLOOR: Final = 32 << 20
+OPENED_PER_BYTE: Final = 8
+"""Bytes that one path may always open, and the multiple of its document that it may open if that is more."""
+
+SCAN_BYTE_NS: Final = 4
+MEMBER_NS: Final = 150
+"""Work to open a container: for each byte, and for each member."""
+DECODE_BYTE_NS: Final = 15
+"""Work to decode a byte of a value."""
 
 
 class TooMuchEffort(CommandError):
     """A path was ended before it had found all its matches."""
 
-    def __init__(self, resource: str) -> None:
-        super().__init__(f"ERR this JSON request needs too much {resource}: use a narrower path")
+    def __init__(self, resource: str, limit: str) -> None:
+        super().__init__(f"ERR this JSON request needs too much {resource} ({limit}): use a narrower path")
+
+
+def opened_max_for(document_bytes: int) -> int:
+    """Return the bytes that one path may open in a document of this size."""
+    return max(OPENED_FLOOR, OPENED_PER_BYTE * document_bytes)
 
 
 class Effort:
     """What the paths of one request have needed so far. Without arguments, there is no limit."""
 
-    __slots__ = (
-        "_copied_bytes", "counted_splits", "held_bytes", "held_max", "largest_object", "object_members",
-        "passed_bytes", "resplitting_ns", "splitting_bytes", "work_max_ns", "work_ns",
-    )  # fmt: skip
+    __slots__ = ("held_bytes", "held_max", "opened_bytes", "opened_max", "work_max_ns", "work_ns")
 
-    def __init__(self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT) -> None:
+    def __init__(
+        self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT, opened_max: int = NO_LIMIT
+    ) -> None:
         self.work_max_ns = work_max_ns
         self.held_max = held_max
+        self.opened_max = opened_max
         self.work_ns = 0
         self.held_bytes = 0
         """Memory of the matches and of the reply, which stays in use until the request ends."""
-        self.splitting_bytes = 0
-        """Memory that splitting the largest container on the way takes for a moment.
-
-        This includes containers that are already split here, because another replica may have them as text.
-        """
-        self.passed_bytes = 0
-        """Bytes of all large containers on the way, including those that are already split here."""
-        self.object_members = 0
-        self.largest_object = 0
-        """Members of the large objects that selectors have met: of all of them, and of the largest."""
-        self._copied_bytes = 0
-        """Bytes of the containers that the present path has split."""
-        self.resplitting_ns = 0
-        """Work to split the containers that selectors have found already split. It counts for no limit here.
-
-        A read may have split them on this node only. Selectors do not keep what they split, so another
-        replica would have this work again for each write.
-        """
-        self.counted_splits: set[tuple[str | int, ...]] | None = None
-        """Only for `as_if_text`: the locations of the large containers that earlier paths have left split."""
+        self.opened_bytes = 0
+        """Bytes of the containers that the present path has opened, each with all its contents."""
 
     @classmethod
     def limited(cls, document_bytes: int) -> Effort:
-        """Return the meter for a request that reads documents with so many bytes."""
+        """Return the meter for a request whose documents have so many bytes."""
         return cls(
-            WORK_FLOOR_NS + WORK_PER_BYTE_NS * document_bytes, HELD_FLOOR + HELD_PER_BYTE * document_bytes
+            WORK_FLOOR_NS + WORK_PER_BYTE_NS * document_bytes,
+            HELD_FLOOR + HELD_PER_BYTE * document_bytes,
+            opened_max_for(document_bytes),
         )
-
-    @classmethod
-    def as_if_text(cls, work_max_ns: int, held_max: int) -> Effort:
-        """Return a meter for one document, which also counts the splits that earlier commands have made.
-
-        The document then costs as much as on a node that has just loaded it, apart from the small differences
-        between the blocks of two nodes.
-        """
-        effort = cls(work_max_ns, held_max)
-        effort.counted_splits = set()
-        return effort
 
     @property
     def is_limited(self) -> bool:
@@ -97,35 +81,31 @@ class Effort:
         """Count work before it is done. Raises TooMuchEffort."""
         self.work_ns += work_ns
         if self.work_ns > self.work_max_ns:
-            raise TooMuchEffort("work")
+            raise TooMuchEffort("work", f"its paths may take {self.work_max_ns // 1_000_000} ms")
 
     def spend_in_one_call(self, work_ns: int) -> None:
-        """Count work that cannot be interrupted, before it is done. Raises TooMuchEffort."""
+        """Count a search that cannot be interrupted, before it is done. Raises TooMuchEffort."""
         if work_ns > CALL_NS_MAX and self.is_limited:
-            raise TooMuchEffort("work")
+            raise TooMuchEffort("work", f"one search of a string may take {CALL_NS_MAX // 1_000_000} ms")
         self.spend(work_ns)
 
     def hold(self, size: int) -> None:
         """Count bytes that stay in use. Raises TooMuchEffort."""
         self.held_bytes += size
         if self.held_bytes > self.held_max:
-            raise TooMuchEffort("memory")
-
-    def meet_object(self, members: int) -> None:
-        """Note a large object in which a selector may find matches."""
-        self.object_members += members
-        self.largest_object = max(self.largest_object, members)
+            raise TooMuchEffort("memory", f"its matches and its reply may take {self.held_max >> 20} MB")
 
     def begin_path(self) -> None:
-        """Forget the copies of the previous path. They are freed by now."""
-        self._copied_bytes = 0
+        """Begin to count the opened bytes again, for the search of a path or for the change at its end."""
+        self.opened_bytes = 0
 
-    def copy(self, size: int) -> None:
-        """Count the bytes of a container before it is split. Raises TooMuchEffort.
+    def open(self, size: int) -> None:
+        """Count the bytes of a container before it is opened or decoded. Raises TooMuchEffort.
 
-        A split container has a copy of its members, and stays in use while a path is within it. So a hundred
-        levels around one long string take a hundred times the memory of their document.
+        Opening a container reads all its contents, and a change also copies them. So a hundred levels around
+        one long string take a hundred times the work and the memory that the size of the document suggests.
         """
-        self._copied_bytes += size
-        if self._copied_bytes > COPIED_FACTOR * self.held_max:
-            raise TooMuchEffort("memory")
+        self.opened_bytes += size
+        if self.opened_bytes > self.opened_max:
+            limit = f"one path may open {self.opened_max >> 20} MB of arrays and objects within each other"
+            raise TooMuchEffort("memory", limit)

@@ -2,22 +2,86 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 
-from ironkv.state.types.json.document import JsonDocument, Location
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import Member, Node, SplitContainer, absolute_index
-from ironkv.state.types.json.selectors import STEP_NS, PathRun, Selector, load
-from ironkv.state.types.json.text import Decoded, encode
+from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.json.effort import DECODE_BYTE_NS, MEMBER_NS, SCAN_BYTE_NS, Effort
+from ironkv.state.types.json.nodes import (
+    ARRAY,
+    OBJECT,
+    Location,
+    Member,
+    Node,
+    absolute_index,
+    open_array,
+    open_object,
+)
+from ironkv.state.types.json.selectors import STEP_NS, PathRun, Selector
+from ironkv.state.types.json.text import Decoded, decode, encode
 
 ENCODE_BYTE_NS: Final = 5
 MATCH_BYTES: Final = 130
 """Memory for a match beside its text and the steps of its location."""
 
 PathMatch: TypeAlias = tuple[Location, Node]
+
+
+class DocumentReader:
+    """A document while one request searches it. All methods raise TooMuchEffort.
+
+    The reader keeps what it has opened. Otherwise an index of fifty fields would pass fifty times over the
+    text of each document.
+    """
+
+    __slots__ = ("_decoded", "_opened", "effort", "root")
+
+    def __init__(self, document: JsonDocument, effort: Effort) -> None:
+        self.root = document.text()
+        self.effort = effort
+        self._opened: dict[Location, Any] = {}
+        """The members of each opened container: a list, or a dict by name."""
+        self._decoded: tuple[Location, Decoded] | None = None
+        """The value that was decoded last."""
+
+    def descend(self, steps: Sequence[Member]) -> tuple[Location, Node] | None:
+        """Begin a path. Return the value behind these names and indexes with its location, or None."""
+        self.effort.begin_path()
+        location: Location = ()
+        text: Node | Raw = self.root
+        for member in steps:
+            is_name = isinstance(member, str)
+            if memoryview(text)[0] != (OBJECT if is_name else ARRAY):
+                return None
+            members = self._members(location, text, is_name)
+            if isinstance(member, int):
+                member = absolute_index(member, len(members))
+                if member >= len(members):
+                    return None
+            elif member not in members:
+                return None
+            text = members[member]
+            location = (*location, member)
+        return location, bytes(text)
+
+    def _members(self, location: Location, text: Node | Raw, is_object: bool) -> Any:
+        self.effort.open(len(text))
+        members = self._opened.get(location)
+        if members is None:
+            self.effort.spend(SCAN_BYTE_NS * len(text))
+            members = self._opened[location] = open_object(text) if is_object else open_array(text)
+            self.effort.spend(MEMBER_NS * (4 + len(members)))
+        return members
+
+    def decoded(self, location: Location, node: Node) -> Decoded:
+        """Return the value at a location as Python objects, which take five times its text, or more."""
+        if self._decoded is None or self._decoded[0] != location:
+            self.effort.spend(DECODE_BYTE_NS * len(node))
+            self._decoded = location, decode(node)
+        return self._decoded[1]
 
 
 class JsonPath(Struct, frozen=True):
@@ -34,34 +98,27 @@ class JsonPath(Struct, frozen=True):
     def is_root(self) -> bool:
         return not (self.steps or self.selectors)
 
-    def find(self, document: JsonDocument, effort: Effort) -> list[PathMatch]:
+    def find(self, reader: DocumentReader) -> list[PathMatch]:
         """Return the matches in a document, in the order of Redis. A value may match several times.
 
         Raises CommandError for a regular expression that is too large, and TooMuchEffort.
         """
-        effort.begin_path()
-        start = document.descend(self.steps, effort)
+        effort = reader.effort
+        start = reader.descend(self.steps)
         if start is None:
             return []
         prefix, node = start
         if not self.selectors:
             effort.hold(len(node))
             return [start]
+        effort.open(len(node))
         matches: list[PathMatch] = []
-        names: dict[str, str] = {}
-        run = PathRun(partial(load, document.root, effort), effort)
-        for place in run.select(self.selectors, load(node, effort)):
-            value = place[0]
-            node = value if type(value) is SplitContainer else encode(value)
+        run = PathRun(partial(reader.decoded, (), reader.root), effort)
+        for place in run.select(self.selectors, reader.decoded(prefix, node)):
+            node = encode(place[0])
             members = []
             while place[1] is not None:
-                member = place[2]
-                # Each visit of a block decodes its names again. The locations would keep all these copies,
-                # and a write would compare them letter by letter, many times for each match.
-                if type(member) is str and (first := names.setdefault(member, member)) is not member:
-                    effort.spend(len(member))
-                    member = first
-                members.append(member)
+                members.append(place[2])
                 place = place[1]
             location = (*prefix, *reversed(members))
             effort.spend(STEP_NS * (2 + len(location) // 4) + ENCODE_BYTE_NS * len(node))

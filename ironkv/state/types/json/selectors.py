@@ -1,8 +1,6 @@
 """Selectors: the parts of a path, such as `.name`, `[1:3]`, `..` and `[?(@.price < 5)]`.
 
-They work on decoded values, in which a `SplitContainer` may stand for a large array or object. Such a
-container is decoded one block at a time. So `..` on a large document needs little memory, and a leader can
-interrupt it between two blocks.
+They work on decoded values.
 
 The rules are those of RedisJSON 8.4, which differ from RFC 9535 in details: an index before the start of an
 array means its first element, and a comparison holds if it holds for any pair of the values on its two sides.
@@ -13,39 +11,24 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
 from typing import Any, Final, Protocol, TypeAlias
 
-from msgspec import Raw, Struct
+from msgspec import Struct
 
 from ironkv.errors import CommandError
 from ironkv.state.types.json.effort import Effort, TooMuchEffort
-from ironkv.state.types.json.nodes import (
-    ARRAY,
-    MEMBER_NS,
-    OBJECT,
-    SCAN_BYTE_NS,
-    Member,
-    Node,
-    SplitContainer,
-    absolute_index,
-    count_members,
-    count_split,
-    find_member,
-    split_if_large,
-)
-from ironkv.state.types.json.text import Decoded, count_values, decode, encode
+from ironkv.state.types.json.nodes import Member, absolute_index
+from ironkv.state.types.json.text import Decoded
 
 STEP_NS: Final = 500
 """Work to pass one value to a selector, or to compare two values."""
-DECODE_BYTE_NS: Final = 15
-OPERAND_BYTES: Final = 100
-"""Memory for each value of an operand that has many, and for each value within it."""
+OPERAND_BYTES: Final = 8
+"""Memory for each value of an operand that begins with `$`."""
 
 PATTERN_SIZE_MAX: Final = 2_000
 """Maximum `_pattern_size` of a regular expression."""
 PROGRAM_BYTES_MAX: Final = 4 << 20
-"""Memory that RE2 may use for an expression of a read or an estimate. Applying a write gets twice as much.
+"""Memory that RE2 may use for an expression of a read or on a draft. Applying a write gets twice as much.
 
 A class of hundreds of letters that is repeated hundreds of times reaches this limit. The exact point may
 differ between versions and processors. Without the margin, a write that the leader has accepted could fail on
@@ -66,7 +49,7 @@ The last two are None for the value at which the search began.
 """
 
 _TOO_LARGE: Final = "ERR the regular expression in this path is too large"
-_CONTAINER_TYPES: Final = (dict, list, SplitContainer)
+_CONTAINER_TYPES: Final = (dict, list)
 _NUMBER_TYPES: Final = (int, float)
 _MISSING: Final = object()
 _repetitions: Final = re.compile(r"(\)|\\E|)\{([0-9]{1,4}),?([0-9]{0,4})\}").findall
@@ -111,76 +94,10 @@ class PathRun:
         if id(selectors) not in self._from_root:
             values = []
             for value, _, _ in self.select(selectors, self._load_root()):
-                # Each value may be a new copy, if it comes from a split container.
-                text = b"" if type(value) is SplitContainer else encode(value)
-                self.effort.spend(SCAN_BYTE_NS * len(text))
-                self.effort.hold(len(text) + OPERAND_BYTES * count_values(text))
+                self.effort.hold(OPERAND_BYTES)
                 values.append(value)
             self._from_root[id(selectors)] = values
         return self._from_root[id(selectors)]
-
-    # -- containers in both forms
-
-    def members(self, value: Decoded) -> Iterable[tuple[Member, Decoded]]:
-        """Return the members of an array or an object, and none for other values."""
-        kind = type(value)
-        if kind is dict:
-            items: Iterable[tuple[Member, Decoded]] = value.items()
-            return items
-        if kind is list:
-            return enumerate(value)
-        if kind is SplitContainer:
-            return chain.from_iterable(self._decoded_blocks(value, 0, value.starts[-1]))
-        return ()
-
-    def elements(self, array: Decoded, indexes: range) -> Iterator[tuple[Member, Decoded]]:
-        """Yield the elements of an array at these indexes, which must exist."""
-        if type(array) is list:
-            for index in indexes:
-                yield index, array[index]
-            return
-        for members in self._decoded_blocks(array, indexes.start, indexes.stop):
-            yield from [(index, element) for index, element in members if index in indexes]
-
-    def _decoded_blocks(
-        self, container: SplitContainer, start: int, stop: int
-    ) -> Iterator[Iterable[tuple[Member, Decoded]]]:
-        """Yield the members of each block that has some between these positions."""
-        for first, block in zip(container.starts, container.blocks, strict=False):
-            self.effort.spend(STEP_NS)
-            if first >= stop:
-                return
-            if first + block.count <= start:
-                continue
-            contents = block.contents
-            if type(contents) is bytes:
-                self.effort.spend(DECODE_BYTE_NS * len(contents))
-                members = decode(contents)
-            elif container.kind == ARRAY:
-                members = [self._load_member(member) for member in contents]
-            else:
-                members = {name: self._load_member(member) for name, member in contents.items()}
-            yield enumerate(members, first) if container.kind == ARRAY else members.items()
-
-    def _load_member(self, member: Raw | Node) -> Decoded:
-        if isinstance(member, SplitContainer):
-            self.effort.resplitting_ns += SCAN_BYTE_NS * member.size + MEMBER_NS * count_members(member)
-            if self.effort.counted_splits is not None:
-                count_split(member, self.effort)
-            return load(member, self.effort)
-        return load(bytes(member), self.effort)
-
-    def member(self, value: Decoded, member: Member) -> tuple[Member, Decoded] | None:
-        """Return a member's name or absolute index with its value, or None if there is no such member."""
-        kind = type(value)
-        if kind is dict:
-            return (member, value[member]) if member in value else None
-        if kind is list and isinstance(member, int):
-            index = absolute_index(member, len(value))
-            return (index, value[index]) if index < len(value) else None
-        if kind is SplitContainer and (found := find_member(value, member, self.effort)) is not None:
-            return found[0], self._load_member(found[1])
-        return None
 
     # -- comparisons
 
@@ -189,15 +106,10 @@ class PathRun:
         self.effort.spend(STEP_NS)
         if type(one) not in _CONTAINER_TYPES:
             return self.are_comparable(one, other) and bool(one == other)
-        if _shape(one) != _shape(other):
+        if type(one) is not type(other) or len(one) != len(other):
             return False
-        if _shape(one)[0] == ARRAY:
-            for (_, first), (_, second) in zip(self.members(one), self.members(other), strict=True):
-                if not self.are_equal(first, second):
-                    return False
-            return True
-        for name, first in self.members(one):
-            found = self.member(other, name)
+        for member, first in _members(one):
+            found = _member(other, member)
             if found is None or not self.are_equal(first, found[1]):
                 return False
         return True
@@ -244,26 +156,19 @@ class PathRun:
         return max(size, compiled.programsize), compiled
 
 
-def load(node: Node, effort: Effort) -> Decoded:
-    """Return a node as selectors take it: split if it is a large container, and decoded otherwise."""
-    node = split_if_large(node, effort)
-    if isinstance(node, SplitContainer):
-        if node.kind == OBJECT:
-            effort.meet_object(count_members(node))
-        return node
-    effort.spend(DECODE_BYTE_NS * len(node))
-    return decode(node)
+def _members(container: Decoded) -> Iterator[tuple[Member, Decoded]]:
+    """Return the members of an array or an object."""
+    return iter(container.items()) if type(container) is dict else enumerate(container)
 
 
-def _shape(value: Decoded) -> tuple[int, int]:
-    """Return ARRAY or OBJECT with the number of members, and zeros for any other value."""
-    if type(value) is SplitContainer:
-        return value.kind, count_members(value)
-    if type(value) is list:
-        return ARRAY, len(value)
-    if type(value) is dict:
-        return OBJECT, len(value)
-    return 0, 0
+def _member(container: Decoded, member: Member) -> tuple[Member, Decoded] | None:
+    """Return a member's name or absolute index with its value, or None if there is no such member."""
+    if type(container) is dict:
+        return (member, container[member]) if member in container else None
+    if isinstance(member, str):
+        return None
+    index = absolute_index(member, len(container))
+    return (index, container[index]) if index < len(container) else None
 
 
 def _pattern_size(pattern: str) -> int:
@@ -301,7 +206,8 @@ def _compile(pattern: str, memory_bytes: int) -> Any:
     except re2.error as error:
         reason = error.args[0]
         if reason.startswith(b"pattern too large"):
-            raise TooMuchEffort("memory") from None  # unlike other errors, this keeps a write out of the log
+            # Unlike other errors, this one keeps a write out of the log.
+            raise TooMuchEffort("memory", f"a regular expression may take {memory_bytes >> 20} MB") from None
         counts = _match_refused_counts(reason)
         if counts is not None and int(counts[1]) <= int(counts[2] or counts[1]):
             raise CommandError(_TOO_LARGE) from None
@@ -328,7 +234,7 @@ class Named(Struct, frozen=True):
     def select(self, place: Place, run: PathRun) -> Iterator[Place]:
         run.effort.spend(STEP_NS * len(self.members))
         for member in self.members:
-            if (found := run.member(place[0], member)) is not None:
+            if (found := _member(place[0], member)) is not None:
                 yield found[1], place, found[0]
 
 
@@ -336,7 +242,7 @@ class Wildcard(Struct, frozen=True):
     """`.*` or `[*]`."""
 
     def select(self, place: Place, run: PathRun) -> Iterator[Place]:
-        for member, value in run.members(place[0]):
+        for member, value in _members(place[0]):
             yield value, place, member
 
 
@@ -346,10 +252,10 @@ class ArraySlice(Struct, frozen=True):
     bounds: slice
 
     def select(self, place: Place, run: PathRun) -> Iterator[Place]:
-        kind, count = _shape(place[0])
-        if kind == ARRAY:
-            for index, value in run.elements(place[0], range(count)[self.bounds]):
-                yield value, place, index
+        array = place[0]
+        if type(array) is list:
+            for index in range(len(array))[self.bounds]:
+                yield array[index], place, index
 
 
 class Descent(Struct, frozen=True):
@@ -357,7 +263,7 @@ class Descent(Struct, frozen=True):
 
     def select(self, place: Place, run: PathRun) -> Iterator[Place]:
         yield place
-        pending = [(place, iter(run.members(place[0])))]
+        pending = [(place, _members(place[0]))]
         while pending:
             container, members = pending[-1]
             for member, value in members:
@@ -365,7 +271,7 @@ class Descent(Struct, frozen=True):
                 if type(value) in _CONTAINER_TYPES:
                     inner = value, container, member
                     yield inner
-                    pending.append((inner, iter(run.members(value))))
+                    pending.append((inner, _members(value)))
                     break
             else:
                 pending.pop()
@@ -377,7 +283,7 @@ class PathFilter(Struct, frozen=True):
     condition: FilterCondition
 
     def select(self, place: Place, run: PathRun) -> Iterator[Place]:
-        for member, value in run.members(place[0]):
+        for member, value in _members(place[0]):
             if self.condition.holds(value, run):
                 yield value, place, member
 

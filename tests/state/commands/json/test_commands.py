@@ -20,8 +20,7 @@ from ironkv.state.commands.table import find
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.writer import string
-from ironkv.state.types.json import nodes, selectors, text
-from ironkv.state.types.json.nodes import SplitContainer
+from ironkv.state.types.json import selectors, text
 from tests.state.commands.local import Local
 from tests.state.rdb.test_hostile import sealed
 
@@ -111,9 +110,7 @@ def test_no_write_makes_a_document_deeper_than_the_limit(line: str) -> None:
     assert not isinstance(local.do(line.replace('{"a":1}', "1")), CommandError)
 
 
-@pytest.mark.parametrize("split_bytes", [4, nodes.SPLIT_BYTES])
-def test_the_deepest_document_needs_little_stack(split_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nodes, "SPLIT_BYTES", split_bytes)
+def test_the_deepest_document_needs_little_stack() -> None:
     local = holding(nested(127))
     lines = [
         f"JSON.NUMINCRBY k ${'.a' * 127} 1", "JSON.NUMINCRBY k $..a 1", f"JSON.MERGE k $ {nested(127)}",
@@ -312,25 +309,25 @@ def test_a_regular_expression_is_charged_with_the_size_of_its_program() -> None:
 # -- large documents
 
 
-@pytest.mark.parametrize("members", [b"1,", b'{"id":1,"name":"somebody"},'])
-def test_a_small_change_copies_little_of_a_large_document(members: bytes) -> None:
-    local = holding(b'{"n":0,"items":[%b1]}' % (members * (1_000_000 // len(members))))
-    assert local.do("JSON.ARRLEN k .items") > 30_000
-    assert isinstance(local.db.find(b"k").root, SplitContainer), "a read keeps what it has split"
-    assert local.do("MEMORY USAGE k") < 1_100_000
+def test_a_value_for_many_matches_takes_the_memory_that_a_snapshot_of_it_will() -> None:
+    local = holding(json.dumps({"pages": ["x" * 200] * 100}))
     tracemalloc.start()
     try:
-        for line in (
-            "ARRAPPEND k $.items 1",
-            "SET k $.items[9000] 2",
-            "ARRPOP k $.items 0",
-            'MERGE k $ {"n":1}',
-        ):
-            assert not isinstance(local.do(f"JSON.{line}"), CommandError)
-        _, peak = tracemalloc.get_traced_memory()
+        local.do(f'JSON.SET k $.pages[*] "{"x" * 20_000}"')
+        held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak < 600_000
+    assert held == pytest.approx(len(local.do("JSON.GET k")), rel=0.1)
+
+
+def test_one_path_may_open_only_so_many_bytes() -> None:
+    local = holding('{"a":' * 120 + f'"{"x" * 400_000}"' + "}" * 120)
+    assert local.do(f"JSON.OBJLEN k ${'.a' * 80}") == [1]
+    assert "one path may open 32 MB" in str(local.do(f"JSON.OBJLEN k ${'.a' * 120}"))
+
+
+def test_a_search_in_an_array_does_not_decode_a_huge_value() -> None:
+    assert "too much memory" in str(holding("[]").do(f'JSON.ARRINDEX k $ "{"x" * 5_000_000}"'))
 
 
 def estimated_ns(local: Local, line: str) -> int:
@@ -344,18 +341,6 @@ def test_numbers_that_may_lie_between_two_floats_are_charged_more(slow: str, fas
         estimated_ns(Local(1_000), f"JSON.SET k $ [{f'{each},' * 3_000}1]") for each in (slow, fast)
     )
     assert slow_ns > 2 * fast_ns
-
-
-def test_a_change_of_many_members_is_charged_with_their_whole_object() -> None:
-    large = dict.fromkeys(map(str, range(20_000)), 1) | {"a": list(range(20))}
-    local = holding(json.dumps(large))
-    local.do("JSON.TYPE k $.a")
-    opening_ns = nodes.OPENED_MEMBER_NS * len(large)
-    patch = ",".join(f'"{number}":2' for number in range(10))
-    assert estimated_ns(local, f"JSON.MERGE k $ {{{patch}}}") > opening_ns
-    assert estimated_ns(local, f"JSON.SET k $[{patch.replace(':2', '')}] 2") > opening_ns
-    for line in ['JSON.MERGE k $ {"1":2}', 'JSON.SET k $["1","2"] 2', "JSON.SET k $.a[*] 2"]:
-        assert estimated_ns(local, line) < opening_ns, line
 
 
 def test_nothing_heavy_is_imported_for_json() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 import errno
-import tracemalloc
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -14,8 +13,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.cli.offline.append_only import AppendOnlyReading
 from ironkv.errors import Fault
-from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
-from ironkv.state.commands.table import WRITE, every, find
+from ironkv.state.commands.table import WRITE, every
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables import feature_level
@@ -165,15 +163,6 @@ def test_a_write_is_charged_with_its_work_before_an_error(leader: VirtualNode) -
     assert client.call(b"JSON.MSET", b"k", b"$[*]", wide, b"k", b"$[", b"1").startswith(REFUSED)
 
 
-def test_a_write_is_charged_with_the_splitting_that_only_the_leader_is_spared(leader: VirtualNode) -> None:
-    client = leader.client()
-    client.ask(f'JSON.SET k $ {{"a":[{"1," * 100_000}1]}}', "CONFIG SET limits.max_write_work_ms 100")
-    assert client.ask("JSON.ARRLEN k $.a") == [[100_001]]  # now `a` is split, but not on the followers
-    client.ask("MULTI", *["JSON.DEL k $.*.x"] * 20, "EXEC")
-    leader.cluster.advance(200)
-    assert "would take" in client.replies[-1]
-
-
 def test_numbers_for_many_matches_need_room_for_their_canonical_form(leader: VirtualNode) -> None:
     client = leader.client()
     used = int(client.ask("INFO memory")[0].partition(b"used_memory:")[2].split()[0])
@@ -190,75 +179,6 @@ def test_a_pipeline_of_refused_paths_gives_other_clients_a_turn(leader: VirtualN
     assert leader.client().ask("INCR other") == [1]
     leader.cluster.advance(300)
     assert len(client.take()) == 2 * len(one)
-
-
-# -- memory for large containers within each other
-
-LEVELS = 100
-AROUND_A_STRING = '{"a":' * LEVELS + f'"{"x" * 100_000}"' + "}" * LEVELS
-
-
-@pytest.mark.parametrize(
-    "write",
-    [
-        f"JSON.SET k ${'.a' * LEVELS} 1",
-        "JSON.DEL k $..x",
-        "JSON.MERGE k $ " + '{"a":' * LEVELS + "1" + "}" * LEVELS,
-    ],
-    ids=["definite", "descent", "patch"],
-)
-def test_a_write_needs_room_for_a_copy_on_each_level(write: str) -> None:
-    local = Local(1_000)
-    args = write.encode().split()
-    local.do(f"JSON.SET k $ {AROUND_A_STRING}")
-    local.do(f"JSON.STRLEN k ${'.a' * LEVELS}")  # only the leader has split the document
-    cost = cost_of_state(find(args), Sizes(local.db, UNKNOWN), args)
-    local.do(f"JSON.SET k $ {AROUND_A_STRING}")
-    tracemalloc.start()
-    try:
-        local.reply(args)
-        peak = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-    assert 5_000_000 < peak < cost.scratch
-
-
-@pytest.mark.parametrize(
-    ("document", "path"),
-    [
-        (f"[{','.join(['[' * LEVELS + '1' + ']' * LEVELS] * 30)}]", "$[*]" + "[0]" * LEVELS),
-        (f'[{{"é{"n" * 16_000}":1}},"{"x" * 1_000}"]', f"$[{'0,' * 100}0].*"),
-        (
-            "{" + ",".join(f'"{number}":1' for number in range(10_000)) + "}",
-            f"${[*'0123456789']}".replace(" ", ""),
-        ),
-    ],
-    ids=["many deep matches", "one long name many times", "ten members of a large object"],
-)
-def test_a_write_needs_room_for_the_ways_to_its_matches(
-    document: str, path: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(effort, "WORK_FLOOR_NS", 500_000_000)
-    local = Local(1_000)
-    args = f"JSON.SET k {path} 2".encode().split()
-    local.do(f"JSON.SET k $ {document}")
-    cost = cost_of_state(find(args), Sizes(local.db, UNKNOWN), args)
-    tracemalloc.start()
-    try:
-        local.reply(args)
-        peak = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-    assert peak < cost.scratch + 200_000  # and a few opened blocks
-
-
-def test_a_path_cannot_hold_any_number_of_copies(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(effort, "HELD_FLOOR", 1_000_000)
-    local = Local(1_000)
-    local.do(f"JSON.SET k $ {AROUND_A_STRING}")
-    assert "too much memory" in str(local.do("JSON.GET k $..x"))
-    local.do(f'JSON.SET k $ ["{"x" * 100_000}"]')
-    assert "too much memory" in str(local.do(f"JSON.GET k $[?(1==$[{'0,' * 50}0])]"))
 
 
 FILTERED_WRITE = [b"JSON.DEL", b"k", b'$[?(@=~"a")]']

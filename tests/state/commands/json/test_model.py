@@ -1,4 +1,4 @@
-"""Long sequences of commands agree with a plain model, however the document is split into blocks."""
+"""Long sequences of commands agree with a plain model."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.slots import slot_of
-from ironkv.state.types.json import document, nodes
+from ironkv.state.types.json import document
 from ironkv.state.types.json.document import JsonDocument
 from tests.profiles import scaled
 from tests.state.commands.json.model import FAILS, Model
@@ -19,12 +19,10 @@ KEY = b"key"
 SLOT = slot_of(KEY)
 
 
-@pytest.mark.parametrize("split_bytes", [4, 30, 100, 400, nodes.SPLIT_BYTES])
-def test_random_commands_agree_with_the_model(split_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nodes, "SPLIT_BYTES", split_bytes)
-    monkeypatch.setattr(nodes, "FEW_NAMES", 2)
+@pytest.mark.parametrize("seed", range(2))
+def test_random_commands_agree_with_the_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(document, "CHUNK_BYTES", 50)
-    chance = Random(split_bytes)
+    chance = Random(seed)
     local = Local(1_000)
     model = Model()
     reader = hiredis.Reader(replyError=lambda text: FAILS if "internal" not in text else text)
@@ -39,7 +37,7 @@ def test_random_commands_agree_with_the_model(split_bytes: int, monkeypatch: pyt
         if (text := model.text()) is not None:
             stored = local.db.values[SLOT][KEY]
             assert stored.size == len(text)
-            assert [*stored.pieces(3)] == [*JsonDocument(text).pieces(3)], "the form is no part of the state"
+            assert [*stored.pieces(3)] == [*JsonDocument(text).pieces(3)]
         if chance.random() < 0.02:  # as after a restart
             image = list(slot_codec.encode_slot(local.db.values[SLOT], None))
             local.db.values[SLOT].clear()

@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.state.types.json import nodes
 from tests.node.virtual import VirtualNode
 from tests.state.commands.local import Local
 
@@ -81,6 +80,5 @@ def test_a_node_gives_the_recorded_answers(node: VirtualNode) -> None:
     assert list(differences(ask)) == FAULTS_OF_REDIS
 
 
-def test_split_documents_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nodes, "SPLIT_BYTES", 20)
+def test_the_handlers_give_the_recorded_answers() -> None:
     assert list(differences(Local(1_000).ask)) == FAULTS_OF_REDIS
