@@ -26,6 +26,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "histogram": set(),
     "interruption": set(),
     "message_pack": set(),
+    "refusals": {"errors", "state.commands"},
     "repetition": {"errors"},
     "version": {"__version__"},
     "system": {"errors"},
@@ -67,8 +68,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "features": {
         "admin.client",  # only as a client of other servers: a migration's source and its Sentinels
-        "config", "errors", "histogram", "interruption", "message_pack", "raft", "repetition", "replication",
-        "resp", "server", "state", "storage", "system", "version",
+        "config", "errors", "histogram", "interruption", "message_pack", "raft", "refusals", "repetition",
+        "replication", "resp", "server", "state", "storage", "system", "version",
     },
     "node.http": {
         *STATE, "admin.client", "admin.diagnosis", "config", "errors", "features", "resp", "state.commands",
@@ -85,8 +86,8 @@ MAY_IMPORT: dict[str, set[str]] = {
         "storage.origins", "storage.snapshots", "system.log_format",
     },
     "proxy": {
-        "errors", "message_pack", "repetition", "resp", "state.commands", "state.slots", "state.tables",
-        "system", "version",
+        "errors", "message_pack", "refusals", "repetition", "resp", "state.commands", "state.slots",
+        "state.tables", "system", "version",
     },
     "cli": {
         "__main__", "admin", "config", "errors", "exit_status", "message_pack", "proxy", "raft.configuration",
@@ -113,6 +114,7 @@ PURE = (
     "interruption",
     "message_pack",
     "raft",
+    "refusals",
     "resp",
     "state.machine.entry_codec",
     "state.machine.shards",

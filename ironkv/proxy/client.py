@@ -48,6 +48,7 @@ from ironkv.proxy.router import GroupPlan, RoutingTable, WavePlan, route, shard_
 from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscriptions import ClientSubscriptions
 from ironkv.proxy.wave import Wave
+from ironkv.refusals import Consequence, is_abandoned
 from ironkv.repetition import NOT_REPEATED, log_refusal
 from ironkv.resp.parser import SINGLE
 from ironkv.state.commands.table import Args, Command
@@ -84,9 +85,8 @@ class ProxyClient:
 
     __slots__ = (
         "_backend", "_backends", "_blocked_at", "_can_send_at_once", "_followed", "_has_unparsed_subscribe",
-        "_held_at", "_id", "_is_target", "_is_withdrawn", "_opened_at", "_own_reply", "_proxy",
-        "_request_bytes", "_requests", "_stuck_at", "_subscriptions", "_token", "_waiting_choice", "_wave",
-        "_wire", "socket", "state",
+        "_held_at", "_id", "_is_target", "_opened_at", "_own_reply", "_proxy", "_request_bytes", "_requests",
+        "_stuck_at", "_subscriptions", "_token", "_waiting_choice", "_wave", "_wire", "socket", "state",
     )  # fmt: skip
 
     def __init__(
@@ -129,8 +129,6 @@ class ProxyClient:
         """The proxy's error for this request, if it has sent `INVALID` to the leader in its place."""
         self._blocked_at: float | None = None
         """Time of `ProxyNetwork.now` at which the request was first sent, if it is a blocking command."""
-        self._is_withdrawn = False
-        """Whether the proxy has ended the link in order to cancel this blocking command."""
         self._held_at: float | None = None
         """Time since which the request has waited for the subscriptions of other clients."""
         self._stuck_at: float | None = None
@@ -288,6 +286,7 @@ class ProxyClient:
             else:
                 if self._proxy.subscribing:
                     self._proxy.end_subscribing(self)
+                socket.is_delayed = False
                 self._can_send_at_once = self._passes_unseen()
                 return
             socket.flush()
@@ -296,12 +295,15 @@ class ProxyClient:
         """Send the first requests, or get a link for them. Return True if `advance` has more to do now."""
         backend = self._backend
         if backend.link is not None and backend.link.is_ended:
-            backend.drop_link()  # `_leave_blocked` has half-closed it, so it takes no further request
+            # `_leave_blocked` has half-closed the link, so it takes no further request. That is no failure.
+            was_delayed = self.socket.is_delayed
+            backend.drop_link()
+            self.socket.is_delayed = was_delayed
             return True
         if not backend.is_ready and backend.is_busy:
             # Only this shard can tell what the open group has done, whoever owns its slots now.
             return self._get_link()
-        if self._is_withdrawn:  # and it has taken no element, or it would have got its kept reply
+        if self.socket.ending and self._is_first_abandoned():  # if it had happened, it would have its reply
             self.close()
             return False
         if not backend.is_ready and self._waiting_choice == self._present_choice():
@@ -319,6 +321,18 @@ class ProxyClient:
             self._waiting_choice = self._present_choice()
             return self._get_link()
         return self._send_group(plan)
+
+    def _is_first_abandoned(self) -> bool:
+        """Return whether the first request is a blocking command that must not be sent any more."""
+        args = self._requests[0]
+        command = command_of(args)
+        if command is None or self.state.transaction is not None:
+            return False
+        return is_abandoned(self.socket, command, args)
+
+    def _note_delay(self) -> None:
+        if self._requests or self.socket.has_input:
+            self.socket.is_delayed = True
 
     def _present_choice(self) -> _Choice:
         table = self._proxy.shards.table
@@ -386,7 +400,7 @@ class ProxyClient:
 
     def _continue_wave(self, wave: Wave) -> bool:
         """Let a wave do what it can. Return whether it is over."""
-        if self.socket.ending and wave.is_blocked:
+        if self.socket.ending and (wave.is_blocked or self._is_first_abandoned()):
             self.close()  # as `_leave_blocked`, for WAIT
             return False
         is_over = wave.advance()
@@ -480,8 +494,8 @@ class ProxyClient:
     def _withhold_requests(self) -> bool:
         """Refuse the first requests if they must not be sent again. Return whether there were any."""
         transaction = self.state.transaction
-        is_abandoned = self.socket.is_half_closed and is_read(self._requests[0], transaction)
-        count, error = self._backend.withheld(is_abandoned_read=is_abandoned)
+        is_abandoned_read = self.socket.is_half_closed and is_read(self._requests[0], transaction)
+        count, error = self._backend.withheld(is_abandoned_read=is_abandoned_read)
         if not count:
             return False
         if error is NOT_REPEATED:
@@ -602,7 +616,6 @@ class ProxyClient:
         # A link with TLS cannot be half-closed. Until the node says that the command waits, a reply may come.
         # After that, it may take an element at any moment, so the next link must ask for its outcome.
         if not self._backend.is_running:
-            self._is_withdrawn = True
             self._backend.drop_link()
 
     # -- replies
@@ -643,45 +656,39 @@ class ProxyClient:
         self.advance()
 
     def on_reply(self, wire: bytes) -> None:
-        if self._own_reply is not None:
-            wire = self._own_reply
-            self._own_reply = None
-        self._answer(wire)
+        error = self._own_reply
+        if error is None:
+            self._answer(wire)
+            return
+        self._own_reply = None
+        consequence = self.state.consequence(self._requests[0], error)
+        self._answer(error)
+        if consequence in (Consequence.FAIL_WATCH, Consequence.END_TRANSACTION):
+            self._backend.drop_link()  # the leader has only seen `INVALID`. A new link gets the true state
 
     def _answer(self, wire: bytes) -> None:
         """Give the first request its reply, whether that is new, kept, or made by the proxy."""
         args = self._requests[0]
-        must_close = False
+        consequence = Consequence.NOTHING
         if self.state.transaction is not None or not (args[0] in READS or args[0] in WRITES):
             command = command_of(args)
             if command is not None and command.shows_role:
                 wire = replies.as_standalone(command, wire)
-            self._observe(command, args, wire)
+            consequence = self._observe(command, args, wire)
             if command is not None and command.name == "WATCH" and wire[0] != ERROR:
                 wire = OK  # the leader has added its position in the log, which only the proxy needs
-            must_close = wire[0] == ERROR and self._is_fatal_refusal(command, wire)
         self._remove(1)
         if self.state.wants_reply():
             self.socket.write(wire)
-        if must_close:
+        if consequence is Consequence.CLOSE:
+            # A node that has refused the request closes the link, too. But during a change of leader, that
+            # would look like any other failover, and the proxy would send the later requests again.
             self.close()
 
-    def _is_fatal_refusal(self, command: Command | None, error: bytes) -> bool:
-        """Return whether a node has refused MULTI for a reason that Redis does not have.
-
-        The node then closes the link, because the commands behind the MULTI would run one by one
-        (`features.transactions`). The proxy must close the client without waiting for that. If the leader
-        changed at this moment, the end of the link would look like any other failover, and the proxy would
-        send those commands to the next leader, outside any transaction.
-        """
-        if command is None or command.name != "MULTI" or self.state.transaction is not None:
-            return False
-        return self._takes_any_command() and not error.startswith((b"-NOPERM", b"-NOAUTH"))
-
-    def _observe(self, command: Command | None, args: Args, wire: bytes) -> None:
+    def _observe(self, command: Command | None, args: Args, wire: bytes) -> Consequence:
         """Update the connection state, and all that depends on it, from a request and its reply."""
         changes = self.state.changes
-        self.state.observe(command, args, wire)
+        consequence = self.state.observe(command, args, wire)
         self._backends.note_transaction(self._backend.shard)
         if self.state.changes != changes:
             self._followed = 0
@@ -689,12 +696,12 @@ class ProxyClient:
         target = self._target()
         if target is not None and target is not self:
             target.become_target()
-        if command is None:
-            return
-        if command.changes_subscriptions:  # a reply in place of confirmations is an error
-            self._subscriptions.abandon()
-        elif command.name == "RESET" and wire[0] != ERROR:
-            self._subscriptions.clear()
+        if command is not None:
+            if command.changes_subscriptions:  # a reply in place of confirmations is an error
+                self._subscriptions.abandon()
+            elif command.name == "RESET" and wire[0] != ERROR:
+                self._subscriptions.clear()
+        return consequence
 
     def _remove(self, count: int) -> None:
         """Remove the first `count` requests, which have their replies. The next one starts afresh."""
@@ -705,7 +712,6 @@ class ProxyClient:
             for _ in range(count):
                 requests.popleft()
         self._blocked_at = None
-        self._is_withdrawn = False
         self._held_at = None
         self._stuck_at = None
         self._waiting_choice = None
@@ -739,6 +745,8 @@ class ProxyClient:
     def on_link_end(self, backend: Backend, in_flight_s: float) -> None:
         self.wait_for_tick()
         self._followed = 0
+        if backend is self._backend or (self._wave is not None and self._wave.uses(backend)):
+            self._note_delay()
         if self._wave is not None and in_flight_s > SETTLED_S:
             self._wave.restart_deadline(backend)
         if self._wave is not None or backend is not self._backend:
@@ -784,6 +792,8 @@ class ProxyClient:
 
         After the failover timeout, fail the first requests instead, and return True.
         """
+        if self._backend.shard.tracker.leader is None:
+            self._note_delay()
         if self._is_out_of_time():
             self._fail_first_requests()
             return True
@@ -864,8 +874,9 @@ class ProxyClient:
 
     def _fail(self, error: bytes) -> None:
         """Answer the first request without a node, or close the client if it cannot continue after that."""
-        wire = self.state.fail(command_of(self._requests[0]), error)
-        if wire is not None:
+        args = self._requests[0]
+        wire = self.state.answer_alone(args, error)
+        if wire[0] != ERROR or self.state.consequence(args, wire) is not Consequence.CLOSE:
             self._answer(wire)
             return
         if error == UNKNOWN:
@@ -887,7 +898,7 @@ class ProxyClient:
         if is_bound and self._backends.has_bound_slot_left:
             # The shard would refuse the watch, and with it a link that a wave may need for other keys.
             state.lose_watch()
-        if is_bound and state.has_lost_watch:
+        if state.has_refused_watch or (is_bound and state.has_lost_watch):
             attach.append(b"WATCHING")
         if backend.map_label:
             attach += [b"MAP", backend.map_label]

@@ -118,8 +118,8 @@ class ClientSocket(asyncio.Protocol):
 
     __slots__ = (
         "_buffered", "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress_at", "_pushes",
-        "_transport", "address", "closing", "ending", "is_half_closed", "is_local", "is_slow", "owner",
-        "parser", "partial", "proxy", "slow_since",
+        "_transport", "address", "closing", "ending", "is_delayed", "is_half_closed", "is_local", "is_slow",
+        "owner", "parser", "partial", "proxy", "slow_since",
     )  # fmt: skip
 
     _transport: asyncio.Transport
@@ -159,6 +159,8 @@ class ClientSocket(asyncio.Protocol):
         # The end of the connection.
         self.ending = False
         """Whether no more requests are accepted. The connection closes after the last reply."""
+        self.is_delayed = False
+        """Whether an open request has met a change of leader, a broken link or a move (`ironkv.refusals`)."""
         self.is_half_closed = False
         """Whether the client itself has ended its input. TCP does not show whether it still reads."""
         self.closing = False

@@ -12,13 +12,12 @@ from typing import Final
 from ironkv.proxy import replies
 from ironkv.proxy.replies import ARRAY, ERROR, OK, QUEUED
 from ironkv.proxy.requests import INVALID, command_of
+from ironkv.refusals import Consequence, consequence_of, is_relied_on
 from ironkv.resp.parser import ARGUMENT_BYTES
 from ironkv.resp.spans import items_of
 from ironkv.state.commands.scripting.eval import asks_to_debug
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import Args, Command, meant_by
 
-_HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
-"""The only errors between MULTI and EXEC that do not fail the transaction."""
 WATCHED_KEY_BYTES: Final = 1024
 """Maximum bytes of a watched key that the proxy remembers. With a longer one, a failover fails the watch."""
 FORMER_USERS_MAX: Final = 4
@@ -28,7 +27,7 @@ FORMER_USERS_MAX: Final = 4
 class OpenTransaction:
     """Transaction between MULTI and EXEC. The next leader gets its requests again."""
 
-    __slots__ = ("changes_connection", "is_flawed", "memory", "requests")
+    __slots__ = ("changes_connection", "flaw", "is_relied_on", "memory", "requests")
 
     def __init__(self) -> None:
         self.requests: list[Args] = []
@@ -37,8 +36,10 @@ class OpenTransaction:
         """Approximate bytes of these requests."""
         self.changes_connection = False
         """Whether one of them, such as SELECT, will change the connection state at EXEC."""
-        self.is_flawed = False
-        """Whether a request was refused, so that EXEC must fail, also at the next leader."""
+        self.is_relied_on = False
+        """Whether the requests behind EXEC depend on that change."""
+        self.flaw = b""
+        """Error of the first refused request, for which EXEC must fail, also at the next leader; or empty."""
 
     def add(self, command: Command | None, args: Args) -> None:
         """Remember a request that was answered with QUEUED."""
@@ -46,9 +47,11 @@ class OpenTransaction:
         self.memory += ARGUMENT_BYTES * len(args) + sum(map(len, args))
         if command is not None and command.changes_connection:
             self.changes_connection = True
+        if command is not None and is_relied_on(command):
+            self.is_relied_on = True
 
-    def fail(self) -> None:
-        self.is_flawed = True
+    def fail(self, error: bytes) -> None:
+        self.flaw = self.flaw or error
 
 
 class TrackingOptions:
@@ -121,8 +124,8 @@ class ConnectionState:
 
     __slots__ = (
         "_credentials", "_former_users", "_has_set_up", "_is_open", "_name", "_settings", "_watch",
-        "bound_slot", "changes", "is_logged_in", "is_monitor", "proto", "reply_mode", "tracking",
-        "transaction",
+        "bound_slot", "changes", "has_refused_watch", "is_logged_in", "is_monitor", "proto", "reply_mode",
+        "tracking", "transaction",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -142,6 +145,12 @@ class ConnectionState:
         self.tracking: TrackingOptions | None = None
         self.transaction: OpenTransaction | None = None
         self._watch: SavedWatch | None = None
+        self.has_refused_watch = False
+        """Whether the next EXEC must return null because a WATCH was refused.
+
+        The links to all shards get this state. If it bound the client to the slot of the refused key, each
+        later WATCH of another slot would get CROSSSLOT, and a pooled connection would never recover.
+        """
         self.bound_slot: int | None = None
         """Slot of the first key that the client has watched or queued."""
         self._credentials: Args = []
@@ -156,12 +165,14 @@ class ConnectionState:
 
     # -- following the replies
 
-    def observe(self, command: Command | None, args: Args, reply: bytes) -> None:
-        """Update the state from a request and its encoded reply. `command` is None for an invalid request."""
-        if reply[0] == ERROR and asks_to_debug(args):
-            # The node refuses all scripts from now on, because the client takes them for dry runs.
-            self._settings[b"SCRIPT DEBUG"] = args
-            self.changes += 1
+    def observe(self, command: Command | None, args: Args, reply: bytes) -> Consequence:
+        """Update the state from a request and its encoded reply. `command` is None for an invalid request.
+
+        Return the consequence of an error. Only `Consequence.CLOSE` is left to the caller.
+        """
+        consequence = Consequence.NOTHING
+        if reply[0] == ERROR:
+            consequence = self._observe_error(args, reply)
         transaction = self.transaction
         if transaction is None:
             if command is not None and reply[0] != ERROR:
@@ -170,16 +181,33 @@ class ConnectionState:
             self._end_transaction()
             if transaction.changes_connection and reply[0] == ARRAY:
                 for queued, result in zip(transaction.requests, items_of(reply), strict=False):
-                    self.observe(command_of(queued), queued, result)
+                    if self.observe(command_of(queued), queued, result) is Consequence.CLOSE:
+                        consequence = Consequence.CLOSE
         elif reply == QUEUED:
             transaction.add(command, args)
             if self.bound_slot is None and command is not None:
                 self.bound_slot = command.slot_of(args)
-        elif reply[0] == ERROR:
-            if not reply.startswith(_HARMLESS_IN_MULTI):
-                transaction.fail()
-        elif command is not None:  # a command that is not queued, such as DISCARD or RESET
+        elif command is not None and reply[0] != ERROR:  # not queued, such as DISCARD or RESET
             self._apply(command, args, reply)
+        return consequence
+
+    def consequence(self, args: Args, error: bytes) -> Consequence:
+        """Return what must follow if the client's next request gets this error."""
+        return consequence_of(meant_by(args), error, self.transaction, is_cluster_client=False)
+
+    def _observe_error(self, args: Args, error: bytes) -> Consequence:
+        if asks_to_debug(args):
+            # The node refuses all scripts from now on, because the client takes them for dry runs.
+            self._settings[b"SCRIPT DEBUG"] = args
+            self.changes += 1
+        consequence = self.consequence(args, error)
+        if consequence is Consequence.FAIL_WATCH:
+            self.has_refused_watch = True
+            self.changes += 1
+        elif consequence is Consequence.FAIL_TRANSACTION:
+            assert self.transaction is not None
+            self.transaction.fail(error)
+        return consequence
 
     def _apply(self, command: Command, args: Args, reply: bytes) -> None:
         """Update the state for a command that has succeeded."""
@@ -233,6 +261,9 @@ class ConnectionState:
         self.transaction = None
         self._watch = None
         self.bound_slot = None
+        if self.has_refused_watch:
+            self.has_refused_watch = False
+            self.changes += 1
 
     @property
     def is_bound(self) -> bool:
@@ -362,21 +393,19 @@ class ConnectionState:
         """Return the requests that open the transaction again; none without one."""
         if self.transaction is None:
             return []
-        if self.transaction.is_flawed:
+        if self.transaction.flaw:
             return [[b"MULTI"], INVALID]
         return [[b"MULTI"], *self.transaction.requests]
 
     # -- answering without a node
 
-    def fail(self, command: Command | None, error: bytes) -> bytes | None:
-        """Return the reply to a request for which the proxy has only `error`; None to close the connection.
+    def answer_alone(self, args: Args, error: bytes) -> bytes:
+        """Return the reply to a request that no node has answered, and for which the proxy has `error`.
 
-        The client may already have sent further requests that rely on this one, so an error is not always
-        safe. Behind a failed MULTI, the commands of the transaction would run one by one. Therefore MULTI and
-        the queued commands seem to succeed, and the transaction fails as a whole at EXEC. Likewise WATCH gets
-        OK, and its watch is lost. Behind a failed SELECT or AUTH, requests would run in the wrong database or
-        as the wrong user, and only closing the connection prevents that.
+        The proxy can keep a transaction by itself, so only EXEC shows the error. MULTI and the queued
+        commands seem to succeed, and the transaction fails as a whole. WATCH gets OK, and its watch is lost.
         """
+        command = command_of(args)
         transaction = self.transaction
         if command is None:
             return error
@@ -387,14 +416,9 @@ class ConnectionState:
         elif command.name == "DISCARD":
             return OK
         elif command.name == "EXEC":
-            if transaction.changes_connection:
-                return None
-            if error == replies.UNKNOWN:  # EXECABORT would claim that nothing has happened
-                return error
-            return replies.aborted(error)
+            if error != replies.UNKNOWN:  # EXECABORT would claim that nothing has happened
+                return replies.aborted(error)
         elif not command.not_queued:
-            transaction.fail()
+            transaction.fail(error)
             return QUEUED
-        if command.changes_connection:
-            return None
         return error

@@ -14,6 +14,7 @@ from typing import Any, Final
 import ironkv.state.commands.registry  # noqa: F401
 from ironkv.errors import CommandError
 from ironkv.proxy.replies import decode
+from ironkv.refusals import may_wait
 from ironkv.state.commands import blocking
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, find
@@ -75,7 +76,7 @@ def handling_of(args: Args) -> Handling:
     command = command_of(args)
     if command is None:  # a newer node may know the command, and it may be a write
         return Handling.RECORDED | Handling.OBSERVED
-    if command.blocks and not _may_wait(command, args):  # for example, XREAD without BLOCK
+    if command.blocks and not may_wait(command, args):  # for example, XREAD without BLOCK
         return _handling_of_command(command) & Handling.RECORDED
     return _handling_of_command(command)
 
@@ -122,13 +123,6 @@ def plan_group(requests: Iterable[Args]) -> tuple[int, int, Handling]:
 
 
 # -- blocking requests
-
-
-def _may_wait(command: Command, args: Args) -> bool:
-    try:
-        return blocking.wait_ms(command, args) is not None
-    except CommandError:
-        return False
 
 
 def with_less_time(command: Command, args: Args, waited_ms: int) -> Args:

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, TypeAlias
 
+from ironkv.proxy import replies
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.requests import PLAIN, READS, WRITES, Handling, command_of, handling_of
 from ironkv.proxy.shard import ProxyShard
@@ -107,6 +108,8 @@ def route(
     if home is None or home not in table.shards:
         home = table.any_available()
     connection = _ExpectedConnection(table, home, state.transaction is not None, state.bound_slot)
+    if state.transaction is not None and not state.transaction.flaw:
+        connection.queued = state.transaction.requests
     if not takes_any_command:  # the next request may be the one that logs in, so take only one
         return GroupPlan(1, home, _plan_group(islice(requests, 1), connection).refusal)
     group = _plan_group(requests, connection)
@@ -200,6 +203,8 @@ class _ExpectedConnection:
     """Shard for requests that concern only the connection, as long as no slot is bound."""
     in_transaction: bool
     bound_slot: int | None
+    queued: Sequence[Args] = ()
+    """Commands that the open transaction has got in earlier groups, perhaps before there were shards."""
 
     @property
     def shard(self) -> ProxyShard:
@@ -219,6 +224,8 @@ class _ExpectedConnection:
         )
         if refusal is not None:
             return refusal.wire
+        if command.name == "EXEC" and (error := self._refusal_of_queued()):
+            return replies.aborted(error)
         if table.has_moves and command.on_every_shard and "write" in command.flags:
             # Keys could move from a shard that is not flushed yet to one that is, and would survive.
             return FLUSH_DURING_MOVES
@@ -238,12 +245,22 @@ class _ExpectedConnection:
             return [self.shard]
         return table.shards[:1]
 
+    def _refusal_of_queued(self) -> bytes:
+        """Return the error that a command in `queued` would get if it were sent now; empty if none would."""
+        for args in self.queued:
+            if (command := command_of(args)) is not None:
+                refusal = classify(command, args, in_transaction=True, bound_slot=self.bound_slot).refusal
+                if refusal is not None:
+                    return refusal.wire
+        return b""
+
     def follow(self, command: Command, args: Args) -> None:
         """Assume that a request has succeeded."""
         if command.name == "MULTI":
             self.in_transaction = True
         elif self.in_transaction and _ends_transaction(command):
             self.in_transaction = False
+            self.queued = ()
             self.bound_slot = None
         elif self.in_transaction or command.name == "WATCH":
             if self.bound_slot is None:

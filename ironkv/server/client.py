@@ -92,7 +92,7 @@ class Client(RequestSender):
         "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_reply_observers", "_states", "answered",
         "authenticated", "clients", "closing", "created", "db_index", "dirty", "ending", "fd",
         "follows_redirects", "gates", "gathers_replies", "id", "in_exec", "is_amid_reply", "is_confirmed",
-        "is_current", "is_intercepted", "is_running", "is_tls", "largest_write", "last_active",
+        "is_current", "is_delayed", "is_intercepted", "is_running", "is_tls", "largest_write", "last_active",
         "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict",
         "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "reply_mode", "state", "user",
         "waits_for",
@@ -143,6 +143,8 @@ class Client(RequestSender):
         """Reason why the client is suspended, or None."""
         self.is_running = False
         """Whether the request loop is taking requests from the queue."""
+        self.is_delayed = False
+        """Whether an open request has met a change of leader, a move or a pause (`ironkv.refusals`)."""
         self.later = 0
         """Number of requests at the end of the queue that are left for a later `turn`."""
         self.is_confirmed = False
@@ -285,6 +287,8 @@ class Client(RequestSender):
         """Append requests of `size` bytes to the queue. Return whether the caller should run them now."""
         queue = self._queue
         is_first = not queue and self.waits_for is None
+        if self.is_delayed and is_first and not self.pending:
+            self.is_delayed = False
         queue += requests
         self.queue_bytes += size
         if not is_first and (len(queue) > PENDING_MAX or self.queue_bytes > QUEUE_BYTES):
@@ -340,6 +344,7 @@ class Client(RequestSender):
         self.waits_for = reason
         if isinstance(reason, Gate):
             self.clients.held[self] = None
+            self.is_delayed = True
 
     def resume(self) -> None:
         """Continue with the queue at the end of this loop turn."""

@@ -61,6 +61,8 @@ class Clients:
         """A client has sent RESET."""
         self.refused: Event[[Client, Command | None, Args, ReplyError]] = Event()
         """A request was refused before it ran. Its command is None if it is invalid."""
+        self.failed: Event[[Client, Command, bytes]] = Event()
+        """A request that has passed the gates gets this encoded error, on which later ones may depend."""
         self.flushing: Event[[]] = Event()
         """The replies of this loop turn are about to be sent."""
         self._ranks = {kind: rank for rank, kind in enumerate(gate_order)}

@@ -216,9 +216,11 @@ class RequestLoop:
         reply = self.call(client, command, args)
         if isinstance(reply, ReplyFuture):
             client.wait_for(reply)
-        else:
-            client.reply(reply)
-            client.push_own()
+            return True
+        if isinstance(reply, ReplyError):
+            client.clients.failed(client, command, reply.wire)
+        client.reply(reply)
+        client.push_own()
         return True
 
     def waits_for_budget(self, client: Client) -> bool:

@@ -244,5 +244,7 @@ class Writes:
     def redirect(self, client: Client, command: Command, args: Args) -> bool:
         """Refuse a request that only the leader can run. This is a `Step`."""
         command.usage.rejected += 1
-        client.reply(self.not_leader(client, command, args))
+        error = self.not_leader(client, command, args)
+        client.clients.failed(client, command, error.wire)
+        client.reply(error)
         return True

@@ -11,6 +11,7 @@ SHARDS = "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
 REPETITION: Final = ("tests/features/forwarding/test_repetition.py", "tests/proxy/test_repetition.py")
+REFUSALS: Final = ("tests/proxy/test_refusals.py",)
 GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
@@ -1078,9 +1079,51 @@ PLANTS: Final = (
     Plant(
         "the proxy sends the commands behind a failed MULTI to the next leader",
         "proxy/client.py",
-        "if must_close:",
-        "if False:",
+        "        if consequence is Consequence.CLOSE:",
+        "        if False:",
         ("tests/proxy/test_failover.py",),
+    ),
+    Plant(
+        "a transaction runs without its refused WATCH",
+        "refusals.py",
+        "return Consequence.FAIL_WATCH",
+        "return Consequence.NOTHING",
+        REFUSALS,
+    ),
+    Plant(
+        "requests run behind a refused SELECT or AUTH",
+        "refusals.py",
+        'command.name == "MULTI" or is_relied_on(command)',
+        'command.name == "MULTI"',
+        REFUSALS,
+    ),
+    Plant(
+        "requests run behind a transaction with SELECT whose outcome is unknown",
+        "features/transactions/transactions.py",
+        "if not queue.is_relied_on:",
+        "if True:",
+        REFUSALS,
+    ),
+    Plant(
+        "EXEC runs commands that a new gate would not queue",
+        "features/transactions/transactions.py",
+        "if client.gates[0] is not queue and",
+        "if False and",
+        REFUSALS,
+    ),
+    Plant(
+        "the proxy repeats the BLPOP of a client that has left",
+        "proxy/client.py",
+        "return is_abandoned(self.socket, command, args)",
+        "return False",
+        REFUSALS,
+    ),
+    Plant(
+        "a follower repeats the BLPOP of a client that has left",
+        "features/forwarding/forwarder.py",
+        "if is_unsent_command and",
+        "if False and",
+        REFUSALS,
     ),
     Plant(
         "U3: a rate limit refuses MULTI",

@@ -14,12 +14,12 @@ class RoutingProxy(VirtualProxy):
     """A proxy that knows one node at first, by default of the first shard."""
 
     def __init__(self, shards: Shards, seed: Shard | None = None, **options: Any) -> None:
-        self._shards = shards
+        self.shards = shards
         super().__init__(shards.all[0], (seed or shards.all[0]).first_port, **options)
 
     def node_at(self, port: int) -> VirtualNode | None:
         number, position = divmod(port - FIRST_PORT, 10)
-        shard = self._shards.all[number - 1]
+        shard = self.shards.all[number - 1]
         return shard.nodes.get(shard.names[position])
 
     def ends_at(self, shard: Shard) -> list[End]:
@@ -37,7 +37,7 @@ class RoutingProxy(VirtualProxy):
         for end in ends:
             end.is_cut = False
             end.wake()
-        self._shards.settle()
+        self.shards.settle()
 
     def crash(self, shard: Shard, name: str) -> None:
         """Crash a node, with all that it has sent and the proxy has not read."""

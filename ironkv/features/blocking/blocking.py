@@ -26,6 +26,7 @@ from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.limits.client_memory import ClientMemory
+from ironkv.refusals import is_abandoned
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
@@ -81,15 +82,25 @@ class Blocking(Feature, Observer):
         self.route(self._run_read, lambda each: each.blocks and each.route is READ)
         self.group.events.stepped_down.subscribe(self._give_up)
         self.group.events.state_suspect.subscribe(self._give_up)
+        self.group.events.role_changed.subscribe(self._note_delays)
         self.group.cron.every(1.0, self._give_up_if_removed)
 
     # -- start waiting
+
+    def _note_delays(self) -> None:
+        """Mark the clients with open requests. A BLPOP may wait behind a GET for the whole failover."""
+        for client in self.server.clients.all:
+            if client.busy:
+                client.is_delayed = True
 
     def _begin(self, client: Client, command: Command, args: Args) -> bool:
         """Try an admitted command and suspend its client. Return False if it does not ask to wait."""
         max_ms = wait_ms(command, args) if self.keyspace.migration is None else None
         if max_ms is None:
             return False
+        if is_abandoned(client, command, args):
+            client.close_while_blocked()
+            return True
         client.written_name = args[0]
         args[0] = command.wire_name
         self._block(Waiter(self, client, command, args), max_ms, try_it=True)
@@ -97,6 +108,9 @@ class Blocking(Feature, Observer):
 
     def _run_read(self, client: Client, command: Command, args: Args) -> bool:
         """Run XREAD, and wait for new stream entries if there are none. This is a `Step`."""
+        if is_abandoned(client, command, args):
+            client.close_while_blocked()
+            return True
         try:
             return self.server.reads.run(client, command, args)
         except WouldBlock as nothing:
@@ -267,6 +281,7 @@ class Blocking(Feature, Observer):
             waiter.future.cancel()
             waited_ms = self.group.scheduler.steady_ms() - waiter.began_ms
             client.put_back(with_less_time(waiter.command, waiter.resolved_args, waited_ms))
+            client.is_delayed = True
             client.resume()
         else:
             waiter.future.resolve(reply)

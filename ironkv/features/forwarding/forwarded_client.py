@@ -106,6 +106,14 @@ class RequestGroup:
         return len(self.requests) == 1 and isinstance(first, ForwardedCommand) and first.command.blocks
 
     @property
+    def watch(self) -> Command | None:
+        """The command WATCH if that is the group's request, which is then alone in its group."""
+        first = self.requests[0]
+        if isinstance(first, ForwardedCommand) and first.command.name == "WATCH":
+            return first.command
+        return None
+
+    @property
     def lone_transaction(self) -> ForwardedTransaction | None:
         """The group's transaction, if there is no other request. Only such a transaction can have a watch."""
         first = self.requests[0]

@@ -8,7 +8,8 @@ What happens to a group depends on how far it has got:
                              rules to the next request (`replication.barriers`).
     sent and not answered    The group is *resumed*: the next leader says which requests have happened, and
                              has their replies (`features.sessions`). The others are sent again, unless two
-                             leaders were lost while running them (`ironkv.repetition`).
+                             leaders were lost while running them (`ironkv.repetition`), or the client of a
+                             blocking command may have left (`ironkv.refusals`).
 
 Without a session, as before feature level 3, a write that was sent and not answered has an unknown outcome.
 Only reads are sent again then. A watch belongs to the remote connection on the leader. If that connection is
@@ -26,13 +27,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, reply_for
+from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, reply_for
 from ironkv.features.acl.stale_logins import is_unconfirmed
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.grouping import without_refusals
 from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.features.forwarding.requests import ForwardedCommand, has_run, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
+from ironkv.refusals import is_abandoned
 from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
@@ -111,8 +113,15 @@ class Forwarder:
         if request_group.unblocked is not None and not may_have_happened:
             self._finish(forwarded, request_group, *request_group.unblocked)
             return
-        leader = self._leader_for(forwarded.client)
+        client = forwarded.client
+        leader = self._leader_for(client)
         if leader is None:
+            client.is_delayed = True
+        first = request_group.requests[0]
+        is_unsent_command = not may_have_happened and isinstance(first, ForwardedCommand)
+        if is_unsent_command and is_abandoned(client, *first.commands[0]):
+            client.close_instead()
+        elif leader is None:
             self.waiting[forwarded] = request_group
         elif may_have_happened:
             self._resume(forwarded, request_group, leader)
@@ -236,8 +245,6 @@ class Forwarder:
             names = [command.lower_name for command, _ in commands]
             user = request_group.user.decode(errors="replace")
             log_refusal(names or ["exec"], f"id={client.id} addr={client.address} user={user}")
-            # A pipeline may hold the transaction behind a WATCH already. It must not run unguarded.
-            forwarded.watch_lost |= "watch" in names
             self._refuse(forwarded, request_group, NOT_REPEATED)
         elif client.ending:
             self._withhold_reads(forwarded, request_group)
@@ -288,6 +295,7 @@ class Forwarder:
             request_group.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
         request_group.term = 0
         request_group.is_done = False
+        forwarded.client.is_delayed = True
         self.waiting[forwarded] = request_group
 
     def _release_ticket(self, request_group: RequestGroup) -> None:
@@ -384,6 +392,7 @@ class Forwarder:
                 self._release_ticket(request_group)
             request_group.term = 0
             request_group.is_running = False
+            forwarded.client.is_delayed = True
             self.waiting[forwarded] = request_group
 
     def _once_applied(
@@ -516,9 +525,10 @@ class Forwarder:
             client.db_index = selection.database
         client.is_amid_reply = False
         _pass_on(client, request_group, data)
-        first = request_group.requests[0]
-        if isinstance(first, ForwardedCommand):
-            forwarded.watching |= first.command.name == "WATCH"
+        if (watch := request_group.watch) is not None:
+            forwarded.watching = True
+            if data.startswith(b"-"):
+                client.clients.failed(client, watch, data)
         self._finish(forwarded, request_group)
 
     def _refuse(self, forwarded: ForwardedClient, request_group: RequestGroup, error: Reply) -> None:
@@ -529,6 +539,8 @@ class Forwarder:
         """End a group with its last replies, and let the client continue."""
         client = forwarded.client
         for reply in replies:
+            if isinstance(reply, ReplyError) and (watch := request_group.watch) is not None:
+                client.clients.failed(client, watch, reply.wire)
             _answer(client, request_group, reply)
         if request_group.lone_transaction is not None:
             forwarded.forget_watch()

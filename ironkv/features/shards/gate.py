@@ -22,7 +22,6 @@ from ironkv.features.attachment import Attached, is_routed
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.stopped_links import stop_if_routed, stop_link
 from ironkv.features.transactions.queue import TransactionQueue
-from ironkv.features.transactions.transactions import Transactions
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -51,10 +50,9 @@ OTHER_MAP: Final = NotAvailable("TRYAGAIN this shard has another version of the 
 class SlotGate(Gate):
     """The gate that every client of a shard passes."""
 
-    def __init__(self, clients: Clients, directory: Directory, transactions: Transactions) -> None:
+    def __init__(self, clients: Clients, directory: Directory) -> None:
         self._clients = clients
         self._directory = directory
-        self._transactions = transactions
         self._sharding: Sharding
         self.open = b""
         """One byte for each slot: 1 if requests for the slot may pass."""
@@ -144,7 +142,7 @@ class SlotGate(Gate):
 
     def _verdict_of_exec(self, client: Client, command: Command) -> Verdict:
         queue = client.state(TransactionQueue)
-        if queue is None or queue.flawed:
+        if queue is None or queue.flaw:
             return command
         # Each command was checked when it was queued. But together they may name several slots, and their
         # slot may have moved since.
@@ -187,7 +185,7 @@ class SlotGate(Gate):
 
         An ordinary refusal of EXEC would be reported as EXECABORT, and clients would not follow the redirect.
         """
-        self._transactions.discard(client)
+        self._clients.failed(client, command, error.wire)
         command.usage.rejected += 1
         client.reply(error)
         return True

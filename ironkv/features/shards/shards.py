@@ -195,7 +195,7 @@ class ShardNode:
         self.own = own = OwnLog(server.group, server.admission, self.poll)
         self.token = own.sharding.token
         self.directory = directory = Directory(own, server.presence)
-        self.gate = SlotGate(server.clients, directory, neighbours.transactions)
+        self.gate = SlotGate(server.clients, directory)
         self.history_check = HistoryCheck(own, directory, self._stop)
         self.export = Export(own, directory, self._on_freezing)
         self.shared = SharedCommands(server, own, directory, neighbours.accounts)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.errors import CommandError, internal_error
+from ironkv.errors import CommandError, ReplyError, internal_error
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server.client import Client
 from ironkv.server.server import Server
@@ -82,6 +82,8 @@ class LocalCommand(Unlogged):
             self._client.in_exec = True
             reply = self._server.loop.call(self._client, self._command, self._args)
             self._client.in_exec = False
+            if isinstance(reply, ReplyError):
+                self._server.clients.failed(self._client, self._command, reply.wire)
             self._reply = (CommandError(NOT_INSIDE) if isinstance(reply, ReplyFuture) else reply,)
         return self._reply[0]
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.refusals import is_relied_on
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, Step, Verdict
-from ironkv.state.commands.table import WRITE, Args, Command, Route
+from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, Route
 
 COMMAND_BYTES: Final = 200
 ARGUMENT_BYTES: Final = 50
@@ -22,9 +23,10 @@ class TransactionQueue(Gate):
         "changes_users",
         "checked_by",
         "commands",
-        "flawed",
+        "flaw",
         "has_query",
         "has_script",
+        "is_relied_on",
         "routes",
     )
 
@@ -43,8 +45,10 @@ class TransactionQueue(Gate):
         self.has_query = False
         """Whether a queued command needs the contents of a search index."""
         self.changes_users = False
-        self.flawed = False
-        """Whether a request was refused, so that EXEC must refuse the transaction."""
+        self.is_relied_on = False
+        """Whether the requests behind EXEC depend on a queued command, such as SELECT."""
+        self.flaw = b""
+        """Encoded error of the first refused request, because of which EXEC must fail; or empty."""
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         return command if command.not_queued else self._enqueue
@@ -59,6 +63,12 @@ class TransactionQueue(Gate):
             self.has_query = True
         if command.changes_users:
             self.changes_users = True
+        if command.route is LOCAL and is_relied_on(command):
+            self.is_relied_on = True
+
+    def fail(self, error: bytes) -> None:
+        """Make EXEC refuse the transaction, because a request has got this encoded error."""
+        self.flaw = self.flaw or error
 
     @property
     def flags(self) -> str:

@@ -13,22 +13,23 @@ from typing import Final
 
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
-from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.scripts.scripts import Scripts, runs_at_follower
 from ironkv.features.search.indexing import Indexing
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.watched_keys import KEY_BYTES, Watch, WatchedKeys, Watching
+from ironkv.refusals import Consequence, consequence_of
 from ironkv.replication.batch import Decision, ReplyReceiver
 from ironkv.replication.events import Event
 from ironkv.replication.item_keys import may_touch
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
 from ironkv.server.admission import LARGE_BYTES
-from ironkv.server.client import Client
+from ironkv.server.client import Client, Encoded
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.server.states import Gate, Verdict
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter, TooCostly
@@ -36,8 +37,17 @@ from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.slot_checks import ONE_DATABASE
-from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
-from ironkv.state.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
+from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find, meant_by
+from ironkv.state.commands.transactions import (
+    ABORTED,
+    EXEC,
+    TOO_LARGE,
+    Part,
+    Unlogged,
+    aborted,
+    apply_part,
+    execute,
+)
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import Transaction
 from ironkv.system import clock
@@ -73,6 +83,7 @@ class Transactions(Feature):
         self.route(self._exec, lambda command: command.name == "EXEC")
         self.route(self._run_watch, lambda command: command.name == "WATCH")
         server.clients.refused.subscribe(self._on_refusal)
+        server.clients.failed.subscribe(self._on_error)
 
     # -- between MULTI and EXEC
 
@@ -80,12 +91,7 @@ class Transactions(Feature):
     def multi(self, client: Client, args: Args) -> Reply:
         if client.state(TransactionQueue) is not None:
             raise CommandError("ERR MULTI calls can not be nested")
-        try:
-            client.enter(TransactionQueue(self._enqueue, client.state(Guard)))
-        except Exception:
-            # An error of a handler is a reply and no refusal, so `_on_refusal` does not see it.
-            client.close_after_replies()
-            raise
+        client.enter(TransactionQueue(self._enqueue, client.state(Guard)))
         return OK
 
     @serves("DISCARD")
@@ -143,18 +149,8 @@ class Transactions(Feature):
         queue.add(command, args)
         if queue.bytes > self.settings.limits.client_query_buffer_limit:
             queue.commands.clear()
-            return CommandError("ERR the transaction is larger than client-query-buffer-limit")
+            return CommandError(TOO_LARGE)
         return None
-
-    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        if args[0].upper() == EXEC:
-            self.discard(client)
-        elif (queue := client.state(TransactionQueue)) is not None:
-            queue.flawed |= not _is_of_proxy(args)
-        elif args[0].upper() == b"MULTI" and len(args) == 1 and not _is_refusal_of_redis(client, error):
-            # The client may already have sent the commands of the transaction. Without MULTI they would run
-            # one by one, so close the connection.
-            client.close_after_replies()
 
     def queue_of(self, commands: list[tuple[Command, Args]]) -> TransactionQueue:
         """Rebuild the queue of a transaction whose commands have already passed all checks."""
@@ -172,23 +168,75 @@ class Transactions(Feature):
         queue = client.enter(TransactionQueue(self._enqueue))
         for args in requests:
             try:
-                queue.flawed |= self.add(client, queue, find(args), args, is_new=False) is not None
-            except CommandError:  # the other node runs a newer version
-                queue.flawed = True
+                refusal = self.add(client, queue, find(args), args, is_new=False)
+            except CommandError as error:  # the other node runs a newer version
+                refusal = error.as_reply()
+            if refusal is not None:
+                queue.fail(refusal.wire)
+
+    # -- refused requests
+
+    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
+        # A request that a rate limit has rejected, or that has a wrong number of arguments, has no command.
+        self._on_error(client, command or meant_by(args), error.wire)
+
+    def _on_error(self, client: Client, command: Command | None, error: bytes) -> None:
+        self._draw_consequence(client, command, error, client.state(TransactionQueue))
+        if command is not None and command.name == "EXEC":
+            self.discard(client)
+
+    def _on_reply_to_exec(self, client: Client, queue: TransactionQueue, reply: object) -> None:
+        """Look at the reply to a transaction, wherever it has run. This is a `ReplyObserver`."""
+        if isinstance(reply, ReplyError | Encoded) and reply.wire.startswith(b"-") and not client.lost:
+            self._draw_consequence(client, self._exec_command, reply.wire, queue)
+
+    def _draw_consequence(
+        self, client: Client, command: Command | None, error: bytes, queue: TransactionQueue | None
+    ) -> None:
+        """Keep the client's later requests from running in a wrong state (`ironkv.refusals`)."""
+        is_cluster_client = client.in_cluster_mode and not client.is_proxied
+        consequence = consequence_of(command, error, queue, is_cluster_client=is_cluster_client)
+        if consequence is Consequence.FAIL_TRANSACTION:
+            assert queue is not None
+            queue.fail(error)
+        if client.origin_node:
+            return  # nothing follows in its request group, and its own node may try the request again
+        if consequence is Consequence.FAIL_WATCH:
+            self.fail_watch(client)
+        elif consequence is Consequence.CLOSE:
+            client.close_after_replies()
 
     # -- EXEC
 
     def _exec(self, client: Client, command: Command, args: Args) -> bool:
         """Run EXEC. This is a `Step`."""
         queue = client.state(TransactionQueue)
-        leading = self.group.leading
         if queue is None:
             command.usage.failed += 1
             self.server.command_stats.took(client, command, args, 0)
             client.reply(CommandError("ERR EXEC without MULTI"))
             return True
-        if queue.flawed:
+        if not queue.is_relied_on:
+            return self._run_queued(client, queue, args)
+        if client.pending:
+            return False
+        # The reply may come from a gate, a batch, a script or another node, and any of them may be an error.
+        observer = partial(self._on_reply_to_exec, client, queue)
+        client.observe_next_reply(observer)
+        has_begun = self._run_queued(client, queue, args)
+        if not has_begun:
+            client.stop_observing(observer)
+        return has_begun
+
+    def _run_queued(self, client: Client, queue: TransactionQueue, args: Args) -> bool:
+        """Check a transaction and run it, here or on the leader. Return False if its EXEC must wait."""
+        leading = self.group.leading
+        if queue.flaw:
             return self._abort(client, CommandError(f"{ABORTED} previous errors."))
+        if queue.bytes > self.settings.limits.client_query_buffer_limit:
+            return self._abort(client, CommandError(TOO_LARGE))
+        if client.gates[0] is not queue and (objection := _objection_of_gates(client, queue)) is not None:
+            return self._follow_objection(client, args, *objection)
         if client.pending and (
             not leading or _changes_connection_state(queue) or self._admission.must_wait(client)
         ):
@@ -220,6 +268,16 @@ class Transactions(Feature):
             return self._abort(client, MACHINE_IS_FULL)
         self._submit(client, queue)
         return True
+
+    def _follow_objection(self, client: Client, args: Args, gate: Gate, verdict: Verdict) -> bool:
+        """Treat an EXEC as a gate wants to treat one of the queued commands. Return False if it must wait."""
+        if verdict is None:
+            client.suspend(gate)
+            return False
+        if isinstance(verdict, ReplyError):
+            return self._abort(client, verdict)
+        assert not isinstance(verdict, Command)
+        return verdict(client, self._exec_command, args)
 
     def _redirect(self, client: Client, queue: TransactionQueue) -> bool:
         """Discard a transaction whose writes were queued while this node led."""
@@ -457,22 +515,24 @@ def _selection(select: LocalCommand, client: Client, args: Args) -> list[Part]:
     return [Refusal(CommandError(ONE_DATABASE)) if index else select]
 
 
-def _is_of_proxy(args: Args) -> bool:
-    """Return whether a proxy has inserted this request between MULTI and EXEC.
+def _objection_of_gates(client: Client, queue: TransactionQueue) -> tuple[Gate, Verdict] | None:
+    """Show the queued commands to the gates in front of the queue again. Return the first other verdict.
 
-    Its refusal must not abort the transaction, because the application has not sent it.
+    A gate may have changed its mind, or may be new. For example, ACL SETUSER was queued before the cluster
+    became a shard, and would now change the users of that shard alone.
     """
-    try:
-        command = find(args)
-    except CommandError:
-        return False
-    return command.of_proxy and command.not_queued
-
-
-def _is_refusal_of_redis(client: Client, error: ReplyError) -> bool:
-    """Return whether Redis would also have refused a MULTI, and then left the connection open."""
-    is_subscriber = client.proto == 2 and client.state(Subscriptions) is not None
-    return is_subscriber or not client.authenticated or str(error).startswith("NOPERM")
+    for gate in client.gates:
+        if gate is queue:
+            break
+        # A gate that remembers would take these for further requests. Permissions are checked in `_parts`,
+        # because a lost one fails only its own command, as in Redis.
+        if gate.remembers or type(gate) is Guard:
+            continue
+        for command, args in queue.commands:
+            verdict = gate.admit(client, command, args)
+            if not isinstance(verdict, Command):
+                return gate, verdict
+    return None
 
 
 def _changes_connection_state(queue: TransactionQueue) -> bool:

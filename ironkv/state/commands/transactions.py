@@ -26,6 +26,7 @@ from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
 
 EXEC: Final = b"EXEC"
 ABORTED: Final = "EXECABORT Transaction discarded because of"
+TOO_LARGE: Final = "ERR the transaction is larger than client-query-buffer-limit"
 
 
 class Unlogged:

@@ -382,16 +382,15 @@ def test_leader_crash_keeps_transactions_atomic(leader: VirtualNode, persisted: 
     assert (value(returned, b"a"), value(returned, b"b"), value(returned, b"c", 1)) in states
 
 
-def test_exec_with_unknown_outcome_keeps_the_selected_database(leader: VirtualNode) -> None:
+def test_exec_with_select_and_an_unknown_outcome_closes_the_connection(leader: VirtualNode) -> None:
     cluster = leader.cluster
     client = leader.client()
     client.ask("SELECT 2")
     cluster.isolate(leader.id)
     client.send("MULTI", "SET a 1", "SELECT 3", "EXEC", "PING")
     cluster.advance(5_000)
-    assert client.take()[-2].startswith("-UNKNOWN")
-    assert client.replies[-1] == b"PONG"
-    assert client.connection.db_index == 2
+    assert client.take()[-1].startswith("-UNKNOWN")
+    assert client.transport.closed
 
 
 def test_exec_waiting_for_the_watch_check_fails_at_a_step_down(leader: VirtualNode) -> None:

@@ -1,0 +1,168 @@
+"""Refusals: what else must happen when a request is refused, and when a blocking command must not run.
+
+A node, its forwarder and the proxy all refuse and repeat requests. They take their rules from this module.
+
+**Later requests may rely on a refused one.** A client sends `SELECT 2` and `SET k v` without waiting in
+between. If a rate limit refuses only the SELECT, the SET overwrites `k` in database 0. Redis refuses SELECT
+for no such reason, so an application that works with Redis has had no cause to check. `consequence_of` is
+this table:
+
+    refused request                        for a reason of Redis     for any other reason
+    -----------------------------------    ---------------------     --------------------
+    WATCH                                  nothing                   the watch fails
+    MULTI, SELECT, AUTH, HELLO, …          nothing                   the connection closes
+    any other                              nothing                   nothing
+    after MULTI:
+      DISCARD, SELECT, AUTH, HELLO, …      the transaction fails     the connection closes
+      any other                            the transaction fails     the transaction fails
+      EXEC behind SELECT, AUTH, HELLO, …   the transaction ends      the connection closes
+      any other EXEC                       the transaction ends      the transaction ends
+
+Only the reasons of Redis are listed, by their codes. So a refusal with a new code is safe from the start.
+An unknown outcome counts as another reason, too.
+
+**The client of a blocking command may have left.** Workers give up during a failover, and TCP shows their
+`close()` only as the end of their input. Sent to the next leader, their BLPOPs would take jobs that nobody
+receives (`is_abandoned`).
+
+`ironkv.repetition` limits the number of leaders that one request may reach. Decision 64 gives the reasons.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final, Protocol
+
+from ironkv.errors import OUT_OF_MEMORY, CommandError
+from ironkv.state.commands.blocking import wait_ms
+from ironkv.state.commands.slot_checks import ONE_DATABASE
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.transactions import ABORTED, TOO_LARGE
+
+_OF_REDIS: Final = (
+    b"-ERR ", b"-NOAUTH ", b"-NOPERM ", b"-WRONGPASS ", b"-NOPROTO ", b"-MISCONF ", OUT_OF_MEMORY.wire,
+)  # fmt: skip
+"""Beginnings of the errors that Redis gives, too."""
+_OF_REDIS_CLUSTER: Final = (b"-MOVED ", b"-CROSSSLOT ", b"-" + ONE_DATABASE.encode())
+"""Beginnings of the errors that only a client of Redis Cluster expects."""
+_ONLY_OURS: Final = (b"-ERR internal error", b"-" + TOO_LARGE.encode())
+"""Beginnings of the errors that Redis does not give, although it has their code."""
+_ABORTED: Final = b"-%b: " % ABORTED.encode()
+_HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
+"""The only errors between MULTI and EXEC that do not fail the transaction."""
+
+
+class Consequence(Enum):
+    """What must happen beside the error reply, before the client's next request runs."""
+
+    NOTHING = auto()
+    FAIL_WATCH = auto()
+    """The next EXEC returns null, as if a watched key had changed."""
+    FAIL_TRANSACTION = auto()
+    """The transaction stays open, and its EXEC returns EXECABORT."""
+    END_TRANSACTION = auto()
+    CLOSE = auto()
+    """The client gets the error, and no later request runs."""
+
+
+class QueuedCommands(Protocol):
+    """What the rules need to know of an open transaction."""
+
+    is_relied_on: bool
+    """Whether `is_relied_on` holds for one of its commands."""
+    flaw: bytes
+    """Encoded error of the first request that was refused after MULTI; empty if there is none."""
+
+
+def consequence_of(
+    command: Command | None, error: bytes, transaction: QueuedCommands | None, *, is_cluster_client: bool
+) -> Consequence:
+    """Return what must follow from the encoded `error` as the reply to a request.
+
+    `command` is None if the request names no command. `transaction` is the one that was open when the
+    request's turn came. `is_cluster_client` says that the client expects a node of Redis Cluster.
+    """
+    if command is None:
+        return Consequence.NOTHING if transaction is None else Consequence.FAIL_TRANSACTION
+    if command.of_proxy and command.not_queued:  # the application has not sent it, and the proxy tries again
+        return Consequence.NOTHING
+    is_expected = _is_of_redis(command, error, is_cluster_client)
+    if transaction is None:
+        if is_expected:
+            return Consequence.NOTHING
+        if command.name == "WATCH":
+            return Consequence.FAIL_WATCH
+        if command.name == "MULTI" or is_relied_on(command):
+            return Consequence.CLOSE
+        return Consequence.NOTHING
+    if command.name == "EXEC":
+        if transaction.flaw:  # "previous errors" does not say whose they were
+            is_expected = _is_of_redis(None, transaction.flaw, is_cluster_client)
+        if transaction.is_relied_on and not is_expected:
+            return Consequence.CLOSE
+        return Consequence.END_TRANSACTION
+    if error.startswith(_HARMLESS_IN_MULTI):
+        return Consequence.NOTHING
+    if not is_expected and (command.aborts_multi or is_relied_on(command)):
+        return Consequence.CLOSE
+    return Consequence.FAIL_TRANSACTION
+
+
+def is_relied_on(command: Command) -> bool:
+    """Return whether a command changes what the later requests of its connection mean or may do."""
+    match command.name:
+        case "CLIENT|SETNAME" | "CLIENT|SETINFO":  # only labels, whose errors libraries ignore
+            return False
+        case "UNWATCH":  # a watch that stays can only keep a transaction from running
+            return False
+        case "CLIENT|CACHING":  # without it, the client would cache a key that nobody tracks
+            return True
+        case _:
+            return command.changes_connection
+
+
+def _is_of_redis(command: Command | None, error: bytes, is_cluster_client: bool) -> bool:
+    """Return whether Redis may give this error to this command. None stands for an ordinary command."""
+    flags = () if command is None else command.flags
+    if error.startswith(_ABORTED):
+        error = b"-" + error.removeprefix(_ABORTED)
+        if error.startswith(b"-ERR "):  # a limit: Redis checks no arguments and no costs at EXEC
+            return b"wrong number of arguments" in error
+    if error.startswith(_OF_REDIS_CLUSTER):
+        return is_cluster_client
+    if error.startswith(b"-BUSY "):
+        return "allow_busy" not in flags
+    if error.startswith(b"-LOADING "):
+        return "loading" not in flags
+    return error.startswith(_OF_REDIS) and not error.startswith(_ONLY_OURS)
+
+
+# -- blocking commands
+
+
+def may_wait(command: Command, args: Args) -> bool:
+    """Return whether a request outside a transaction may block, as BLPOP, WAIT and XREAD with BLOCK do."""
+    if not command.blocks:
+        return "blocking" in command.flags
+    try:
+        return wait_ms(command, args) is not None
+    except CommandError:
+        return False
+
+
+class Requester(Protocol):
+    """What the rule for blocking commands needs to know of a client's connection."""
+
+    ending: bool
+    """Whether the input has ended. The client may have left, or may only have closed its sending side."""
+    is_delayed: bool
+    """Whether one of the open requests has met a change of leader, a broken link, a move or a pause."""
+
+
+def is_abandoned(client: Requester, command: Command, args: Args) -> bool:
+    """Return whether a request that has not happened must not run. The connection then closes in its place.
+
+    An attempt whose outcome is open must be resumed first, and a kept reply is delivered. Without any delay
+    the command runs, because `printf 'BLPOP jobs 0\\r\\n' | nc` gets a waiting job from Redis, too.
+    """
+    return client.ending and client.is_delayed and may_wait(command, args)
