@@ -1084,6 +1084,13 @@ PLANTS: Final = (
         ("tests/proxy/test_failover.py",),
     ),
     Plant(
+        "many users multiply the limit on large replies in flight",
+        "state/machine/receipts.py",
+        "        self.total += size\n",
+        "",
+        ("tests/features/sessions/test_sessions.py",),
+    ),
+    Plant(
         "a transaction runs without its refused WATCH",
         "refusals.py",
         "return Consequence.FAIL_WATCH",

@@ -49,6 +49,8 @@ IN_FLIGHT_BYTES: Final = 16 << 20
 Each copy is copied again into an entry, into frames and into the journal, and no admission covers a read. So
 a hundred pipelines that read some megabytes in front of a write would exhaust the memory of the leader.
 """
+IN_FLIGHT_SHARES: Final = 4
+"""Limit for all users together, as a multiple of the limit for one. So one user cannot use it up."""
 SMALL: Final = 256
 """Bytes up to which a reply is kept even if a `_ReplyBudget` is spent. Changing it needs a feature level.
 
@@ -90,26 +92,31 @@ class _ReplyBudget:
 class CopiedReplies:
     """Account of the large replies that the recorders of one node have copied (`IN_FLIGHT_BYTES`).
 
-    Recorders read the two mappings directly, so that a group with only small replies calls no method here.
+    Recorders read the attributes directly, so that a group with only small replies calls no method here.
     Only `add` and `remove` change them.
     """
 
-    __slots__ = ("by_group", "by_user")
+    __slots__ = ("by_group", "by_user", "total")
 
     def __init__(self) -> None:
         self.by_group: dict[Recorder, int] = {}
         """Bytes of each unfinished request group that has a large reply."""
         self.by_user: dict[bytes, int] = {}
         """Sum of these bytes for each user who has such a group."""
+        self.total = 0
+        """Sum of these bytes for all users."""
 
     def add(self, group: Recorder, size: int) -> None:
         """Count a reply of `size` bytes for a group and its user."""
         self.by_group[group] = self.by_group.get(group, 0) + size
         self.by_user[group.first_user] = self.by_user.get(group.first_user, 0) + size
+        self.total += size
 
     def remove(self, group: Recorder) -> None:
         """Stop counting a group. Raises KeyError if it is not in `by_group`."""
-        self.by_user[group.first_user] -= self.by_group.pop(group)
+        size = self.by_group.pop(group)
+        self.total -= size
+        self.by_user[group.first_user] -= size
         if not self.by_user[group.first_user]:
             del self.by_user[group.first_user]
 
@@ -214,8 +221,9 @@ class Recorder:
         return charge
 
     def _encoded(self, reply: Reply) -> Kept:
-        copied = self._copied.by_user.get(self.first_user, 0)
-        left = max(IN_FLIGHT_BYTES, LOGGED_REPLIES * self._limit) - copied
+        copied = self._copied
+        share = max(IN_FLIGHT_BYTES, LOGGED_REPLIES * self._limit)
+        left = min(share - copied.by_user.get(self.first_user, 0), IN_FLIGHT_SHARES * share - copied.total)
         wire = self._budget.encoded(reply, self._proto, min(self._limit, max(left, SMALL)))
         # A batch may still ask for the receipt of a client that has left. Nothing would release those bytes.
         if wire is not None and len(wire) > SMALL and not self._is_released:

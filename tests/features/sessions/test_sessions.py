@@ -243,10 +243,12 @@ def test_entry_holds_no_more_replies_than_replicas_can_keep(
     assert 20_000 < cluster.leader().group.keyspace.tables.sessions.bytes < 30_000
 
 
-def test_groups_of_one_user_share_a_limit_for_large_replies(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("shares", [1, 2])
+def test_large_replies_have_a_limit_for_each_user_and_one_for_all(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, shares: int
 ) -> None:
-    monkeypatch.setattr(receipts, "IN_FLIGHT_BYTES", 0, raising=False)
+    monkeypatch.setattr(receipts, "IN_FLIGHT_BYTES", 0)
+    monkeypatch.setattr(receipts, "IN_FLIGHT_SHARES", shares)
     sender = Sender(cluster)
     cluster.leader().client().ask("SETRANGE big 1499999 x", "ACL SETUSER other on >p ~* +@all")
     term = cluster.leader().core.term
@@ -264,7 +266,7 @@ def test_groups_of_one_user_share_a_limit_for_large_replies(
     other = sender.client()
     other.ask("AUTH other p")
     clients = [begin(lane, sender.client()) for lane in range(3)] + [begin(3, other)]
-    assert [is_kept(lane, clients[lane]) for lane in (1, 2, 3)] == [True, False, True]
+    assert [is_kept(lane, clients[lane]) for lane in (1, 2, 3)] == [True, False, shares == 2]
     clients[0].connection.kill()
     later = {lane: begin(lane, sender.client()) for lane in (4, 5)}
     assert all(is_kept(lane, client) for lane, client in later.items()), "ended groups count no longer"

@@ -215,6 +215,7 @@ IN_FLIGHT: Final[Table] = {
     "state.machine.receipts.IN_FLIGHT_BYTES": (0, 30),
     "state.machine.receipts.LOGGED_REPLIES": (1,),
     "state.machine.receipts.SMALL": (5,),  # +OK and nil are still small
+    "state.machine.receipts.IN_FLIGHT_SHARES": (1, 4),
 }
 """Thresholds with which the short replies of the clients fill a user's share of replies in flight."""
 IN_FLIGHT_REPLY_BYTES: Final = (14, 24)
