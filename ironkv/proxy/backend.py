@@ -41,6 +41,7 @@ from ironkv.repetition import (
     STOP_NOTICE,
     is_exhausted,
 )
+from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10
@@ -186,6 +187,12 @@ class Backend(LinkOwner):
         if not self.refusal:
             return 0.0
         return self._proxy.now - self._refused_at
+
+    @property
+    def is_refused_for_slot(self) -> bool:
+        """Whether the shard has a leader, and has only refused the slot of the first open request."""
+        has_leader = self.shard.tracker.leader is not None
+        return has_leader and not self.is_busy and self.refusal in (STOPPED, SLOT_IS_MOVING.wire)
 
     def reply_to(self, receiver: GroupReceiver) -> None:
         """Pass the replies of further groups to `receiver`."""

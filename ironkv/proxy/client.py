@@ -16,9 +16,9 @@ from __future__ import annotations
 import re
 import secrets
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
 from ironkv.proxy import replies
@@ -44,7 +44,7 @@ from ironkv.proxy.requests import (
     with_less_time,
 )
 from ironkv.proxy.restoring import NODE_IS_FULL
-from ironkv.proxy.router import GroupPlan, RoutingTable, WavePlan, route, shard_for_read
+from ironkv.proxy.router import GroupPlan, RoutingTable, WavePlan, has_slot, is_part_of, route, shard_for_read
 from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscriptions import ClientSubscriptions
 from ironkv.proxy.wave import Wave
@@ -52,6 +52,7 @@ from ironkv.refusals import Consequence, is_abandoned
 from ironkv.repetition import NOT_REPEATED, log_refusal
 from ironkv.resp.parser import SINGLE
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.tables.shard_map import Move
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 SETTLED_S: Final = 1.0
@@ -86,7 +87,8 @@ class ProxyClient:
     __slots__ = (
         "_backend", "_backends", "_blocked_at", "_can_send_at_once", "_followed", "_has_unparsed_subscribe",
         "_held_at", "_id", "_is_target", "_opened_at", "_own_reply", "_proxy", "_request_bytes", "_requests",
-        "_stuck_at", "_subscriptions", "_token", "_waiting_choice", "_wave", "_wire", "socket", "state",
+        "_stuck_at", "_stuck_move", "_subscriptions", "_token", "_waiting_choice", "_wave", "_wire", "socket",
+        "state",
     )  # fmt: skip
 
     def __init__(
@@ -119,6 +121,8 @@ class ProxyClient:
         """All of these requests as the client has sent them, which saves encoding them again; or empty."""
         self._request_bytes = 0
         """Approximate bytes of the requests that were last parsed."""
+        self._stuck_move: tuple[Move, bytes] | None = None
+        """A move for which one of the requests has timed out, and the error for all others that need it."""
         self._can_send_at_once = False
         """Whether the client is idle, so that a plain read needs no further check. `advance` sets this."""
         self._has_unparsed_subscribe = False
@@ -287,6 +291,7 @@ class ProxyClient:
                 if self._proxy.subscribing:
                     self._proxy.end_subscribing(self)
                 socket.is_delayed = False
+                self._stuck_move = None
                 self._can_send_at_once = self._passes_unseen()
                 return
             socket.flush()
@@ -347,8 +352,14 @@ class ProxyClient:
             # would then go back and forth between the shards, and cost a leader each time.
             is_ordered = True
             home = home or self._backend.shard
+        requests: Sequence[Args] = self._requests
+        if self._stuck_move is not None:
+            move, error = self._stuck_move
+            requests = [*takewhile(lambda args: not is_part_of(move, args), requests)]
+            if not requests:
+                return GroupPlan(1, home or self._backend.shard, error)
         return route(
-            self._requests,
+            requests,
             proxy.shards.table,
             self.state,
             home,
@@ -365,6 +376,7 @@ class ProxyClient:
         if self._has_unparsed_subscribe:
             self._has_unparsed_subscribe = self.socket.has_input or not self.socket.parser.idle
         self._requests += requests
+        self._stuck_move = None
         self._request_bytes = parsed_earlier + len(self._wire)
 
     def _passes_unseen(self) -> bool:
@@ -403,6 +415,8 @@ class ProxyClient:
         if self.socket.ending and (wave.is_blocked or self._is_first_abandoned()):
             self.close()  # as `_leave_blocked`, for WAIT
             return False
+        if self._proxy.subscribing and wave.is_blocked:  # a SUBSCRIBE behind the WAIT may never come
+            self._proxy.end_subscribing(self)
         is_over = wave.advance()
         if is_over:
             self._wave = None
@@ -848,17 +862,26 @@ class ProxyClient:
     def _fail_first_requests(self) -> None:
         """Fail the first requests, as far as they need the present shard. Without shards, these are all.
 
-        Requests that may have taken effect get UNKNOWN, and the others CLUSTERDOWN.
+        Requests that may have taken effect get UNKNOWN, and the others CLUSTERDOWN. If only a hand-over is
+        stuck, the shard still serves the requests for other slots.
         """
         backend = self._backend
         error = backend.reason_for_timeout()
+        move = None
+        if self._requests and backend.is_refused_for_slot:
+            move = self._proxy.shards.table.move_of(self._requests[0], self.state.bound_slot)
         backend.drop_link()
         self._wire = b""
         self._waiting_choice = None
         if not self._id:
             self._reject(error)
         backend.abandon_group()
-        if self._requests:
+        if self._requests and move is not None:
+            self._stuck_move = move, error
+            self._refuse(1, error)
+            if self.state.bound_slot is not None and has_slot(move, self.state.bound_slot):
+                self.state.fail_transaction(error)  # or the shard would refuse to restore the link
+        elif self._requests:
             plan = self._route()
             if isinstance(plan, GroupPlan) and plan.shard is backend.shard:
                 self._backends.follow_bound_slot(plan.shard)  # a live link must not keep what fails here

@@ -275,6 +275,12 @@ class ConnectionState:
         if self._watch is not None:
             self._watch.lose()
 
+    def fail_transaction(self, error: bytes) -> None:
+        """Keep the next EXEC from running, so that a new link needs neither watched nor queued keys."""
+        self.lose_watch()
+        if self.transaction is not None:
+            self.transaction.fail(error)
+
     def _log_in(self, user: bytes, password: bytes) -> None:
         """Record a login, and keep the previous one if restoring may need its permissions.
 

@@ -162,7 +162,7 @@ class KnownShards:
             for first, last in listed.slots:
                 owners[first : last + 1] = [shard] * (last + 1 - first)
         label = b"%b:%d" % (shard_map.id, shard_map.version)
-        return RoutingTable(label, shards, owners, has_moves=bool(shard_map.moves))
+        return RoutingTable(label, shards, owners, shard_map.moves)
 
     def _suggest_members(self, shard_map: ShardMap) -> None:
         for shard, listed in zip(self.all, shard_map.shards, strict=True):

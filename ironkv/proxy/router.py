@@ -25,9 +25,11 @@ from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.requests import PLAIN, READS, WRITES, Handling, command_of, handling_of
 from ironkv.proxy.shard import ProxyShard
 from ironkv.state.commands.keys.scan import slot_of_cursor
+from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.routing import Reach, always_has_one_slot, classify
 from ironkv.state.commands.table import TABLE, Args, Command
 from ironkv.state.slots import BRACE, slot_of
+from ironkv.state.tables.shard_map import Move
 
 FLUSH_DURING_MOVES: Final = b"-TRYAGAIN slots are moving: wait for the moves, or cancel them\r\n"
 _WITH_ONE_KEY: Final = frozenset(name for name in READS | WRITES if always_has_one_slot(TABLE[name]))
@@ -47,7 +49,7 @@ class RoutingTable:
     """All shards, beginning with the first."""
     owners: list[ProxyShard]
     """Owner of each slot."""
-    has_moves: bool = False
+    moves: tuple[Move, ...] = ()
 
     def any_available(self) -> ProxyShard:
         """Return the first shard that has a leader, for requests that any shard can answer."""
@@ -55,6 +57,23 @@ class RoutingTable:
             if shard.tracker.leader is not None:
                 return shard
         return self.shards[0]
+
+    def move_of(self, args: Args, bound_slot: int | None = None) -> Move | None:
+        """Return a move that has the slot of one of a request's keys, or else `bound_slot`; or None."""
+        for move in self.moves:
+            if is_part_of(move, args) or (bound_slot is not None and has_slot(move, bound_slot)):
+                return move
+        return None
+
+
+def is_part_of(move: Move, args: Args) -> bool:
+    """Return whether a move has the slot of one of a request's keys."""
+    command = command_of(args)
+    return command is not None and any(has_slot(move, slot_of(key)) for key in keys_of(command, args))
+
+
+def has_slot(move: Move, slot: int) -> bool:
+    return any(first <= slot <= last for first, last in move.slots)
 
 
 @dataclass(slots=True)
@@ -226,7 +245,7 @@ class _ExpectedConnection:
             return refusal.wire
         if command.name == "EXEC" and (error := self._refusal_of_queued()):
             return replies.aborted(error)
-        if table.has_moves and command.on_every_shard and "write" in command.flags:
+        if table.moves and command.on_every_shard and "write" in command.flags:
             # Keys could move from a shard that is not flushed yet to one that is, and would survive.
             return FLUSH_DURING_MOVES
         if slot is not None:

@@ -24,7 +24,7 @@ from ironkv.proxy.gathering import GatheredReply
 from ironkv.proxy.link import encode
 from ironkv.proxy.replies import UNKNOWN
 from ironkv.proxy.requests import command_of, plan_group
-from ironkv.proxy.router import Piece, RoutingTable, WavePlan, divide
+from ironkv.proxy.router import Piece, RoutingTable, WavePlan, divide, is_part_of
 from ironkv.proxy.shard import ProxyShard
 from ironkv.repetition import NOT_REPEATED
 from ironkv.resp.spans import split_counted
@@ -272,9 +272,16 @@ class Wave:
             backend.connect()
             return
         error = backend.reason_for_timeout()
+        move = proxy.shards.table.move_of(share.pieces[0][1]) if backend.is_refused_for_slot else None
         backend.drop_link()
         backend.abandon_group()
-        self._refuse(share, len(share.pieces), error)
+        count = len(share.pieces)
+        if move is not None:  # its hand-over is stuck, and the shard serves the other pieces
+            share.pieces.sort(key=lambda piece: not is_part_of(move, piece[1]))
+            count = sum(is_part_of(move, args) for _, args in share.pieces)
+            backend.forget_attempts()  # they are counted by position
+            self.owner.wait_for_tick()
+        self._refuse(share, count, error)
 
     def _withhold(self, share: _Share) -> int:
         """Refuse the first pieces if they must not be sent again. Return how many of the rest may be sent."""

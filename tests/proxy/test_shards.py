@@ -567,3 +567,41 @@ def test_the_proxy_leaves_a_shard_that_has_stopped_serving(stage: Stage) -> None
     stage.shards.advance(2_000)
     assert (tracker.leader, tracker.nodes(), subscriber.is_closed) == (None, {}, True)
     assert "has stopped serving" in tracker.problems()
+
+
+@pytest.mark.parametrize("other_shard", [[], ["INCR b"]], ids=["group", "wave"])
+def test_a_stuck_hand_over_fails_only_the_requests_for_its_slots(
+    shards: Shards,  # noqa: F811
+    other_shard: list[str],
+) -> None:
+    stage = Stage(shards, failover_timeout_s=4)
+    shards.move(str(slot_of(b"c")), stage.second)
+    stage.freeze(A, stage.first)
+    replies = stage.ask("INCR a", "INCR c", "INCR a", *other_shard, "INCR c", "MGET a c", ms=8_000)
+    refusal = replies[0]
+    assert refusal.startswith("-CLUSTERDOWN")
+    assert replies == [refusal, 1, refusal, *[1] * len(other_shard), 2, refusal]
+
+
+@pytest.mark.parametrize("is_begun_earlier", [False, True])
+def test_a_stuck_hand_over_fails_only_the_transactions_for_its_slots(
+    shards: Shards,  # noqa: F811
+    is_begun_earlier: bool,
+) -> None:
+    stage = Stage(shards, failover_timeout_s=4)
+    shards.move(str(slot_of(b"c")), stage.second)
+    requests = ["WATCH a", "MULTI", "INCR a", "INCR a", "EXEC", "MULTI", "INCR c", "EXEC", "INCR c"]
+    earlier = 3 * is_begun_earlier
+    replies = stage.ask(*requests[:earlier])
+    stage.freeze(A, stage.first)
+    replies += stage.ask(*requests[earlier:], ms=8_000)
+    assert replies[4].startswith("-EXECABORT")
+    assert replies[5:] == [OK, b"QUEUED", [1], 2]
+
+
+def test_a_subscribe_behind_a_blocked_wait_delays_no_write(shards: Shards) -> None:  # noqa: F811
+    stage = Stage(shards)
+    writer = stage.proxy.client()
+    assert stage.ask("INCR a", app=writer) == [1]
+    assert stage.ask("WAIT 5 0", "SUBSCRIBE news", ms=100) == []
+    assert stage.ask("INCR a", app=writer, ms=100) == [2]
