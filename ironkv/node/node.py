@@ -123,9 +123,9 @@ class Node:
         self.group.start()
         self.group.persistence.writer.attach_loop(asyncio.get_running_loop())
         self.group.cron.start()
+        self._cpu_timer.start()
         if cluster.enabled:
             self.group.links.dial()
-            self._cpu_timer.start()
         else:  # a single node is its own majority, so clients never need to see it without a leader
             await wait_until(self.group, lambda: self.group.driver.settled)
         self.group.serve()

@@ -11,7 +11,7 @@ import pytest
 
 from bench import busy
 from ironkv.admin.client.connection import Client
-from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet
+from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server
 from tests.proxy_process import running_proxy
 from tests.server.long_reads import is_ended
 
@@ -73,6 +73,17 @@ def test_long_read_ends_with_an_error_and_causes_no_election(
             (error,) = client.pipeline([read])
         assert is_ended(error), str(error)[:200]
         assert term_of(leader) == term
+
+
+@pytest.mark.system
+def test_a_single_server_ends_a_long_query(tmp_path: Path) -> None:
+    steps = [word for _ in range(400) for word in ("APPLY", "+".join(["@n"] * 50), "AS", "sum")]
+    settings = {"limits": {"max_read_work_ms": 100}}
+    with Server(parent=tmp_path, settings=settings) as server, server.connect() as client:
+        client.call("FT.CREATE", "numbers", "SCHEMA", "n", "NUMERIC", "SORTABLE")
+        client.pipeline([("HSET", number, "n", number) for number in range(2000)])
+        (error,) = client.pipeline([("FT.AGGREGATE", "numbers", "*", *steps)])
+        assert is_ended(error), str(error)[:200]
 
 
 @pytest.mark.parametrize(
