@@ -14,6 +14,7 @@ Reading order
     lua        the sandbox of EVAL and FCALL
     rdb        the file format of Redis, and DUMP payloads
 
-Three modules serve several of these parts: `slots` maps a key to its hash slot, `expiry` orders keys and
-fields by their deadlines, and `integers` recognizes the strings that Redis stores as numbers.
+Four modules serve several of these parts: `slots` maps a key to its hash slot, `expiry` orders keys and
+fields by their deadlines, `integers` recognizes the strings that Redis stores as numbers, and `hash_keys`
+keeps clients from choosing collisions in a dict.
 """

@@ -22,6 +22,8 @@ from binascii import crc_hqx
 from heapq import heapify, heappop, heappush
 from typing import Final
 
+from ironkv.state.hash_keys import hash_key, number_of
+
 BUCKET_BITS: Final = 10
 BUCKET_MS: Final = 1 << BUCKET_BITS
 """Width of a bucket: 1,024 ms."""
@@ -48,8 +50,8 @@ class ExpiryIndex:
     __slots__ = ("_crowded", "_opened", "_order", "_queue", "parts")
 
     def __init__(self) -> None:
-        self.parts: dict[int, set[bytes]] = {}
-        """Keys by `bucket << PART_BITS | part`. A bucket that is not crowded has only part 0.
+        self.parts: dict[bytes, set[bytes]] = {}
+        """Keys by the `hash_key` of `bucket << PART_BITS | part`. Only a crowded bucket has parts above 0.
 
         There are none if no key has a deadline. Hot code tests this first, because the deadlines of the key's
         slot are rarely in the processor's caches.
@@ -59,8 +61,8 @@ class ExpiryIndex:
 
         The part of a crowded bucket may be empty.
         """
-        self._crowded: set[int] = set()
-        """Buckets that are divided into parts."""
+        self._crowded: set[bytes] = set()
+        """The `hash_key` of part 0 of each bucket that is divided into parts."""
         self._opened: int | None = None
         """Number of the part with the keys in `_queue`.
 
@@ -69,25 +71,30 @@ class ExpiryIndex:
         self._queue: list[bytes] = []
 
     def add(self, key: bytes, deadline_ms: int) -> None:
-        bucket = deadline_ms >> BUCKET_BITS
-        number = bucket << PART_BITS | (part_of(key) if bucket in self._crowded else 0)
-        part = self.parts.get(number)
+        number = deadline_ms >> BUCKET_BITS << PART_BITS
+        name = hash_key(number)
+        is_crowded = name in self._crowded
+        if is_crowded:
+            number |= part_of(key)
+            name = hash_key(number)
+        part = self.parts.get(name)
         if part is None:
-            self.parts[number] = {key}
+            self.parts[name] = {key}
             self._put_in_order(number)
             return
         part.add(key)
-        if len(part) > CROWD and bucket not in self._crowded:
-            self._divide(bucket)
+        if len(part) > CROWD and not is_crowded:
+            self._divide(number)
 
     def discard(self, key: bytes, deadline_ms: int) -> None:
         """Remove the key, which is in the bucket of `deadline_ms`."""
-        bucket = deadline_ms >> BUCKET_BITS
-        number = bucket << PART_BITS | (part_of(key) if bucket in self._crowded else 0)
-        part = self.parts.get(number)
+        number = deadline_ms >> BUCKET_BITS << PART_BITS
+        name = hash_key(number)
+        is_crowded = name in self._crowded
+        part = self.parts.get(hash_key(number | part_of(key)) if is_crowded else name)
         if part is not None:
             part.discard(key)
-            if not part:
+            if not part and not is_crowded:  # the parts of a crowded bucket stay until it is closed
                 self._drop(number)
 
     def due_from_ms(self) -> int | None:
@@ -107,7 +114,7 @@ class ExpiryIndex:
             self._skip_empty()
             if not self._order or self._order[0] >> PART_BITS >= current:
                 break
-            part = self.parts[self._order[0]]
+            part = self.parts[hash_key(self._order[0])]
             queue = self._open_first(part)
             while queue and len(taken) < maximum:
                 key = queue.pop()
@@ -125,7 +132,7 @@ class ExpiryIndex:
         """
         heappush(self._order, number)
         if len(self._order) > 2 * len(self.parts) + FEW:
-            self._order = list(self.parts)
+            self._order = list(map(number_of, self.parts))
             heapify(self._order)
 
     def _drop(self, number: int) -> None:
@@ -134,9 +141,7 @@ class ExpiryIndex:
         Otherwise a key that gets a new deadline with every use would leave a set for every move, perhaps for
         years.
         """
-        if number >> PART_BITS in self._crowded:  # all its parts stay until the bucket is closed
-            return
-        del self.parts[number]
+        del self.parts[hash_key(number)]
         if self._opened == number:
             self._opened = None
             self._queue = []
@@ -145,38 +150,38 @@ class ExpiryIndex:
         """Remove numbers from the top of the heap until the first one has a part with keys."""
         order = self._order
         parts = self.parts
-        while order and not parts.get(order[0]):
+        while order and not parts.get(hash_key(order[0])):
             self._close_first()
 
-    def _divide(self, bucket: int) -> None:
-        """Divide the bucket into parts from now on.
+    def _divide(self, first: int) -> None:
+        """Divide a bucket into parts from now on. `first` is the number of its part 0.
 
         All parts are created, because closing the last one closes the bucket.
         """
-        self._crowded.add(bucket)
-        first = bucket << PART_BITS
-        keys = self.parts[first]
-        for number in range(first, first + LAST_PART + 1):
-            self.parts[number] = set()
+        self._crowded.add(hash_key(first))
+        keys = self.parts[hash_key(first)]
+        parts = [set[bytes]() for _ in range(LAST_PART + 1)]
+        for number, part in enumerate(parts, first):
+            self.parts[hash_key(number)] = part
             if number != first:
                 heappush(self._order, number)
         for key in keys:
-            self.parts[first | part_of(key)].add(key)
+            parts[part_of(key)].add(key)
 
     def _open_first(self, part: set[bytes]) -> list[bytes]:
         """Return the sorted queue of the earliest part."""
         number = self._order[0]
         if self._opened != number or not self._queue:
-            in_parts = number >> PART_BITS in self._crowded
+            in_parts = hash_key(number & ~LAST_PART) in self._crowded
             self._opened = number
             self._queue = sorted(part, key=None if in_parts else _part_and_key, reverse=True)
         return self._queue
 
     def _close_first(self) -> None:
         number = heappop(self._order)
-        self.parts.pop(number, None)
+        self.parts.pop(hash_key(number), None)
         self._opened = None
         self._queue = []
         if number & LAST_PART == LAST_PART:
             # The parts before it are closed already, so the bucket is empty.
-            self._crowded.discard(number >> PART_BITS)
+            self._crowded.discard(hash_key(number - LAST_PART))

@@ -104,7 +104,7 @@ class Sessions:
     """Open sessions, and the newest request group in each of their lanes."""
 
     __slots__ = (
-        "_all", "_by_user", "_forgotten", "_lanes", "due_ms", "opened", "openers", "reply_limits", "shared"
+        "_all", "_by_user", "_forgotten", "_places", "due_ms", "opened", "openers", "reply_limits", "shared"
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -120,14 +120,14 @@ class Sessions:
         """Number of the highest forgotten group, by session and user."""
         self._all = _KeptGroups()
         self._by_user: dict[bytes, _KeptGroups] = {}
-        self._lanes: dict[bytes, set[int]] = {}
-        """Lanes that have a group, by session."""
+        self._places: dict[bytes, set[Place]] = {}
+        """Places that have a group, by session. Bare lanes could be made to collide (`hash_keys`)."""
         self.due_ms = inf
         """Time before which `trim` finds no reply that is too old."""
 
     def open(self, session: bytes, reply_limit: int, user: bytes | None = None) -> None:
         self.reply_limits[session] = reply_limit
-        self._lanes.setdefault(session, set())
+        self._places.setdefault(session, set())
         if user is not None:
             self.openers[session] = user
             self.opened[user] += 1
@@ -137,9 +137,9 @@ class Sessions:
         for session in sessions:
             if self.reply_limits.pop(session, None) is None:
                 continue
-            for lane in [*self._lanes[session]]:
-                self._remove((session, lane))
-            del self._lanes[session]
+            for place in [*self._places[session]]:
+                self._remove(place)
+            del self._places[session]
             self._forgotten.pop(session, None)
             self.shared.discard(session)
             if (user := self.openers.pop(session, None)) is not None:
@@ -245,7 +245,7 @@ class Sessions:
             table = groups.recent if group.replies else groups.dropped
             table[place] = group
             groups.bytes += group.bytes
-        self._lanes[place[0]].add(place[1])
+        self._places[place[0]].add(place)
 
     def _remove(self, place: Place) -> KeptGroup:
         group = self._all.recent.get(place) or self._all.dropped[place]
@@ -255,7 +255,7 @@ class Sessions:
             groups.bytes -= group.bytes
         if not self._by_user[group.user].bytes:
             del self._by_user[group.user]
-        self._lanes[place[0]].remove(place[1])
+        self._places[place[0]].remove(place)
         return group
 
     def plain(self) -> list[Any]:

@@ -19,6 +19,7 @@ from typing import Any, Final, Self
 
 from ironkv.interruption import interruptible
 from ironkv.state.expiry import BUCKET_BITS
+from ironkv.state.hash_keys import hash_key, number_of
 from ironkv.state.types.hashes import Hash, Pair
 from ironkv.state.types.overlay import layered
 from ironkv.state.types.random_access import random_sample
@@ -53,8 +54,8 @@ class Deadlines:
         self._latest = max(self._order, default=NONE)
         """Upper limit: no deadline is later. It is the latest one while its name still has this deadline."""
         heapify(self._order)
-        self._by_bucket: dict[int, int] | None = None
-        """Number of deadlines by bucket (`expiry`), or None if there never were many."""
+        self._by_bucket: dict[bytes, int] | None = None
+        """Number of deadlines by the `hash_key` of their bucket (`expiry`); None without many."""
         if len(self.by_name) > COUNTED:
             self._count_buckets()
 
@@ -103,11 +104,11 @@ class Deadlines:
         self._tidy()
 
     def _count_buckets(self) -> None:
-        self._by_bucket = Counter(deadline_ms >> BUCKET_BITS for deadline_ms in self.by_name.values())
+        self._by_bucket = Counter(hash_key(each >> BUCKET_BITS) for each in self.by_name.values())
 
     def _add_to_bucket(self, deadline_ms: int, number: int) -> None:
         assert self._by_bucket is not None
-        bucket = deadline_ms >> BUCKET_BITS
+        bucket = hash_key(deadline_ms >> BUCKET_BITS)
         count = self._by_bucket.get(bucket, 0) + number
         if count:
             self._by_bucket[bucket] = count
@@ -161,7 +162,7 @@ class Deadlines:
         if deadline_ms <= now_ms or self.by_name.get(name) == deadline_ms:
             return deadline_ms > now_ms
         current = now_ms >> BUCKET_BITS
-        if self._by_bucket is not None and any(bucket > current for bucket in reversed(self._by_bucket)):
+        if any(number_of(bucket) > current for bucket in reversed(self._by_bucket or {})):
             return True
         return self.latest_ms() > now_ms
 
@@ -188,9 +189,9 @@ class Deadlines:
         assert self._by_bucket is not None
         current = now_ms >> BUCKET_BITS
         buckets = range(order[0][0] >> BUCKET_BITS, current)
-        past: Iterable[int] = buckets
+        past: Iterable[bytes] = map(hash_key, buckets)
         if len(buckets) >= len(self._by_bucket):  # then most buckets of the range are empty
-            past = [bucket for bucket in self._by_bucket if bucket < current]
+            past = [bucket for bucket in self._by_bucket if number_of(bucket) < current]
         return sum([self._by_bucket.get(bucket, 0) for bucket in past]), (current << BUCKET_BITS) - 1
 
 

@@ -16,12 +16,13 @@ from sortedcontainers import SortedDict, SortedList
 
 from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.overlay import OverlaySortedDict, layered_by_key
-from ironkv.state.types.stream_blocks import Id, signed
+from ironkv.state.types.stream_blocks import ID_MAX, Id, signed
 
 UNKNOWN: Final = -1
 """Value for an unknown number of entries that a group has read."""
 NEVER: Final = -1
 """Value for the time of an event that has not happened yet."""
+ID_BYTES: Final = 16
 PENDING_BYTES: Final = 300
 """Memory for a pending entry."""
 GROUP_BYTES: Final = 2_500
@@ -71,6 +72,72 @@ class Pending:
             self.deliveries = deliveries
 
 
+class PendingEntries:
+    """The pending entries of a group by id, in order of the ids.
+
+    Clients choose the ids, so the table holds each as 16 bytes (`state.hash_keys`). Those are big-endian, and
+    so have the order of the ids.
+    """
+
+    __slots__ = ("_by_key",)
+
+    def __init__(self) -> None:
+        self._by_key: Any = SortedDict()
+
+    def __len__(self) -> int:
+        return len(self._by_key)
+
+    def __contains__(self, id_: Id) -> bool:
+        return id_.to_bytes(ID_BYTES) in self._by_key
+
+    def __getitem__(self, id_: Id) -> Pending:
+        pending: Pending = self._by_key[id_.to_bytes(ID_BYTES)]
+        return pending
+
+    def get(self, id_: Id) -> Pending | None:
+        pending: Pending | None = self._by_key.get(id_.to_bytes(ID_BYTES))
+        return pending
+
+    def __setitem__(self, id_: Id, pending: Pending) -> None:
+        self._by_key[id_.to_bytes(ID_BYTES)] = pending
+
+    def update(self, items: Iterable[tuple[Id, Pending]]) -> None:
+        self._by_key.update({id_.to_bytes(ID_BYTES): pending for id_, pending in items})
+
+    def pop(self, id_: Id) -> Pending | None:
+        """Remove an id and return its entry, or None if the id is not pending."""
+        pending: Pending | None = self._by_key.pop(id_.to_bytes(ID_BYTES), None)
+        return pending
+
+    def irange(self, first: Id, last: Id = ID_MAX) -> Iterator[Id]:
+        """Return the ids from `first` to `last`, both included."""
+        return map(int.from_bytes, self._by_key.irange(first.to_bytes(ID_BYTES), last.to_bytes(ID_BYTES)))
+
+    def ends(self) -> tuple[Id, Id]:
+        """Return the lowest and the highest id. Raises IndexError if there is none."""
+        keys = self._by_key.keys()
+        return int.from_bytes(keys[0]), int.from_bytes(keys[-1])
+
+    def items(self) -> Iterator[tuple[Id, Pending]]:
+        by_key = self._by_key
+        return zip(map(int.from_bytes, by_key), map(by_key.__getitem__, by_key), strict=True)
+
+    def held_now(self) -> Callable[[], Iterator[Held]]:
+        """Return a function that yields the entries as they are now, whatever changes later."""
+        keys = list(self._by_key)
+        pending = list(map(self._by_key.__getitem__, keys))
+        names = list(map(attrgetter("consumer.name"), pending))
+        times = list(map(attrgetter("delivered_ms"), pending))
+        deliveries = list(map(attrgetter("deliveries"), pending))
+        return lambda: zip(map(int.from_bytes, keys), names, times, deliveries, strict=True)
+
+    def fork(self, copied: Callable[[Pending], Pending]) -> PendingEntries:
+        """Return an equal table that may change while this one does not. Entries are copied when used."""
+        new = PendingEntries.__new__(PendingEntries)
+        new._by_key = OverlaySortedDict(self._by_key, copied)
+        return new
+
+
 class ConsumerGroup:
     """A consumer group: its consumers share the entries of a stream."""
 
@@ -81,8 +148,7 @@ class ConsumerGroup:
         """Id of the last delivered entry."""
         self.entries_read = entries_read
         """Number of entries ever added up to `last_id`, or UNKNOWN."""
-        self.pending: Any = SortedDict()
-        """Id -> Pending, in order of ids."""
+        self.pending = PendingEntries()
         self.consumers: dict[bytes, Consumer] = {}
 
     def in_order(self) -> list[Consumer]:
@@ -101,10 +167,11 @@ class ConsumerGroup:
             return 0
         if 2 * len(consumer.ids) > len(self.pending):  # then rebuilding is less work than deleting
             kept = [(id_, each) for id_, each in self.pending.items() if each.consumer is not consumer]
-            self.pending = SortedDict(kept)
+            self.pending = PendingEntries()
+            self.pending.update(kept)
         else:
             for id_ in consumer.ids:
-                del self.pending[id_]
+                self.pending.pop(id_)
         del self.consumers[name]
         return len(consumer.ids)
 
@@ -117,9 +184,9 @@ class ConsumerGroup:
     def hold_all(self, held: Iterable[Held]) -> None:
         """Add all these pending ids, which must not be pending yet."""
         by_name: defaultdict[bytes, list[Id]] = defaultdict(list)
-        pending: dict[Id, Pending] = {}
+        pending: list[tuple[Id, Pending]] = []
         for id_, name, delivered_ms, deliveries in held:
-            pending[id_] = Pending(self.consumers[name], delivered_ms, deliveries)
+            pending.append((id_, Pending(self.consumers[name], delivered_ms, deliveries)))
             by_name[name].append(id_)
         self.pending.update(pending)
         for name, ids in by_name.items():
@@ -130,15 +197,6 @@ class ConsumerGroup:
         for id_, each in self.pending.items():
             yield id_, each.consumer.name, each.delivered_ms, each.deliveries
 
-    def held_now(self) -> Callable[[], Iterator[Held]]:
-        """Return a function that yields what `all_held` yields now, whatever changes later."""
-        ids = list(self.pending)
-        pending = list(map(self.pending.__getitem__, ids))
-        names = list(map(attrgetter("consumer.name"), pending))
-        times = list(map(attrgetter("delivered_ms"), pending))
-        deliveries = list(map(attrgetter("deliveries"), pending))
-        return lambda: zip(ids, names, times, deliveries, strict=True)
-
     def hand_over(self, id_: Id, pending: Pending, consumer: Consumer) -> None:
         """Assign a pending id to another consumer."""
         if pending.consumer is not consumer:
@@ -148,7 +206,7 @@ class ConsumerGroup:
 
     def release(self, id_: Id) -> bool:
         """Remove a pending id and return whether it was pending."""
-        pending = self.pending.pop(id_, None)
+        pending = self.pending.pop(id_)
         if pending is None:
             return False
         pending.consumer.ids.remove(id_)
@@ -162,7 +220,7 @@ class ConsumerGroup:
         def copied(pending: Pending) -> Pending:
             return Pending(consumers[pending.consumer.name], pending.delivered_ms, pending.deliveries)
 
-        new.pending = OverlaySortedDict(self.pending, copied)
+        new.pending = self.pending.fork(copied)
         return new
 
     def copy(self) -> ConsumerGroup:

@@ -185,7 +185,9 @@ class Stream:
         """
         counters = self._counters()
         blocks = [block.sharing_data() for block in self.entries.blocks]
-        groups = [_GroupImage.of(name, group, group.held_now()) for name, group in self.groups_in_order()]
+        groups = [
+            _GroupImage.of(name, group, group.pending.held_now()) for name, group in self.groups_in_order()
+        ]
         return lambda: _pieces(counters, blocks, groups, maximum)
 
     def _counters(self) -> list[int]:

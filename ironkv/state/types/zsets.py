@@ -20,8 +20,8 @@ import random
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
-from operator import itemgetter
+from itertools import chain, pairwise, starmap
+from operator import eq, itemgetter
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from ironkv.interruption import interruptible
@@ -161,11 +161,12 @@ class SortedSet:
         new._positions = index(members)
         new._scores = array("d", scores)
         # Sorting is stable, so sorting by member and then by score orders by (score, member) without building
-        # a tuple for each. If all scores differ, the first sort is not needed.
-        order = [*range(len(members))]
-        if len(set(scores)) < len(scores):
+        # a tuple for each. If all scores differ, sorting by score is enough. A set of the scores would tell
+        # that sooner, but a client could choose scores that collide in it (`state.hash_keys`).
+        order = sorted(range(len(members)), key=scores.__getitem__)
+        if any(starmap(eq, pairwise(map(scores.__getitem__, order)))):
             order.sort(key=members.__getitem__)
-        order.sort(key=scores.__getitem__)
+            order.sort(key=scores.__getitem__)
         if len(order) > 1:  # with one position, `itemgetter` returns no tuple
             pick = itemgetter(*order)
             members = pick(members)

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from ironkv.errors import WrongType
 from ironkv.state.expiry import BUCKET_BITS, PART_BITS, part_of
+from ironkv.state.hash_keys import number_of
 from ironkv.state.keyspace.keyspace import DATABASES, Database, ExpiryNotLogged, Keyspace
 from ironkv.state.slots import SLOTS, slot_of
 from tests.state.keyspace.observing import observe
@@ -32,7 +33,8 @@ def check(keyspace: Keyspace) -> None:
             assert None not in values.values(), "K3"
             pairs.update(deadlines)
         expiry_index = database.expiry_index
-        buckets = {(key, number >> PART_BITS) for number, part in expiry_index.parts.items() for key in part}
+        parts = expiry_index.parts.items()
+        buckets = {(key, number_of(name) >> PART_BITS) for name, part in parts for key in part}
         assert buckets == {(key, deadline >> BUCKET_BITS) for key, deadline in pairs.items()}, "K2"
 
 

@@ -298,11 +298,10 @@ def xpending(db: Database, args: Args, now_ms: int) -> Reply:
 
 def _summary(group: ConsumerGroup) -> Reply:
     """Return the number of pending entries, their lowest and highest id, and the number for each consumer."""
-    ids = group.pending.keys()
-    if not ids:
+    if not group.pending:
         return [0, None, None, NULL_ARRAY]
     shares = [[each.name, b"%d" % len(each.ids)] for each in group.in_order() if each.ids]
-    return [len(ids), id_text(ids[0]), id_text(ids[-1]), shares]
+    return [len(group.pending), *map(id_text, group.pending.ends()), shares]
 
 
 def _listed(group: ConsumerGroup, wanted: Wanted, now_ms: int) -> Reply:

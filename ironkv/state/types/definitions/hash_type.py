@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, groupby
 from typing import Any, Final
 
 from ironkv.state.rdb.formats import listpack, numbers, ziplist
@@ -297,10 +297,10 @@ class HashType(CollectionType):
 
 def _deadline_commands(key: bytes, value: Hash) -> Commands:
     """Yield commands that set the deadlines of a hash's fields. They need Redis 7.4 or later."""
-    by_deadline: dict[int, list[bytes]] = {}
-    for field, deadline_ms in value.deadlines_by_field().items():
-        by_deadline.setdefault(deadline_ms, []).append(field)
-    for deadline_ms, fields in sorted(by_deadline.items()):
+    deadlines = value.deadlines_by_field()
+    deadline_of = deadlines.__getitem__
+    for deadline_ms, equal in groupby(sorted(deadlines, key=deadline_of), deadline_of):
+        fields = list(equal)
         for at in range(0, len(fields), EXPORT_ELEMENTS):
             batch = fields[at : at + EXPORT_ELEMENTS]
             yield [b"HPEXPIREAT", key, b"%d" % deadline_ms, b"FIELDS", b"%d" % len(batch), *batch]

@@ -233,10 +233,10 @@ def _words(items: Iterator[bytes], count: int) -> list[bytes]:
 
 
 def _read_group(source: ByteSource, kind: int, group: ConsumerGroup) -> None:
-    pending: dict[Id, tuple[int, int]] = {}
+    pending: dict[bytes, tuple[int, int]] = {}  # by the bytes of the id (`hash_keys`)
     count = source.length()
     for _ in range(count):
-        id_ = int.from_bytes(source.take(16), "big")
+        id_ = source.take(16)
         pending[id_] = source.milliseconds(), signed(source.length())
     if len(pending) != count:
         raise Corrupt("a stream group has the same pending id twice")
@@ -249,18 +249,18 @@ def _read_group(source: ByteSource, kind: int, group: ConsumerGroup) -> None:
         consumer = group.add_consumer(name, seen_ms)
         consumer.active_ms = source.milliseconds() if kind >= WITH_ACTIVE else seen_ms
         for _ in range(source.length()):
-            id_ = int.from_bytes(source.take(16), "big")
+            id_ = source.take(16)
             if id_ not in pending:
                 raise Corrupt("a consumer's pending id is missing in its group or has two consumers")
-            held.append((id_, name, *pending.pop(id_)))
+            held.append((int.from_bytes(id_, "big"), name, *pending.pop(id_)))
     for _ in range(source.length() if kind >= WITH_RELEASED else 0):
-        id_ = int.from_bytes(source.take(16), "big")
+        id_ = source.take(16)
         if id_ not in pending:
             raise Corrupt("a released id is missing in its group or has a consumer")
         source.dropped.add(f"the marks of XNACK: such entries belong to the consumer `{RELEASED.decode()}`")
         if RELEASED not in group.consumers:
             group.add_consumer(RELEASED, 0)
-        held.append((id_, RELEASED, 0, pending.pop(id_)[1]))
+        held.append((int.from_bytes(id_, "big"), RELEASED, 0, pending.pop(id_)[1]))
     if pending:
         raise Corrupt("a pending id belongs to no consumer")
     group.hold_all(sorted(held))
