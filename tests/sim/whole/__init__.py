@@ -29,6 +29,7 @@ simulated:
     lifecycle   a node that loads its state, or hands over before it stops
     proxies     a proxy, whose clients demand that each request takes effect exactly once
     marked      requests that crash or stall whichever node runs them, and the count of the leaders they cost
+    workers     clients that leave during a blocking command, which must not be sent again then
     refusals    the check that only a request which has met two lost leaders is refused for that reason
     intruder    a user who may only read, and attacks the sessions of the proxy and the followers
     former_user  logs in with revoked passwords at nodes that are cut off, and must change no user

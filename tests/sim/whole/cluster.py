@@ -53,6 +53,7 @@ from tests.sim.whole.proxies import Proxies
 from tests.sim.whole.script_time import ScriptTime
 from tests.sim.whole.searches import Searches
 from tests.sim.whole.streams import Streams
+from tests.sim.whole.workers import Workers
 from tests.sim.whole.world import Memory, World
 
 HEARTBEAT_MS = 50
@@ -239,6 +240,8 @@ class Cluster:
         self.proxies = Proxies(self) if is_proxied else None
         """A proxy with its clients. The serial oracle and the scenes would delete their keys."""
         self.marked = marked.MarkedRequests(self, self.proxies) if has_marks and self.proxies else None
+        has_workers = seed not in seeds.WITHOUT_WORKERS and self.knobs.chance("has workers").random() < 0.5
+        self.workers = Workers(self.proxies) if has_workers and self.proxies else None
         self.tell(f"{self.weather} reads={self.reads} on_follower_write={self.mode}")
         self.tell(str(self.knobs))
 
@@ -501,6 +504,8 @@ class Cluster:
                 self.world.after(300, self.proxies.start)
             if self.marked is not None:
                 self.world.after(700, self.marked.go_on)
+            if self.workers is not None:
+                self.world.after(700, self.workers.go_on)
             for document_client in self.document_clients:
                 self.world.after(500, document_client.go_on)
             if self.serial is not None:
@@ -595,6 +600,7 @@ class Cluster:
             self.script_time.applied(),
             LongReads(self).applied(),
             contextlib.nullcontext() if self.searches is None else self.searches.applied(),
+            contextlib.nullcontext() if self.workers is None else self.workers.applied(),
             source.applied(self),
             lifecycle.applied(),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),
@@ -721,6 +727,8 @@ class Cluster:
         if self.proxies is not None:
             self.proxies.drain()
             self.proxies.check(self._leads())
+        if self.workers is not None:
+            self.workers.check()
 
     def _leads(self) -> Computer:
         leaders = self.leaders()

@@ -18,13 +18,11 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.proxy.client import ProxyClient
-from ironkv.proxy.link import NodeAddress
 from ironkv.server.client import Client
 from tests.node.marks import MARK, watch_marks
 from tests.node.virtual import Error
-from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
-from tests.sim.whole.callers import FIRST_PORT, encode
+from tests.sim.whole.callers import encode
 from tests.sim.whole.computer import Computer, Crash, Process
 from tests.sim.whole.refusals import check_refusal_of_node, is_refusal
 
@@ -121,19 +119,14 @@ class MarkedRequest(asyncio.Protocol):
         self._sender: ProxyClient | None = None
         self._node: Computer | None = None
         if chance.random() < 0.4:
-            self._sender = ProxyClient(proxies.proxy)
             self._since = proxies.note_term()
-            mine: Any = End(self, proxies.post)
-            theirs: Any = End(self._sender.socket, proxies.post)
-            joined(mine, theirs)
-            theirs.protocol.connection_made(theirs)
-            self.connection_made(mine)
+            self._sender = proxies.accept(self)
         else:
             running = [each for each in cluster.computers.values() if each.running]
             self._node = chance.choice([*running, *cluster.leaders()])
             assert self._node.core is not None
             self._since = self._node.core.term
-            proxies.connect(NodeAddress("10.0.0.1", FIRST_PORT + cluster.names.index(self._node.name)), self)
+            proxies.connect_to(self._node, self)
 
     def __str__(self) -> str:
         way = "the proxy" if self._node is None else self._node.name

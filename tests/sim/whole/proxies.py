@@ -123,9 +123,22 @@ class Proxies:
     def piece(self) -> int:
         return self.chance.randrange(1, 60) if self.chance.random() < 0.2 else 1 << 18
 
+    def accept(self, protocol: asyncio.Protocol) -> ProxyClient:
+        """Connect a client to the proxy, and return the proxy's side of it."""
+        client = ProxyClient(self.proxy)
+        mine: Any = End(protocol, self.post)
+        theirs: Any = End(client.socket, self.post)
+        joined(mine, theirs)
+        client.socket.connection_made(theirs)
+        protocol.connection_made(mine)
+        return client
+
     def connect(self, address: NodeAddress, protocol: asyncio.Protocol) -> None:
+        name = self.cluster.names[(address.port - FIRST_PORT) % 100]
+        self.connect_to(self.cluster.computers[name], protocol)
+
+    def connect_to(self, computer: Computer, protocol: asyncio.Protocol) -> None:
         self.note_term()  # no request reaches a leader without a new connection
-        computer = self.cluster.computers[self.cluster.names[(address.port - FIRST_PORT) % 100]]
         self.post(lambda: self._connect(computer, protocol))
 
     def _connect(self, computer: Computer, protocol: asyncio.Protocol) -> None:

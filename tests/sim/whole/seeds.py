@@ -33,3 +33,5 @@ WITH_ROOM: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs drew `knobs.IN_FLIGHT` and `knobs.OF_QUERIES`."""
 WITHOUT_FORMER_USER: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs had logins with revoked passwords."""
+WITHOUT_WORKERS: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
+"""Seeds that failed before runs had workers that leave."""

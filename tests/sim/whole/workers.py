@@ -1,0 +1,146 @@
+"""Workers: clients that wait in a blocking command, and close their connections at a drawn time.
+
+A worker leaves as with TCP: its node or proxy sees only the end of the input, and a later reply resets the
+connection. These are the checks (`ironkv.refusals`):
+
+    - No blocking command is sent again once its node or proxy has seen the end of the input.
+    - After the storm, no such connection is still open.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+from unittest import mock
+
+from ironkv.features.blocking.blocking import Blocking
+from ironkv.features.blocking.waiter import Waiter
+from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
+from ironkv.features.forwarding.forwarder import Forwarder
+from ironkv.proxy.client import ProxyClient
+from ironkv.refusals import Requester
+from tests.sim.checks import must
+from tests.sim.whole.callers import encode
+
+if TYPE_CHECKING:
+    from tests.sim.whole.proxies import Proxies
+
+BLOCKING: Final = (
+    "BLPOP {worker#}jobs 0",
+    "BLMOVE {worker#}jobs {worker#}taken LEFT LEFT 0",
+    "BZPOPMIN {worker#}jobs 60",
+    "BLMPOP 0 1 {worker#}jobs LEFT",
+    "XREAD BLOCK 0 STREAMS {worker#}jobs 0",
+)
+"""Each worker waits for a key of its own, by which the checks recognize its command."""
+EARLIER: Final = ("", "", "DEL {worker#}other", "LLEN {worker#}other")
+"""Requests in front of the blocking one, in the same pipeline."""
+_find_key = re.compile(rb"\{worker\d+\}jobs").search
+
+
+class Workers:
+    """The workers of a run."""
+
+    def __init__(self, proxies: Proxies) -> None:
+        self._proxies = proxies
+        self._cluster = proxies.cluster
+        self._chance = chance = proxies.cluster.knobs.chance("workers")
+        self._patience_ms = chance.choice((100, 400, 1_000))
+        self._count = 0
+        self._sent: set[bytes] = set()
+        """Keys of the commands that have had an attempt."""
+        self._through_proxy: list[ProxyClient] = []
+
+    def go_on(self) -> None:
+        cluster = self._cluster
+        chance = self._chance
+        if not cluster.stormy:
+            return
+        running = [each for each in cluster.computers.values() if each.running]
+        cluster.world.after(chance.expovariate(1 / 80), self.go_on)
+        self._count += 1
+        texts = chance.choice(EARLIER), chance.choice(BLOCKING)
+        commands = [text.replace("#", str(self._count)).encode().split() for text in texts if text]
+        worker = Worker(self._proxies, commands, chance.uniform(0, self._patience_ms))
+        if running and chance.random() < 0.6:
+            self._proxies.connect_to(chance.choice(running), worker)
+        else:
+            self._through_proxy.append(self._proxies.accept(worker))
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Watch the three places at which an attempt of a blocking command begins."""
+        send = ProxyClient._send
+        run_message = Forwarder._run_message
+        block = Blocking._block
+
+        def from_proxy(client: ProxyClient, wire: bytes, *others: Any, **options: Any) -> None:
+            self._note_attempt("the proxy", client.socket, wire)
+            send(client, wire, *others, **options)
+
+        def from_follower(
+            forwarder: Forwarder, forwarded: ForwardedClient, request_group: RequestGroup, **options: Any
+        ) -> Any:
+            if request_group.blocks:
+                self._note_attempt("a follower", forwarded.client, b" ".join(request_group.commands[0][1]))
+            return run_message(forwarder, forwarded, request_group, **options)
+
+        def at_node(blocking: Blocking, waiter: Waiter, *others: Any, **options: Any) -> None:
+            client = waiter.client
+            if not (client.origin_node or client.is_proxied):  # otherwise its sender has counted the attempt
+                self._note_attempt("its node", client, b" ".join(waiter.args))
+            block(blocking, waiter, *others, **options)
+
+        with (
+            mock.patch.object(ProxyClient, "_send", from_proxy),
+            mock.patch.object(Forwarder, "_run_message", from_follower),
+            mock.patch.object(Blocking, "_block", at_node),
+        ):
+            yield
+
+    def _note_attempt(self, sender: str, client: Requester, request: bytes) -> None:
+        if found := _find_key(request):
+            key = found[0]
+            is_for_nobody = client.ending and key in self._sent
+            must(not is_for_nobody, f"{sender} waits for {key.decode()} again, after the worker has left")
+            self._sent.add(key)
+
+    def check(self) -> None:
+        sockets = [client.socket for client in self._through_proxy]
+        must(all(each.closing for each in sockets if each.ending), "the proxy keeps a worker that has left")
+        for name, computer in self._cluster.computers.items():
+            clients = () if computer.process is None else computer.process.server.clients.all
+            for client in clients:
+                is_kept = client.ending and not client.closing and client.waits_for is not None
+                must(not is_kept, f"{name} keeps a blocked client that has left")
+
+
+class Worker(asyncio.Protocol):
+    """A client that sends one pipeline, and leaves after `patience_ms`."""
+
+    def __init__(self, proxies: Proxies, commands: list[list[bytes]], patience_ms: float) -> None:
+        self._cluster = proxies.cluster
+        self._commands = commands
+        self._patience_ms = patience_ms
+        self._transport: Any = None
+        self._has_left = False
+
+    def connection_made(self, transport: Any) -> None:
+        self._cluster.tell(f"a worker sends {self._commands}")
+        self._transport = transport
+        transport.write(b"".join(map(encode, self._commands)))
+        self._cluster.world.after(self._patience_ms, self._leave)
+
+    def _leave(self) -> None:
+        if self._transport.is_open:
+            self._cluster.tell(f"the worker of {self._commands} leaves")
+            self._has_left = True
+            self._transport.write_eof()
+
+    def data_received(self, data: bytes) -> None:
+        self._cluster.note(data)
+        if self._has_left:
+            self._transport.abort()
