@@ -15,6 +15,7 @@ from ironkv.interruption import interrupt, reader_of
 from ironkv.replication.batch import RUNNING
 from ironkv.server.read_timer import QueryLacksMemory, ReadInterrupted
 from ironkv.server.server import Server
+from ironkv.state.search.extraction_timer import running_timer
 from ironkv.system import clock
 
 
@@ -40,6 +41,10 @@ class BusySignal:
 
     def on_blocked(self, frame: FrameType, blocked_s: float, elapsed_s: float) -> None:
         """Handle an event loop that has been blocked for `blocked_s`, for the last `elapsed_s` by `frame`."""
+        if (extraction := running_timer(frame)) is not None:
+            # Every other leader would have to index the same document.
+            self._group.links.send_busy_heartbeat()
+            extraction.check(clock.cpu_s())
         timer = self._reads.timer
         script = self._runner.context
         reader = reader_of(frame)

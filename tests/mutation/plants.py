@@ -44,6 +44,7 @@ WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
+BROKEN_INDEXES: Final = ("tests/features/search/test_broken_indexes.py",)
 JSON: Final = ("tests/state/commands/json",)
 ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
@@ -1507,7 +1508,7 @@ PLANTS: Final = (
     Plant(
         "a query misses the changed keys that many indexes share",
         "state/commands/search/views.py",
-        "while shared.backlog_before(index):",
+        "while indexer.shared.backlog_before(index):",
         "while False:",
         QUERIES,
     ),
@@ -1535,7 +1536,7 @@ PLANTS: Final = (
     Plant(
         "an index survives SWAPDB",
         "state/search/indexer.py",
-        "                self._free_later(index)\n                index.restart()",
+        "                index.free_later()\n                index.restart()",
         "                pass",
         QUERIES,
     ),
@@ -1988,6 +1989,20 @@ PLANTS: Final = (
         "if self.opened_bytes > self.opened_max:",
         "if False:",
         JSON,
+    ),
+    Plant(
+        "a query runs on an index that is broken",
+        "state/commands/search/views.py",
+        "    if index.breakage is not None:",
+        "    if False:",
+        BROKEN_INDEXES,
+    ),
+    Plant(
+        "the timer of an extraction counts the time of earlier documents",
+        "state/search/extraction_timer.py",
+        "        self._first_seen_s = None\n",
+        "",
+        BROKEN_INDEXES,
     ),
     Plant(
         "ACL rules may name JSON commands below their feature level",

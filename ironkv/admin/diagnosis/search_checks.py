@@ -9,6 +9,24 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Report broken indexes, and documents that indexes leave out."""
+    yield from _broken_indexes(nodes)
+    yield from _failed_documents(nodes)
+
+
+def _broken_indexes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for node in nodes:
+        if (count := node.number("search_broken_indexes")) > 0:
+            name = node.info.get("search_first_broken_index", "INDEX")
+            subject = f"the index {name} is" if count == 1 else f"{count} indexes, such as {name}, are"
+            yield warning(
+                "search",
+                f"{subject} broken on {node.id}, and queries fail there. `FT.INFO {name}` at that node shows "
+                "the key and the reason: change or delete the key, or drop the index",
+            )
+
+
+def _failed_documents(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Report documents that failed to index. Their writes have succeeded, so no client has seen an error."""
     # All nodes leave out the same keys, but one that is still building an index has not met all of them.
     worst = max(nodes, key=lambda node: node.number("search_failed_documents"), default=None)

@@ -6,6 +6,7 @@ A query is an ordinary read, with two more conditions:
    query could not wait for an index that the same batch creates. And in a session it would run on a draft,
    where each query would index the batch's documents once more.
 2. Its index is ready: the index is built, and has so few dirty keys that the query can index them itself.
+   A broken index is ready, too, because waiting would not repair it. The query then fails.
 
 A transaction with queries waits for the same at EXEC. Neither condition is needed for a correct result, which
 `commands.search.views` ensures in any case. They keep a query from failing or taking long.
@@ -79,6 +80,7 @@ class IndexStatus(NamedTuple):
     size_bytes: int
     built_share: float
     """Progress of the scan, from 0 to 1."""
+    is_broken: bool
 
 
 class SearchStatus(NamedTuple):
@@ -88,6 +90,8 @@ class SearchStatus(NamedTuple):
     index_count: int
     building: int
     """Number of indexes that are not built yet."""
+    broken: int
+    """Number of indexes that are broken on this node. They do not count as building."""
     documents: int
     failed_documents: int
     dirty_keys: int
@@ -274,6 +278,8 @@ class Indexing(Feature, Observer):
         return True
 
     def _is_ready(self, index: LocalIndex) -> bool:
+        if index.breakage is not None:
+            return index.breakage.key not in self.indexer.shared.keys  # otherwise it is about to begin again
         backlog = len(index.dirty) + index.count_expired() + self.indexer.shared.backlog_before(index)
         return index.is_built and backlog <= self._backlog_max
 
@@ -311,7 +317,8 @@ class Indexing(Feature, Observer):
         return SearchStatus(
             indexes=indexes,
             index_count=len(indexes),
-            building=sum(each.built_share < 1 for each in indexes),
+            building=sum(each.is_building for each in self.indexer.indexes.values()),
+            broken=sum(each.is_broken for each in indexes),
             documents=sum(each.documents for each in indexes),
             failed_documents=sum(each.failed_documents for each in indexes),
             dirty_keys=self.indexer.backlog,
@@ -327,6 +334,7 @@ class Indexing(Feature, Observer):
         status = self.status()
         yield "search_number_of_indexes", status.index_count
         yield "search_indexes_building", status.building
+        yield "search_broken_indexes", status.broken
         yield "search_documents", status.documents
         yield "search_failed_documents", status.failed_documents
         yield "search_dirty_keys", status.dirty_keys
@@ -339,6 +347,8 @@ class Indexing(Feature, Observer):
         worst = max(status.indexes, key=lambda each: each.failed_documents, default=None)
         if worst is not None and worst.failed_documents:
             yield "search_most_failures_in", worst.name
+        if status.broken:
+            yield "search_first_broken_index", next(each.name for each in status.indexes if each.is_broken)
 
 
 def _status_of(index: LocalIndex) -> IndexStatus:
@@ -350,6 +360,7 @@ def _status_of(index: LocalIndex) -> IndexStatus:
         dirty_keys=len(index.dirty),
         size_bytes=0 if contents is None else contents.size_bytes,
         built_share=index.scanned_share,
+        is_broken=index.breakage is not None,
     )
 
 

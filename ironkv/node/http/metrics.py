@@ -361,6 +361,7 @@ def _search(stats: Stats) -> Iterator[Metric]:
     for name, field, what in (
         ("indexes", "index_count", "Search indexes."),
         ("indexes_building", "building", "Indexes that this node is still building."),
+        ("indexes_broken", "broken", "Indexes whose queries fail on this node."),
         ("documents", "documents", "Documents in all indexes."),
         ("failed_documents", "failed_documents", "Keys that indexes leave out for an unfit value."),
         ("dirty_keys", "dirty_keys", "Changed keys that are not indexed yet."),

@@ -19,6 +19,7 @@ from ironkv.errors import CommandError
 from ironkv.interruption import interruptible
 from ironkv.state.search.columns import NumberColumn, PlaceColumn, TextColumn
 from ironkv.state.search.extraction import BadValue, Extractor, FieldValues
+from ironkv.state.search.extraction_timer import ExtractionTimer
 from ironkv.state.search.loading import LoadedDocument, field_position
 from ironkv.state.search.number_sets import Floats, grown
 from ironkv.state.search.postings import Postings, TextPostings
@@ -73,6 +74,7 @@ class IndexContents:
         self._by_deadline = SortedList()
         """The same, as pairs of the time and the key."""
         self._extractor = Extractor(definition)
+        self._timer = ExtractionTimer()
         self._compile = cache(compile_path)
         """Compiles each path of the definition once, for the first document."""
         self._sorted_fields = [field for field in definition.fields if _has_sort_text(field)]
@@ -214,6 +216,7 @@ class IndexContents:
 
         If a field has a bad value, the key is left out and recorded in `failures`. `deadline_ms` is the time
         from which either outcome may be wrong, because the key or one of its fields expires.
+        Raises ExtractionOverrun, and the contents then lack the key.
         """
         self._forget(key)
         self.set_deadline(key, deadline_ms)
@@ -222,8 +225,7 @@ class IndexContents:
             effort = Effort(PATHS_NS_MAX, PATHS_BYTES_MAX, opened_max_for(value.size))
         document = LoadedDocument(self.definition, value, effort=effort, compile_=self._compile)
         try:
-            extracted = self._extractor.extract(document)
-            sort_texts = list(map(document.sort_value, self._sorted_fields))
+            extracted, sort_texts = self._timer.run(self._extract, document)
         except (BadValue, CommandError) as error:
             self._record_failure(key, str(error))
             return
@@ -241,6 +243,10 @@ class IndexContents:
         for position, missing in self.missing.items():
             if extracted[position] is None:
                 missing.add(number)
+
+    def _extract(self, document: LoadedDocument) -> tuple[list[FieldValues | None], list[object]]:
+        """Return the values of each field, and those for sorting. This changes nothing in the contents."""
+        return self._extractor.extract(document), list(map(document.sort_value, self._sorted_fields))
 
     def remove(self, key: bytes) -> None:
         """Remove a key, if the index has it or has left it out."""

@@ -6,6 +6,10 @@ which it does in slices between entries (`features.search.indexing`), or right b
 a *scan* visits all slots. The index is *built* once its scan has ended. A key that many indexes cover is
 noted only once, and waits in `SharedKeys`. It counts as dirty in all of them.
 
+If indexing a key raises an exception or overruns its timer (`extraction_timer`), the index is *broken* on
+this node. It drops its contents and does no work, so writes go on and queries fail. Once that key changes,
+the index begins again.
+
 Invariant
     I1  Take any key that an index covers. If the key is not dirty, and the scan has passed it, the contents
         hold what the key held when it was read, together with the time from which that may be wrong because
@@ -17,16 +21,19 @@ that is ended for taking too long stops between two documents, and leaves no doc
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
+from ironkv.resp.quoting import c_text
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.observers import Observer, Observers, Replacement
+from ironkv.state.search.extraction_timer import ExtractionOverrun
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.indexes import INDEXED_DATABASE, DocumentType, IndexDefinition
 from ironkv.state.tables.registry import Tables
@@ -35,6 +42,8 @@ from ironkv.state.types.values import Value, type_name
 
 if TYPE_CHECKING:
     from ironkv.state.search.contents import IndexContents
+
+log = logging.getLogger(__name__)
 
 SCANNED_SLOTS: Final = 64
 """Slots whose keys a scan lists at once."""
@@ -80,10 +89,34 @@ def document_at(db: Database, on: DocumentType, key: bytes, *, as_logged: bool =
     return value
 
 
+class Breakage(NamedTuple):
+    """Why an index is broken."""
+
+    key: bytes
+    problem: str
+    """What indexing the key did, such as `took more than 3 s`."""
+
+    def explained(self, index_name: bytes) -> str:
+        """Return the reason and the remedy, for a client that may read the keys of the index."""
+        return (
+            f"the index {c_text(index_name)} is broken on this node, because indexing the key "
+            f"{c_text(self.key[:256])} {self.problem}: change or delete that key, or drop the index"
+        )
+
+
 class LocalIndex:
     """One index on this node: its contents, and the work that is left to make them current."""
 
-    __slots__ = ("_database", "_next_slot", "_unfinished", "_unscanned", "contents", "definition", "dirty")
+    __slots__ = (
+        "_database",
+        "_next_slot",
+        "_unfinished",
+        "_unscanned",
+        "breakage",
+        "contents",
+        "definition",
+        "dirty",
+    )
 
     def __init__(self, definition: IndexDefinition, database: Database, unfinished: Unfinished) -> None:
         """Begin an empty index. It enters itself into `unfinished` whenever it gets work."""
@@ -96,6 +129,8 @@ class LocalIndex:
         """Drop the contents, and begin a new scan."""
         self.contents: IndexContents | None = None
         """None until they are first needed. Applying FT.CREATE must not import anything."""
+        self.breakage: Breakage | None = None
+        """Set while the index is broken. It then has no contents and no dirty keys, and is not built."""
         self.dirty: dict[bytes, bool] = {}
         """Dirty key -> whether its value may have changed, and not only its deadline."""
         self._next_slot = 0
@@ -107,6 +142,10 @@ class LocalIndex:
     def is_built(self) -> bool:
         """Whether the scan has ended, so that only the dirty keys are not current."""
         return self._next_slot >= SLOTS and not self._unscanned
+
+    @property
+    def is_building(self) -> bool:
+        return not self.is_built and self.breakage is None
 
     @property
     def backlog(self) -> int:
@@ -125,7 +164,11 @@ class LocalIndex:
         Otherwise each key of the log that a starting node replays would be indexed twice. And as a leader,
         the node would take these keys for a backlog, and hold back its writers until it had built the index.
         """
-        if self._next_slot < SLOTS and slot_of(key) >= self._next_slot:
+        if self.breakage is not None:
+            if key != self.breakage.key or not has_new_value:
+                return
+            self.restart()  # the key comes first, so that no scan is wasted if the key fails again
+        elif self._next_slot < SLOTS and slot_of(key) >= self._next_slot:
             return
         if has_new_value or key not in self.dirty:
             self.dirty[key] = has_new_value
@@ -157,9 +200,9 @@ class LocalIndex:
         """
         if self.dirty:
             self.index_dirty_key()
-        if not self.is_built:
+        if self.is_building:
             self._scan()
-        return self.has_dirty_key() or not self.is_built
+        return self.has_dirty_key() or self.is_building
 
     def index_dirty_key(self) -> None:
         """Index one of the dirty keys. There must be one."""
@@ -190,6 +233,10 @@ class LocalIndex:
         database = self._database
         try:
             contents = self.ensure_contents()
+        except BaseException:  # importing the engine has failed, which is not the fault of this key
+            self.restart()  # the key is no longer noted anywhere
+            raise
+        try:
             value = document_at(database, self.definition.on, key, as_logged=True)
             if value is None:
                 contents.remove(key)
@@ -198,9 +245,22 @@ class LocalIndex:
                 contents.put(key, value, database.next_deadline(key))
             else:  # caches send EXPIRE at each hit
                 contents.set_deadline(key, database.next_deadline(key))
-        except BaseException:
-            self.restart()  # the key is no longer noted anywhere, and may be half indexed
-            raise
+        except ExtractionOverrun as error:
+            self._break(Breakage(key, str(error)))
+        except Exception as error:
+            self._break(Breakage(key, f"failed with {type(error).__name__}"))
+
+    def _break(self, breakage: Breakage) -> None:
+        """Drop the contents, in which the key may be half indexed. Call this while handling the exception."""
+        log.exception("%s", breakage.explained(self.definition.name))
+        self.free_later()
+        self.restart()
+        self.breakage = breakage
+
+    def free_later(self) -> None:
+        """Let the contents be freed in slices, because they are about to be dropped."""
+        if self.contents is not None:
+            self._database.keyspace.garbage.add(self.contents, self.contents.size_bytes)
 
 
 class IndexedPrefix:
@@ -387,7 +447,7 @@ class Indexer(Observer):
         for name, index in before.items():
             if indexes.get(name) is not index:
                 self.unfinished.pop(index, None)
-                self._free_later(index)
+                index.free_later()
         if not indexes:
             self._forget_shared()
         self._observe_prefixes()
@@ -418,14 +478,9 @@ class Indexer(Observer):
     def keys_replaced(self, replacement: Replacement) -> None:
         if _concerns_indexes(replacement):
             for index in self.indexes.values():
-                self._free_later(index)
+                index.free_later()
                 index.restart()
             self._forget_shared()
-
-    def _free_later(self, index: LocalIndex) -> None:
-        """Let the contents of an index be freed in slices, because they are about to be dropped."""
-        if index.contents is not None:
-            self._keyspace.garbage.add(index.contents, index.contents.size_bytes)
 
     def draft_begun(self, observers: Observers) -> None:
         observers.add(DraftChanges(), keys=self.covered)

@@ -15,7 +15,9 @@ from typing import Final
 from pyroaring import BitMap
 
 from ironkv.errors import NO_ROOM_FOR_QUERY, CommandError
+from ironkv.resp.quoting import c_text
 from ironkv.state.search.contents import IndexContents
+from ironkv.state.search.extraction_timer import ExtractionOverrun
 from ironkv.state.types.values import Value
 
 UNCHECKED_BYTES: Final = 1 << 20
@@ -34,7 +36,7 @@ class IndexView:
         changed: Iterable[bytes] = (),
         free_bytes: Callable[[], int] | None = None,
     ) -> None:
-        """Create the view without changing `contents`.
+        """Create the view without changing `contents`. Raises CommandError.
 
         `read` returns the live value of a key, or None if the key is missing or has another type than the
         index. Its exceptions pass through the query. `changed` has the keys with a prefix of the index for
@@ -58,7 +60,11 @@ class IndexView:
             if value is not None:
                 if apart is None:
                     apart = IndexContents(self.definition)
-                apart.put(key, value)
+                try:
+                    apart.put(key, value)
+                except ExtractionOverrun as error:
+                    shown = c_text(key[:256])
+                    raise CommandError(f"ERR indexing the key {shown} for this query {error}") from None
         self.layers = [contents]
         self.visible = [contents.numbers - hidden if hidden else contents.numbers]
         """For each layer, the documents that the query may see."""

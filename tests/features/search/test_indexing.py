@@ -177,15 +177,15 @@ def test_the_replayed_log_is_no_backlog(
     assert client.ask("HSET d:more t red") == [1]
 
 
-def test_an_exception_while_indexing_loses_no_document(
+def test_a_failed_start_of_an_index_loses_no_document(
     cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise PlantedMemoryError
 
-    client.ask(CREATE)
     with monkeypatch.context() as patch:
-        patch.setattr(IndexContents, "put", fail)
+        patch.setattr(IndexContents, "__init__", fail)
+        client.ask(CREATE)
         fill(client, 3)
         assert client.ask(COUNT, "PING") == []
     cluster.advance(1100)

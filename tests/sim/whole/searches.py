@@ -1,4 +1,4 @@
-"""Search indexes on hashes and on JSON, their clients, and four checks.
+"""Search indexes on hashes and on JSON, their clients, and five checks.
 
     After each slice and each query, an index without work must equal a new one that is built from the keys.
     Each query must give the result of a scan of the state on which it runs, which may be a draft.
@@ -6,6 +6,7 @@
     writes.
     The pages of a cursor must together be the scan of the state on which its aggregation ran, unless a
     READ fails. Each row carries the name of its request, so that the rows of another cursor would show.
+    In some runs, extractions overrun or fail. An index may stay broken only while its key is unchanged.
 
 The scan here shares no code with the engine. It knows only the few queries that the clients send.
 """
@@ -33,6 +34,9 @@ from ironkv.state.commands.scripting.effects import EVICT
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.items import Effects
+from ironkv.state.rdb import payload
+from ironkv.state.search.extraction import Extractor
+from ironkv.state.search.extraction_timer import LIMIT_S, running_timer
 from ironkv.state.search.indexer import LocalIndex, document_at, import_engine, indexer_of, new_contents
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.indexes import DocumentType, IndexDefinition
@@ -165,6 +169,22 @@ def _fields_of_json(document: dict[str, Any]) -> Fields:
     return fields
 
 
+def _stored(db: Database, key: bytes) -> bytes | None:
+    value = readable(db.values[slot_of(key)].get(key))
+    return None if value is None else payload.dump(value)
+
+
+def _overrun(*_: object) -> None:
+    timer = running_timer(sys._getframe())
+    assert timer is not None
+    timer.check(0.0)
+    timer.check(LIMIT_S)
+
+
+def _fail(*_: object) -> None:
+    raise ZeroDivisionError
+
+
 class _Evictor(ReplyReceiver):
     def deliver(self, replies: list[Reply]) -> None:
         self.pending -= len(replies)
@@ -178,6 +198,10 @@ class Searches:
         self.chance = cluster.knobs.chance("searches")
         self._words = cluster.knobs.chance("words")
         self._room = cluster.knobs.chance("room for queries")
+        self._faults = cluster.knobs.chance("faults of extraction")
+        self._fault_share = self._faults.choice((0.0, 0.0, 0.002, 0.02))
+        self._broken_by: dict[tuple[int, bytes], bytes | None] = {}
+        """By `id` of a keyspace and name of an index: the value at which the index has last broken."""
         self.acknowledged = {counter: 0 for counters in COUNTERS.values() for counter in counters}
         """Highest value of each counter that a client has been told of."""
         self.results: dict[bytes, list[list[Fields]]] = {}
@@ -216,6 +240,7 @@ class Searches:
         execute = Reads.execute
         index_for_a_while = Indexing._index_for_a_while
         index_dirty_key = LocalIndex.index_dirty_key
+        index_key = LocalIndex._index
 
         def checked_read(
             reads: Reads, client: Any, command: Command, db: Database, args: Args, *more: Any
@@ -241,7 +266,17 @@ class Searches:
                 signal(process, sys._getframe(), process.server.reads.timer.limit_s)
             index_dirty_key(index)
 
+        def failing(index: LocalIndex, key: bytes, has_new_value: bool) -> None:
+            if not self.cluster.stormy or self._faults.random() >= self._fault_share:
+                index_key(index, key, has_new_value)
+                return
+            with mock.patch.object(Extractor, "extract", self._faults.choice((_overrun, _fail))):
+                index_key(index, key, has_new_value)
+            db = index._database
+            self._broken_by[id(db.keyspace), index.definition.name] = _stored(db, key)
+
         with (
+            mock.patch.object(LocalIndex, "_index", failing),
             mock.patch.object(Reads, "execute", checked_read),
             mock.patch.object(Indexing, "_index_for_a_while", checked_slice),
             mock.patch.object(LocalIndex, "index_dirty_key", interrupted),
@@ -281,6 +316,10 @@ class Searches:
         db = keyspace.database(0)
         indexer = indexer_of(keyspace)
         for index in indexer.indexes.values():
+            if index.breakage is not None and index.breakage.key not in indexer.shared.keys:
+                before = self._broken_by.get((id(keyspace), index.definition.name))
+                if before is None or before != _stored(db, index.breakage.key):
+                    raise Broken(f"an index is broken without a cause: {index.breakage}")
             contents = index.contents
             if contents is None:
                 contents = new_contents(index.definition)
@@ -301,8 +340,7 @@ class Searches:
         for computer in self.cluster.computers.values():
             if computer.process is not None and computer.process.group.is_serving:
                 status = computer.process.features.indexing.status()
-                is_built = all(each.built_share == 1 for each in status.indexes)
-                must(is_built, f"{computer.name} has not built its indexes after the storm")
+                must(not status.building, f"{computer.name} has not built its indexes after the storm")
                 must(not status.waiting_queries, f"a query still waits on {computer.name}")
                 self._check_indexes(computer.process.keyspace)
 

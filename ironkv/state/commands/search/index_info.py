@@ -13,7 +13,14 @@ from typing import Final
 from ironkv.resp.replies import ByProtocol, Members, Reply
 from ironkv.state.commands.costs.model import Cost, Sizes
 from ironkv.state.commands.search import views
-from ironkv.state.commands.search.views import NotBuilt, catalog_of, definition_of, local_index, no_such_index
+from ironkv.state.commands.search.views import (
+    IndexBroken,
+    NotBuilt,
+    catalog_of,
+    definition_of,
+    local_index,
+    no_such_index,
+)
 from ironkv.state.commands.table import READ, Args, command, cost_of
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.indexes import FieldType, IndexDefinition, IndexField
@@ -92,11 +99,12 @@ def _described_field(field: IndexField) -> ByProtocol:
 def _statistics(db: Database, definition: IndexDefinition) -> dict[bytes, Reply]:
     """Return the figures of an index. Unlike a query, this never waits for the index to be built.
 
-    While `indexing` is 0, `num_docs` is exactly the number that a query for all documents would find.
+    While `indexing` is 0, `num_docs` is exactly the number that a query for all documents would find. So
+    `indexing` is 1 for a broken index, whose key and reason are shown as the last error.
     """
     index = local_index(db.keyspace, definition)
     view = None
-    with contextlib.suppress(NotBuilt):
+    with contextlib.suppress(NotBuilt, IndexBroken):
         view = views.view_of(db, definition.name, apart_max=COUNTED_APART_MAX)
     if view is not None:
         layers = view.layers
@@ -110,6 +118,10 @@ def _statistics(db: Database, definition: IndexDefinition) -> dict[bytes, Reply]
     last_key, last_reason = next(
         (each.last_failure for each in reversed(layers) if each.last_failure), (b"N/A", "N/A")
     )
+    if index is not None and index.breakage is not None:
+        failures = 1
+        last_key = index.breakage.key
+        last_reason = index.breakage.explained(definition.name)
     return {
         b"num_docs": documents,
         b"max_doc_id": documents,

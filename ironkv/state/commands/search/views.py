@@ -62,6 +62,10 @@ class NotBuilt(CommandError):
         )
 
 
+class IndexBroken(CommandError):
+    """A query was not run, because its index is broken on this node."""
+
+
 def no_such_index(name: bytes) -> CommandError:
     """Return the error for an unknown index. LangGraph for JavaScript needs the words in lower case."""
     return CommandError(f"{c_text(name[:128])}: no such index")
@@ -107,16 +111,12 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
     keyspace = db.keyspace
     indexed = keyspace.database(INDEXED_DATABASE)
     index = local_index(keyspace, definition)
+    if index is not None and not index.is_building:
+        _catch_up(index, _indexer(keyspace))
     if index is None or not index.is_built:
         changed = _few_covered_keys(indexed, definition, APART_MAX if apart_max is None else apart_max)
         contents = new_contents(definition)
     else:
-        # These loops may be interrupted, but no single call in them.
-        shared = _indexer(keyspace).shared
-        while shared.backlog_before(index):
-            shared.step()
-        while index.has_dirty_key():
-            index.index_dirty_key()
         contents = index.ensure_contents()
         changed = [*dict.fromkeys([*contents.due(keyspace.now_ms), *_keys_of_draft(keyspace, definition)])]
 
@@ -124,6 +124,17 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
 
     read = partial(document_at, indexed, definition.on)
     return IndexView(contents, read, changed, _indexer(keyspace).free_bytes)
+
+
+def _catch_up(index: LocalIndex, indexer: Indexer) -> None:
+    """Index all dirty keys of an index. Raises IndexBroken."""
+    # These loops may be interrupted, but no single call in them.
+    while indexer.shared.backlog_before(index):
+        indexer.shared.step()
+    while index.has_dirty_key():
+        index.index_dirty_key()
+    if index.breakage is not None:
+        raise IndexBroken(f"ERR {index.breakage.explained(index.definition.name)}")
 
 
 def _indexer(keyspace: Keyspace) -> Indexer:
