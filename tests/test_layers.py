@@ -84,7 +84,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "admin.archive": {
         *STATE, "__version__", "admin.client", "config.archive_url", "config.settings", "errors",
         "exit_status", "message_pack", "raft.log", "raft.messages", "state.machine", "storage.flush",
-        "storage.origins", "storage.snapshots", "system.log_format",
+        "storage.archive_evidence", "storage.origins", "storage.snapshots", "system.log_format",
     },
     "proxy": {
         "errors", "message_pack", "refusals", "repetition", "resp", "state.commands", "state.slots",

@@ -15,6 +15,7 @@ from ironkv.admin.archive.backup_file import Reader
 from ironkv.admin.archive.catalog import shown_time
 from ironkv.admin.archive.encryption import Keys
 from ironkv.admin.archive.histories import History
+from ironkv.admin.archive.objects import Archive
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
@@ -95,12 +96,13 @@ def listed(location: str, keys: Keys = ()) -> list[History]:
     return found
 
 
-def named(found: Sequence[History], cluster_id: str) -> History:
-    """Return the history with an id. Raises Refused."""
-    for each in found:
-        if each.id == cluster_id:
-            return each
-    raise Refused(f"the archive has no history {cluster_id}, only {', '.join(each.id for each in found)}")
+def named(found: Sequence[History], history_id: str) -> Archive:
+    """Return the archive of the history with an id, which may be that of a further shard. Raises Refused."""
+    archives = [each.archive for each in found] + [folder.archive for each in found for folder in each.shards]
+    for archive in archives:
+        if archive.history_id == history_id:
+            return archive
+    raise Refused(f"the archive has no history {history_id}, only {', '.join(each.id for each in found)}")
 
 
 def chosen_history(
@@ -108,15 +110,19 @@ def chosen_history(
 ) -> History:
     """Return the history from which to restore a point. If that is not clear, list all and raise Refused."""
     found = listed(location, keys)
-    if options.history:
-        return named(found, options.history)
+    for history_id in options.history:
+        named(found, history_id)
     try:
-        chosen = histories.choose(found, index, time_ms)
+        chosen = histories.choose(found, options.history, index, time_ms)
     except histories.ChoiceNeeded as doubt:
         for each in found:
             print(summary(each), file=sys.stderr)
+            for folder in each.shards:
+                if len(histories.of_same_log(each.shards, folder.archive)) > 1:
+                    of_shard = summary(History(folder.archive, folder.catalog))
+                    print(f"  {folder.name}: {of_shard}", file=sys.stderr)
         raise Refused(f"{doubt}: choose one with --history ID") from None
-    if len(found) > 1 and not options.quiet:
+    if len(found) > 1 and not (options.quiet or options.history):
         print(f"restoring {summary(chosen)}", file=sys.stderr)
     return chosen
 
@@ -128,6 +134,10 @@ def summary(history: History) -> str:
         point = f"entry {origin.entry} ({shown_time(origin.time_ms)})"
         parts.append(f"restored from {origin.cluster_id} at {point}")
         parts.append(f"started at {shown_time(origin.continued_ms)}")
+    if history.archive.side is not None:
+        parts.append("one side of a mixture")
+    elif history.archive.branch:
+        parts.append(f"a branch of {history.archive.cluster_id}")
     end = history.end
     parts.append("no snapshot yet" if end is None else f"last write at {shown_time(end.time_ms)}")
     return f"history {history.id or 'unknown'}: {', '.join(parts)}"

@@ -17,5 +17,6 @@ Reading order
     recovery, persistence     the start of a node, and snapshots
     priority                  the preferred leader
     archive_marks             the log that archives still need
+    archive_evidence          the proof that an archive holds this log
     membership, comparison    changes of the members, and replicas that differ
 """

@@ -36,6 +36,8 @@ docs/internals/forwarding.md shows the messages of one request.
     between any two nodes (`archive_marks`)
         ARCHIVED* name, uploaded, needed   An uploader has reported. The name alone removes the mark.
         ARCHIVE_TROUBLE* name, is_loss, reason   An uploader has failed, or has found objects to be lost.
+    between any two nodes (`archive_evidence`)
+        ARCHIVE_EVIDENCE  evidence    The sender's evidence for each archive, as JSON.
     between any two nodes (`lineage`)
         ORIGINS* ancestry             The cluster's id and its origins, as JSON.
     between any two nodes that support feature level 4 (`features.health.exchange`)
@@ -101,6 +103,7 @@ AUDIT: Final = 48
 ARCHIVED: Final = 64
 ARCHIVE_TROUBLE: Final = 65
 ORIGINS: Final = 66
+ARCHIVE_EVIDENCE: Final = 67
 ASK_FACTS: Final = 112
 FACTS: Final = 113
 PRESENT: Final = 96

@@ -6,6 +6,7 @@ DIR/identity   JSON: format, node, cluster, members, birth, and addresses if the
 DIR/journal/   LMDB environment of the log
 DIR/journal.mark  number of the journal's last write (`storage.high_water`)
 DIR/archives   JSON: how far each archive is uploaded (`replication.archive_marks`); optional
+DIR/archive-evidence  JSON: the proof that each archive holds this log (`storage.archive_evidence`); optional
 DIR/origins    JSON: the points from which the cluster was restored (`storage.origins`); optional
 DIR/last-backup  empty; its time is that of the last backup from this node; optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional

@@ -39,6 +39,7 @@ ORDERS: Final = ("tests/replication/test_membership.py",)
 HISTORIES: Final = ("tests/features/shards/test_histories.py", SHARDS)
 RESTORES: Final = ("tests/admin/archive/test_histories.py",)
 LINEAGES: Final = ("tests/admin/archive/test_restored_clusters.py",)
+COPIES: Final = ("tests/admin/archive/test_copies.py",)
 UPLOADS: Final = ("tests/admin/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
@@ -2110,6 +2111,41 @@ PLANTS: Final = (
         "if each.ran_beside(last)]",
         "if False]",
         LINEAGES,
+    ),
+    Plant(
+        "archive: a missing proof of a common history counts as a proof",
+        "admin/archive/uploader.py",
+        "return True if is_proven else None",
+        "return True",
+        COPIES,
+    ),
+    Plant(
+        "archive: a refusal ends when the journal is trimmed",
+        "admin/archive/uploader.py",
+        "Evidence(self.archive.branch, lacks=end)",
+        "Evidence(self.archive.branch)",
+        COPIES,
+    ),
+    Plant(
+        "archive: an uploader trusts its position after a pause",
+        "admin/archive/uploader.py",
+        "elif reading.entries and time.monotonic() > self._trusted_until:",
+        "elif False:",
+        COPIES,
+    ),
+    Plant(
+        "archive: retention deletes a side of a mixture",
+        "admin/archive/maintenance.py",
+        "if is_mixed:",
+        "if False:",
+        COPIES,
+    ),
+    Plant(
+        "archive: a new cluster ignores the claim of a rival",
+        "admin/archive/objects.py",
+        "if not name.startswith(ours)]",
+        "if False]",
+        COPIES,
     ),
     Plant(
         "archive: a new uploader does not notice an emptied bucket",

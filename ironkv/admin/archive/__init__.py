@@ -13,8 +13,9 @@ Reading order
     bucket                    the object store
     catalog                   the names of the objects, and what can be restored from them
     objects                   the contents of the objects: writing, checking and reading
+    mixtures                  the sides of a folder to which diverged copies of a cluster have written
     source                    the nodes
-    histories                 the folder of each restored cluster, and which one a restore takes
+    histories                 the folder of each history, and which one a restore takes
     uploader                  uploads the new entries each second
     maintenance               joins segments, takes snapshots and deletes old objects, beside the uploader
     verification              replays an archive, and compares it with the cluster's digests

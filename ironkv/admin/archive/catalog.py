@@ -3,6 +3,7 @@
     archive.json                                          the cluster, and an entry that is known to be here
     log/FIRST-LAST-TERM-TIME                              a segment: the entries from FIRST to LAST
     snapshots/INDEX-TERM-TIME-KIND-TOKEN/NUMBER-of-COUNT  a part of a backup file with the state at INDEX
+    claim-CLUSTER-TOKEN                                   an empty object, while a cluster takes the folder
 
 TERM and TIME are those of the last entry. KIND is `start` if the archive began or began again there, and else
 `periodic`. TOKEN is random, so that the parts of two uploaders do not mix. Segments may overlap.
@@ -25,11 +26,15 @@ from ironkv.errors import Fault
 DESCRIPTION: Final = "archive.json"
 HISTORIES: Final = "histories/"
 """Folder with the archives of later histories (`admin.archive.histories`)."""
+BRANCHES: Final = "branches/"
+"""Folder with the histories of the same cluster id that could not continue this one."""
+CLAIM: Final = "claim-"
 UNLIMITED: Final = 1 << 62
 
 _SEGMENT: Final = re.compile(r"log/(\d{16})-(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)", re.ASCII)
 _OF_SHARD: Final = re.compile(rf"{SHARDS}[^/]+/[0-9a-f]{{16}}/.")
 _OF_HISTORY: Final = re.compile(rf"{HISTORIES}([0-9a-f]{{16}})/.")
+_OF_BRANCH: Final = re.compile(rf"{BRANCHES}([0-9a-f]{{16}})/.")
 _PART: Final = re.compile(
     r"snapshots/(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)-(start|periodic)-([0-9a-f]{8})/(\d{6})-of-(\d{6})",
     re.ASCII,
@@ -61,6 +66,10 @@ class Point(NamedTuple):
     def __str__(self) -> str:
         return f"entry {self.entry} ({shown_time(self.time_ms)})"
 
+    def precedes(self, other: Point) -> bool:
+        """Return whether one log could have this point and, at the same index or later, the other one."""
+        return self.entry <= other.entry and self.term <= other.term and self.time_ms <= other.time_ms
+
 
 class Segment(NamedTuple):
     first: int
@@ -70,6 +79,10 @@ class Segment(NamedTuple):
     @property
     def name(self) -> str:
         return f"log/{self.first:016}-{self.end.entry:016}-{self.end.term}-{self.end.time_ms}"
+
+    @property
+    def names(self) -> list[str]:
+        return [self.name]
 
 
 @dataclass(frozen=True, order=True, slots=True)
@@ -90,6 +103,11 @@ class Snapshot:
 
     def part(self, number: int) -> str:
         return f"{self.name}/{number:06}-of-{self.count:06}"
+
+    @property
+    def names(self) -> list[str]:
+        """Names of the parts that exist."""
+        return [self.part(number) for number in self.sizes]
 
     @property
     def missing(self) -> list[int]:
@@ -140,6 +158,8 @@ class Catalog:
         """Name and cluster id of each further shard. Their objects count nowhere else here."""
         self.histories = sorted({found[1] for name in sizes if (found := _OF_HISTORY.match(name))})
         """Cluster id of each later history. The same holds for their objects."""
+        self.branches = sorted({found[1] for name in sizes if (found := _OF_BRANCH.match(name))})
+        """Id of each branch. The same holds for their objects."""
         sizes = _own(sizes)
         self.size = sum(sizes.values())
         self.objects = len(sizes)
@@ -178,6 +198,12 @@ class Catalog:
     def end(self) -> Point | None:
         """Newest point that can be restored; None if there is none."""
         return self.ranges[-1].end if self.ranges else None
+
+    @property
+    def names(self) -> list[str]:
+        """Names of all parts of snapshots, and of all segments."""
+        parts = [name for snapshot in self.snapshots for name in snapshot.names]
+        return parts + [segment.name for segment in self.segments]
 
     def chain(self, after: int) -> list[Segment]:
         """Return the fewest segments that continue the log after an entry, as far as it has no gap."""

@@ -7,6 +7,7 @@ killed, or if another uploader does the same.
 
 from __future__ import annotations
 
+import copy
 import logging
 import threading
 import time
@@ -15,6 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from ironkv.admin.archive import mixtures
 from ironkv.admin.archive.bucket import BucketError, Missing
 from ironkv.admin.archive.catalog import UNLIMITED, Catalog, Segment, Snapshot
 from ironkv.admin.archive.objects import OBJECT_BYTES, Archive, Frame
@@ -131,6 +133,7 @@ class ArchiveMaintenance:
         uploaded = self.uploaded
         try:
             catalog = archive.catalog()
+            is_mixed = bool(mixtures.sides(archive, catalog))
         except BucketError as error:
             self.in_doubt.set()
             return [error]
@@ -140,6 +143,11 @@ class ArchiveMaintenance:
             log.error("%s has lost objects, or another cluster writes to it", self._archive.bucket.url)
             self.in_doubt.set()
             return []
+        if is_mixed:  # joining or deleting would destroy one of the sides
+            self.in_doubt.set()
+            return []
+        if catalog.end.entry > self.uploaded:  # another uploader has gone on, possibly that of a copy
+            self.in_doubt.set()
         errors: list[Exception] = []
         for chore in (self._describe, self._join_segments, self._take_snapshot, self._delete_old):
             try:
@@ -173,15 +181,16 @@ class ArchiveMaintenance:
 
     def _join_segments(self, catalog: Catalog, now_ms: int) -> None:
         """Replace the segments of each past minute by one, and later those of each past hour."""
+        archive = copy.copy(self._archive)  # the uploader may move on to a branch between a read and a write
         for run in self._runs(catalog, max(now_ms, catalog.ranges[-1].end.time_ms)):
             replaced = catalog.within(run[0].first, run[-1].end.entry)
             if self._stopping.is_set():
                 raise Stopped
             if replaced and (frames := self._frames_of(run)):
                 if len(run) > 1:
-                    self._archive.put_joined(run, frames)
+                    archive.put_joined(run, frames)
                 for segment in replaced:
-                    self._archive.bucket.delete(segment.name)
+                    archive.bucket.delete(segment.name)
 
     def _runs(self, catalog: Catalog, now_ms: int) -> Iterator[list[Segment]]:
         for one in catalog.ranges:

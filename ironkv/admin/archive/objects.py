@@ -9,6 +9,7 @@ Only `Frame.data` is encrypted. So an uploader can check objects and join segmen
 
 from __future__ import annotations
 
+import copy
 import os
 import secrets
 from collections.abc import Callable, Iterator, Sequence
@@ -22,7 +23,7 @@ from isal.isal_zlib import crc32
 
 from ironkv.admin.archive import backup_file, encryption
 from ironkv.admin.archive.bucket import Bucket, BucketError, Missing, Unavailable
-from ironkv.admin.archive.catalog import DESCRIPTION, Catalog, Point, Segment, Snapshot
+from ironkv.admin.archive.catalog import BRANCHES, CLAIM, DESCRIPTION, Catalog, Point, Segment, Snapshot
 from ironkv.admin.archive.encryption import Joined, Keys
 from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
@@ -72,6 +73,12 @@ def stamp_of(entry: Entry) -> int:
     return entry_codec.decode(entry.data)[0] if entry.kind is BATCH else 0
 
 
+def end_of(after: Point, entries: Sequence[Entry]) -> Point:
+    """Return the end of a segment with the entries that follow a point."""
+    time_ms = max(after.time_ms, next(filter(None, map(stamp_of, reversed(entries))), 0))
+    return Point(entries[-1].index, entries[-1].term, time_ms)
+
+
 class Archive:
     """Archive in a bucket. Methods raise BucketError, and Fault with the name of an object that is wrong."""
 
@@ -82,18 +89,51 @@ class Archive:
         """Folder with the objects."""
         self.recipients = recipients
         self._identities = identities
+        self._token = secrets.token_hex(4)
+        """End of the name of this writer's claim. Another uploader of the cluster must not withdraw that."""
         self.cluster_id = ""
         """Id of the cluster, from archive.json or else from the first object that is read."""
         self.origins: tuple[Origin, ...] = ()
         self.description: Description | None = None
         """Content of archive.json at the last call of `catalog`; None if it is missing or damaged."""
+        self.branch = ""
+        """Id of the branch that `bucket` is; empty if that is the folder of the cluster's log itself."""
+        self.side: frozenset[str] | None = None
+        """Names of the objects of one side of a mixture, to which `catalog` is limited; None for all."""
+        self._side_number = 0
 
-    def enter(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...]) -> None:
-        """Use the folder of a cluster's history from now on. Call `catalog` next."""
-        self.bucket = folder
+    def enter(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...], branch: str = "") -> None:
+        """Use the folder of a cluster's log, or a branch in that folder, from now on. Call `catalog` next."""
+        self.bucket = Bucket(f"{folder.url}/{BRANCHES}{branch}", create=True) if branch else folder
+        self.branch = branch
         self.cluster_id = cluster_id
         self.origins = origins
         self.description = None
+
+    @property
+    def log_url(self) -> str:
+        """URL of the folder of the cluster's log, which also holds the branches."""
+        return self.bucket.url.removesuffix(f"/{BRANCHES}{self.branch}")
+
+    @property
+    def history_id(self) -> str:
+        """Id of the history that this archive reads: that of the cluster or the branch, and the side."""
+        folder_id = self.branch or self.cluster_id
+        return f"{folder_id}-{self._side_number}" if self._side_number else folder_id
+
+    def limited_to(self, side: frozenset[str], number: int) -> Archive:
+        """Return a reader of one side of a mixture. The sides are numbered from 1."""
+        limited = copy.copy(self)
+        limited.side = side
+        limited._side_number = number
+        return limited
+
+    def of_branch(self, branch: str) -> Archive:
+        """Return a reader of a branch of this folder."""
+        reader = Archive(Bucket(f"{self.bucket.url}/{BRANCHES}{branch}"), identities=self._identities)
+        reader.branch = branch
+        reader.cluster_id = self.cluster_id
+        return reader
 
     def ancestry(self) -> Ancestry:
         return Ancestry(self.cluster_id, self.origins)
@@ -113,6 +153,8 @@ class Archive:
         self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
         if description is not None and description.origins:
             self.origins = description.origins
+        if self.side is not None:
+            return Catalog({name: size for name, size in self.bucket.sizes().items() if name in self.side})
         known = description.has_entry if description else 0
         catalog = Catalog(self.bucket.sizes(), known)
         # A listing is not atomic: it may miss both some segments and the one that replaces them meanwhile.
@@ -143,25 +185,53 @@ class Archive:
         self.description = description
 
     def _claim(self, data: bytes) -> Description | None:
-        """Write archive.json unless it exists, and return what it holds then.
+        """Write archive.json unless it exists, and return what it holds then; None if it is damaged.
 
-        The result is None if the file is damaged, or the store refuses conditional writes. Any other failure
-        is raised, because a plain write could replace the file that another cluster writes meanwhile.
+        Some stores refuse or ignore the condition of a write. So a cluster first writes a claim and then
+        lists the folder, as in Dekker's algorithm: of two clusters, at least one sees the other's claim and
+        steps back. The claim stays until archive.json exists. It also stays after an error, because a write
+        that has timed out may still arrive.
         """
+        bucket = self.bucket
+        ours = f"{CLAIM}{self.cluster_id}-"
+        bucket.put(self._claim_name(), b"")
+        claims = [name for name in bucket.sizes() if name.startswith(CLAIM)]
         try:
-            self.bucket.get(DESCRIPTION)  # some stores ignore the condition
+            bucket.get(DESCRIPTION)  # after the listing, because a rival removes its claim when it has won
         except Missing:
-            try:
-                self.bucket.create(DESCRIPTION, data)
-            except BucketError:
-                if self.read_description() is None:
-                    raise
+            if rivals := [name for name in claims if not name.startswith(ours)]:
+                bucket.delete(self._claim_name())
+                raise Unavailable(
+                    f"another cluster has just begun to use {bucket.url}. If that cluster is gone, delete "
+                    f"{bucket.where(rivals[0])}"
+                ) from None
+            self._create_description(data)
+        with suppress(BucketError):  # the user may not be allowed to delete, and a claim is harmless now
+            bucket.delete(self._claim_name())
         return self.read_description()
+
+    def _claim_name(self) -> str:
+        return f"{CLAIM}{self.cluster_id}-{self._token}"
+
+    def _create_description(self, data: bytes) -> None:
+        """Write archive.json, with a condition if the store knows that. Version 0.4.0 writes no claim."""
+        try:
+            self.bucket.create(DESCRIPTION, data)
+        except BucketError:
+            if self.read_description() is None:
+                raise
+        if self.read_description() is None:
+            self.bucket.put(DESCRIPTION, data)
+
+    def forget_end(self) -> None:
+        """Reset `has_entry` in archive.json, because the object with that entry may be deleted next."""
+        if self.description is not None:
+            description = msgspec.structs.replace(self.description, has_entry=0)
+            self.bucket.put(DESCRIPTION, msgspec.json.encode(description) + b"\n")
 
     def put_entries(self, after: Point, after_ms: int, entries: Sequence[Entry]) -> Point:
         """Write the entries that follow a point as one segment, and return its end. See `Frame.after_ms`."""
-        time_ms = max(after.time_ms, next(filter(None, map(stamp_of, reversed(entries))), 0))
-        segment = Segment(after.entry + 1, Point(entries[-1].index, entries[-1].term, time_ms))
+        segment = Segment(after.entry + 1, end_of(after, entries))
         data = zstandard.compress(pack_fast(entries), level=1)
         self._put(segment.name, [self._frame((segment.first, segment.end.entry), after_ms, data)])
         return segment.end
@@ -275,6 +345,14 @@ class Archive:
                     raise
                 catalog = self.catalog()
                 relisted_at = after
+
+    def readable_entries(self, segment: Segment) -> dict[int, Entry]:
+        """Return the entries of a segment by index, without those for which there is no private key."""
+        entries: list[Entry] = []
+        for frame in self.segment_frames(segment):
+            with suppress(PermissionError):
+                entries += self._entries_of(frame, segment, int(frame.place[0]) - 1, None)
+        return {entry.index: entry for entry in entries}
 
     def _entries_of(self, frame: Frame, segment: Segment, after: int, previous: Entry | None) -> list[Entry]:
         """Return the entries of a frame that follow the index `after`, whose entry may be known."""

@@ -31,6 +31,7 @@ from ironkv.admin.client.shards import ShardingStatus
 from ironkv.message_pack import Mismatch
 from ironkv.raft.messages import Entry
 from ironkv.state.tables.migration import NO_EXPIRY_MS
+from ironkv.storage.archive_evidence import Evidence
 from ironkv.storage.origins import Ancestry, Origin
 
 ANSWER_S: Final = 5.0
@@ -144,6 +145,13 @@ def _first_to_answer(
             greeting.add_done_callback(_hang_up)
 
 
+def _keeps_no_evidence(error: Exception) -> bool:
+    """Return whether an error is the reply of version 0.4.0 to the option EVIDENCE."""
+    return isinstance(error, ErrorReply) and any(
+        text in str(error) for text in ("syntax error", "not an integer")
+    )
+
+
 class Source:
     """Connection to one node, for one thread. Its methods raise NodeError and WrongCluster."""
 
@@ -239,6 +247,28 @@ class Source:
             if isinstance(error, ErrorReply) and backup_file.is_of_older_version(error):
                 return 0, ()
             raise self._failed(error) from None
+
+    def evidence(self, archive: str) -> Evidence | None:
+        """Return the node's evidence for an archive; None if it has none."""
+        try:
+            match self._connected().call("IRONKV", "ARCHIVED", archive, "EVIDENCE"):
+                case bytes(packed):
+                    return msgspec.json.decode(packed, type=Evidence)
+            return None
+        except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
+            if _keeps_no_evidence(error):
+                return None
+            raise self._failed(error) from None
+
+    def note(self, archive: str, evidence: Evidence) -> bool:
+        """Replace the nodes' evidence for an archive. Return False if the node's version keeps none."""
+        try:
+            self._connected().call("IRONKV", "ARCHIVED", archive, "EVIDENCE", msgspec.json.encode(evidence))
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            if _keeps_no_evidence(error):
+                return False
+            raise self._failed(error) from None
+        return True
 
     def tell(self, archive: str, what: str, reason: str) -> None:
         """Tell the nodes that an archive has FAILED or LOST objects, if they can be reached and know that."""

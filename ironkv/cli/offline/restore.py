@@ -97,7 +97,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--accept-loss", action="store_true",
         help="for all shards: use an earlier history of a shard if the archive lacks its current one",
     )  # fmt: skip
-    backups.add_history(parser, "with a URL: the history to restore, if several went on side by side")
+    parser.add_argument(
+        "--history", action="append", default=[], metavar="ID",
+        help="with a URL: the history to restore, if that is in doubt; may be repeated for further shards",
+    )  # fmt: skip
     backups.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)

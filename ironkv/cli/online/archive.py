@@ -97,7 +97,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     verifying.add_argument(
         "--latest", action="store_true", help="begin at the snapshot before the newest, which takes less time"
     )
-    backups.add_identities(verifying)
+    for each in (listing, verifying, deleting):
+        backups.add_identities(each)
     arguments.add_quiet(verifying)
     backups.add_history(verifying, "verify only this history (default: all)")
     backups.add_history(deleting, "the history, as `ironkv archive list` names it", required=True)
@@ -162,11 +163,15 @@ def run(options: argparse.Namespace) -> int:
 
 
 def delete(options: argparse.Namespace) -> int:
-    history = backups.named(backups.listed(options.archive), options.history)
-    objects = [*histories.deletions(history)]
+    found = backups.listed(options.archive, backups.identities(options))
+    doomed = backups.named(found, options.history)
+    objects = [*histories.deletions(found, doomed)]
+    history = next((each for each in found if each.archive is doomed), History(doomed, doomed.catalog()))
     confirm(options, f"Delete {counted(len(objects), 'object')} of {backups.summary(history)}?")
-    for bucket, name in objects:
-        bucket.delete(name)
+    if doomed.side is not None:
+        doomed.forget_end()
+    for archive, name in objects:
+        archive.bucket.delete(name)
     text = f"{options.archive}: deleted the history {history.id}"
     output.result(options, text, url=options.archive, history=history.id, objects=len(objects))
     return 0
@@ -238,7 +243,7 @@ def _each_shard(history: History, work: Callable[[Archive, Catalog], dict[str, A
 
 
 def show(options: argparse.Namespace) -> int:
-    found = backups.listed(options.archive)
+    found = backups.listed(options.archive, backups.identities(options))
     facts = _each_history(options, found, lambda history: _each_shard(history, partial(_show, options)))
     if options.json:
         output.as_json(facts)
@@ -246,7 +251,7 @@ def show(options: argparse.Namespace) -> int:
 
 
 def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> dict[str, Any]:
-    problems = catalog.problems()
+    problems = catalog.problems() + _mixture(archive)
     is_encrypted = bool(archive.description and archive.description.encrypted)
     if not options.json:
         contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}{', encrypted' * is_encrypted}"
@@ -263,7 +268,8 @@ def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> di
 def verify(options: argparse.Namespace) -> int:
     found = backups.listed(options.archive, backups.identities(options))
     if options.history:
-        found = [backups.named(found, options.history)]
+        wanted = backups.named(found, options.history)
+        found = [each for each in found if wanted in (each.archive, *(one.archive for one in each.shards))]
     facts = _each_history(options, found, partial(_verify_history, options))
     if options.json:
         output.as_json(facts)
@@ -280,7 +286,10 @@ def _verify_history(options: argparse.Namespace, history: History) -> dict[str, 
 
     facts = _each_shard(history, work)
     if any(are_shards) and not facts["problems"]:
-        _verify_together(options, history, facts, first_is_shard=are_shards[0])
+        newest = {each.archive.log_url: each for each in history.shards}  # the last branch of each log
+        _verify_together(
+            options, replace(history, shards=[*newest.values()]), facts, first_is_shard=are_shards[0]
+        )
     return facts
 
 
@@ -317,7 +326,7 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
             (written,) = write_shards([NewShard("verify", {"node1": Path(folder) / "node1"}, newest)], report)
             manifest = written.manifest
             is_shard = written.sharding is not None
-    problems = verdict.problems
+    problems = verdict.problems + _mixture(archive)
     if not options.json:
         _print_flaws(catalog, problems)
         if problems or manifest is None:
@@ -332,6 +341,17 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
         {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()} if manifest else {}
     )
     return {**_facts(archive, catalog, problems), "compared": verdict.compared, **state}, is_shard
+
+
+def _mixture(archive: Archive) -> list[str]:
+    """Return the problem of an archive that is one side of a mixture, or nothing."""
+    if archive.side is None:
+        return []
+    return [
+        f"{archive.bucket.url} is a mixture: copies of the cluster have written different entries, and "
+        f"{archive.history_id} is one side. `ironkv restore` needs --history to choose a side, and "
+        "`ironkv archive delete` removes the wrong one"
+    ]
 
 
 def _print_flaws(catalog: Catalog, problems: list[str]) -> None:
@@ -351,6 +371,7 @@ def _facts(archive: Archive, catalog: Catalog, problems: list[str]) -> dict[str,
     return {
         "url": archive.bucket.url,
         "cluster_id": archive.cluster_id,
+        "history": archive.history_id,
         "objects": catalog.objects,
         "bytes": catalog.size,
         "ranges": [{**span(one.begin, one.end), "snapshots": len(one.snapshots)} for one in catalog.ranges],

@@ -5,9 +5,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
+import msgspec
+
 from ironkv.config import archive_url
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.shards.unjoined import Unjoined
+from ironkv.replication.archive_evidence import EvidenceKeeper
 from ironkv.replication.archive_marks import MARKS_MAX, ArchiveMarks
 from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import OK, Reply
@@ -19,10 +22,12 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
+from ironkv.storage.archive_evidence import Evidence
 
 _NAME: Final = re.compile(rb"[!-+\--~]{1,1024}")
 REASON_MAX: Final = 500
 """Maximum bytes of a reason that the nodes keep."""
+EVIDENCE_MAX: Final = 500
 
 
 class UploaderGate(Gate):
@@ -44,6 +49,7 @@ class Archives(Feature):
         url = self.settings.archive.url
         self._url = archive_url.normalized(url) if url else ""
         self.marks = ArchiveMarks(server.group, self.configured_name)
+        self._evidence = EvidenceKeeper(server.group, lineage)
 
     @property
     def further_shard(self) -> str:
@@ -93,19 +99,25 @@ class Archives(Feature):
     def archived(self, client: Client, args: Args) -> Reply:
         """Set the mark of an archive on all reachable nodes, or return it.
 
-        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason]
+        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason | EVIDENCE [json]]
 
-        With the name alone, the reply is [newest uploaded entry or 0, the cluster's ancestry as JSON].
+        With the name alone, the reply is [newest uploaded entry or 0, the cluster's ancestry as JSON]. With
+        EVIDENCE alone, the reply is the archive's `Evidence` as JSON, or nil.
         """
         name = _name(args[2])
         marks = self.marks
         if len(args) == 3:
             return [marks.marks[name].uploaded if name in marks.marks else 0, self._lineage.packed()]
+        what = args[3].upper()
+        if len(args) == 4 and what == b"EVIDENCE":
+            evidence = self._evidence.get(name)
+            return None if evidence is None else msgspec.json.encode(evidence)
         if len(args) != 5:
             raise SyntaxFault
-        what = args[3].upper()
         if what == b"FAILED" and isinstance(client, OwnConnection):
             marks.note_own_failure(_reason(args[4]))
+        elif what == b"EVIDENCE":
+            self._evidence.note(name, _evidence(args[4]))
         elif not marks.has_room_for(name):
             raise CommandError(f"ERR the cluster has {MARKS_MAX} archives: see `ironkv archive forget`")
         elif what in (b"FAILED", b"LOST"):
@@ -143,6 +155,15 @@ def _reason(text: bytes) -> str:
     """Return a text as one line of printable characters, which cannot forge a field of INFO."""
     shown = text[:REASON_MAX].decode("utf-8", "replace")
     return "".join(each if each.isprintable() else " " for each in shown).strip() or "unknown reason"
+
+
+def _evidence(text: bytes) -> Evidence:
+    if len(text) > EVIDENCE_MAX:
+        raise CommandError(f"ERR the evidence for an archive must not exceed {EVIDENCE_MAX} bytes")
+    try:
+        return msgspec.json.decode(text, type=Evidence)
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        raise CommandError("ERR the evidence for an archive must be JSON as an uploader writes it") from None
 
 
 def _index(text: bytes) -> int:

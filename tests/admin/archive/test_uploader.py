@@ -533,6 +533,7 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
             describe(*arguments)
 
         def create_second(name: str, data: bytes) -> None:
+            monkeypatch.setattr(rival.bucket, "sizes", dict)  # version 0.4.0 does not look for claims
             rival.describe(0)
             create(name, data)
 
@@ -597,13 +598,15 @@ def test_only_a_store_without_conditions_gets_a_plain_first_write(
         if failure == "disabled":
             monkeypatch.setenv("AWS_CONDITIONAL_PUT", "disabled")
         archive = Archive(Bucket("s3://backups/shop"))
+        monkeypatch.setattr(archive.bucket, "sizes", dict)
+        monkeypatch.setattr(archive.bucket, "delete", lambda name: None)
         threading.Thread(target=store.serve_forever, args=[0.01]).start()
         try:
             with pytest.raises(Unavailable) if knows_conditions else nullcontext():
                 archive.describe(0)
         finally:
             store.shutdown()
-    assert plain_writes == ([] if knows_conditions else ["/backups/shop/archive.json"])
+    assert ("/backups/shop/archive.json" in plain_writes) is not knows_conditions
 
 
 def test_a_damaged_description_is_replaced(url: str) -> None:

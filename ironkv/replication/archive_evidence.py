@@ -1,0 +1,112 @@
+"""Evidence keeper: stores the evidence for each archive (`storage.archive_evidence`), and passes it on.
+
+Like a mark, evidence is not replicated state, because each upload would then cause another entry. Unlike a
+mark, evidence must reach a node that has joined during an outage of the store, and `ironkv archive forget`
+must not remove a refusal. Evidence that is lost or stale proves less, and never proves something false.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ironkv.replication import messages
+from ironkv.replication.group import Group
+from ironkv.replication.lineage import Lineage
+from ironkv.storage.archive_evidence import FILE, Evidence
+from ironkv.storage.directory import replacing
+
+log = logging.getLogger(__name__)
+
+ARCHIVES_MAX: Final = 16
+"""Number of archives beyond which a node drops the oldest evidence."""
+TELL_EVERY_S: Final = 2.0
+
+
+class EvidenceKeeper:
+    """Evidence of this node, by the names of the archives."""
+
+    def __init__(self, group: Group, lineage: Lineage) -> None:
+        self._group = group
+        self._lineage = lineage
+        self._file = group.persistence.directory.path / FILE
+        self._by_name = self._load()
+        self._is_saved = True
+        self._is_saving = False
+        group.channel.on((messages.ARCHIVE_EVIDENCE,), self._on_message)
+        group.cron.every(TELL_EVERY_S, self._spread)
+
+    def get(self, name: str) -> Evidence | None:
+        """Return the evidence for an archive; None if the node has none for its present log."""
+        found = self._by_name.get(name)
+        if found is None or found.cluster_id != self._lineage.cluster_id:
+            return None
+        return found
+
+    def note(self, name: str, evidence: Evidence) -> None:
+        """Replace the evidence for an archive on all reachable nodes."""
+        noted_us = self._group.clock_us()
+        if (before := self.get(name)) is not None:
+            noted_us = max(noted_us, before.noted_us + 1)
+        self._keep(name, replace(evidence, cluster_id=self._lineage.cluster_id, noted_us=noted_us))
+        self._spread()
+
+    def _keep(self, name: str, evidence: Evidence) -> None:
+        by_name = self._by_name
+        by_name[name] = evidence
+        if len(by_name) > ARCHIVES_MAX:
+            del by_name[min(by_name, key=lambda each: by_name[each].noted_us)]
+        self._is_saved = False
+
+    def _spread(self) -> None:
+        """Write the evidence to the disk, and send it to the peers. Version 0.4.0 ignores the message."""
+        self._save()
+        if self._by_name:
+            message = [messages.ARCHIVE_EVIDENCE, msgspec.json.encode(self._by_name)]
+            for peer in self._group.reachable():
+                self._group.channel.send(peer, message)
+
+    def _on_message(self, peer: str, message: messages.Message) -> None:
+        try:
+            told = msgspec.json.decode(message[1], type=dict[str, Evidence])
+        except msgspec.MsgspecError as error:
+            raise ValueError(f"not the evidence for archives: {error}") from None
+        for name, evidence in told.items():
+            known = self.get(name)
+            is_newer = known is None or known.noted_us < evidence.noted_us
+            if is_newer and evidence.cluster_id == self._lineage.cluster_id:
+                self._keep(name, evidence)
+        self._save()
+
+    def _load(self) -> dict[str, Evidence]:
+        try:
+            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, Evidence])
+        except FileNotFoundError:
+            return {}
+        except (OSError, msgspec.MsgspecError) as error:
+            log.warning("%s cannot be read, so an archive may begin a new history: %s", self._file, error)
+            return {}
+
+    def _save(self) -> None:
+        if self._is_saved or self._is_saving:
+            return
+        data = msgspec.json.encode(self._by_name)
+
+        def write() -> None:
+            with replacing(self._file) as out:
+                out.write(data)
+
+        def written(error: BaseException | None) -> None:
+            self._is_saving = False
+            if error is None:
+                self._save()  # newer evidence may have come meanwhile
+            else:
+                self._is_saved = False
+                log.warning("%s cannot be written: %s", self._file, error)
+
+        self._group.persistence.in_thread(write, written)
+        self._is_saved = True
+        self._is_saving = True
