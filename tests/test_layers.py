@@ -56,6 +56,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages", "system.clock"},
     "storage.snapshots": {*STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "storage"},
+    "storage.skips": {"raft.messages", "state.machine", "storage"},
     "replication.peers": {
         "errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls",
     },

@@ -4,4 +4,5 @@ A node takes part in elections only after it has recovered its state. When it st
 leadership and answers what is in flight.
 
 Read `node`, `features` (the list of all features and gates), `ports`, then `hand_over` and `join`.
+`busy_signal` and `stall_watch` act while the event loop is blocked.
 """

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import signal
 import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -19,6 +18,7 @@ from ironkv.node.features import GATES, WRAPPERS, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
 from ironkv.node.ports import NodePorts, cluster_secret
+from ironkv.node.stall_watch import STOP_SIGNALS, StallWatch
 from ironkv.node.uploader_supervisor import UploaderSupervisor
 from ironkv.replication.group import Group
 from ironkv.replication.peers.probes import CpuTimer
@@ -71,6 +71,7 @@ class Node:
         self.certificates = self._ports.certificates
         self.busy_signal = BusySignal(self.server, self.features.scripts.runner)
         self._cpu_timer = CpuTimer(self.busy_signal.handle)
+        self._stall_watch = StallWatch(self.group.machine, self.group.persistence.directory.path)
 
     def run_for_console(
         self, args: list[bytes], database: int, address: str, done: Callable[[bytes, int], None]
@@ -96,13 +97,15 @@ class Node:
     async def run(self) -> None:
         """Serve until SIGTERM or SIGINT. Raises Fault, or OSError if a port cannot be opened."""
         self.group.scheduler.start()
-        for number in (signal.SIGTERM, signal.SIGINT):
+        for number in STOP_SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, self.stop)
+        self._stall_watch.start()
         try:
             await self._start()
             await self._stopping.wait()
             await self._hand_over()
         finally:
+            self._stall_watch.stop()
             await self._stop()
 
     async def _start(self) -> None:

@@ -32,7 +32,6 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.storage.codec import checksum_of
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
@@ -169,8 +168,8 @@ class Persistence:
         where = shlex.quote(str(self.directory.path.absolute()))
         return Fault(
             f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help and the entry "
-            "stops every node, skip it on all of them (docs/guides/repair.md): "
-            f"ironkv skip {where} --index {entry.index} --term {entry.term} --checksum {checksum_of(entry)}"
+            "stops every node, stop all of them and skip it (docs/guides/repair.md): "
+            f"ironkv skip {where}"
         )
 
     @property

@@ -12,5 +12,6 @@ Reading order
     wal, wal_format       the write-ahead log in front of LMDB
     journal_writer        the thread that writes; `async_write` spares it the small writes
     high_water            how a journal that is older than it should be is noticed
+    skips                 what `ironkv skip` has removed from the log
     disk_space, integrity_check   the reserve on the disk, and the search for damage
 """

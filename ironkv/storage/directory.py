@@ -8,6 +8,7 @@ DIR/journal.mark  number of the journal's last write (`storage.high_water`)
 DIR/archives   JSON: how far each archive is uploaded (`replication.archive_marks`); optional
 DIR/archive-evidence  JSON: the proof that each archive holds this log (`storage.archive_evidence`); optional
 DIR/origins    JSON: the points from which the cluster was restored (`storage.origins`); optional
+DIR/skips      the entries and items that `ironkv skip` has removed (`storage.skips`); optional
 DIR/last-backup  empty; its time is that of the last backup from this node; optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional
 DIR/stopped    JSON: why a node of a shard has stopped serving (`features.shards.histories`); optional

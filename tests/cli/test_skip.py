@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import shutil
 from pathlib import Path
+from typing import Any
 
 import msgpack
 import pytest
@@ -15,9 +17,13 @@ from ironkv.cli.offline import key_listing, skip
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
+from ironkv.state.keyspace.database import Database
 from ironkv.state.machine import entry_codec
+from ironkv.state.machine.receipts import SKIPPED_REPLY, after_skip
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.sessions import Ticket
 from ironkv.storage.codec import checksum_of
-from ironkv.testing import Cluster, wait_for
+from ironkv.testing import Cluster, Server, wait_for
 from tests.cli.conftest import STAMP_MS, Builder
 
 POISON = msgpack.packb((99, STAMP_MS, [[b"SET", b"of", b"the future"]]))
@@ -108,7 +114,7 @@ def test_applied_entry_is_not_skipped_and_missing_entry_needs_no_skip(
     assert main(["skip", *arguments(builder.path, covered)]) == 1
     assert "Do not skip it on any node" in " ".join(capsys.readouterr().err.split())
     assert main(["skip", *arguments(builder.path, Entry(9, 1, EntryKind.BATCH, b""))]) == 0
-    assert "it will receive the no-op" in capsys.readouterr().out
+    assert "it will receive the repaired entry" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -133,6 +139,107 @@ def test_entry_that_kills_or_blocks_the_process_is_found(
     assert why in failure.why
 
 
+def find_or_fail(db: Database, key: bytes, *more: bool, find: Any = Database.find) -> Any:
+    if key == b"poison":
+        raise MemoryError
+    return find(db, key, *more)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("item", "forms"),
+    [
+        ([b"LSET", b"poison", b"0", b"x"], [1]),
+        ([b"EXEC", 0, [3, [b"SET", b"bad", b"1"], [b"LSET", b"poison", b"0", b"x"]]], [1]),
+        ([b"EFFECTS", [3, [b"SET", b"bad", b"1"], [b"LSET", b"poison", b"0", b"x"]]], [b"+DONE\r\n"]),
+    ],
+    ids=["write", "transaction", "script"],
+)
+def test_one_item_is_skipped_equally_on_all_nodes_and_the_others_stay(
+    builder: Builder,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    item: list[object],
+    forms: list[object],
+) -> None:
+    with builder.machine.keyspace.tables.changing(Tables.sessions) as sessions:
+        sessions.open(b"session", 1_000)
+    assert builder.disk.snapshot()
+    items = [[b"SET", b"before", b"1"], 3, item, 0, [b"INCR", b"after"]]
+    receipts = [[b"session", lane, 1, b"default", 2, 0, each] for lane, each in enumerate(([0], forms, [2]))]
+    entry = append(builder, entry_codec.encode(STAMP_MS + 9, items, receipts))
+    builder.crash()
+    paths = [builder.path, shutil.copytree(builder.path, builder.path.with_name("n2"))]
+    monkeypatch.setattr(Database, "find", find_or_fail)
+
+    assert main(["skip", str(builder.path)]) == 1
+    shown = capsys.readouterr().out
+    assert "item 2 of entry 6 of term 1 cannot be applied" in shown
+    assert "item 2: db3 LSET poison 0 x" in shown
+    assert "before" not in shown
+    assert f"--checksum {checksum_of(entry)} --item 2" in shown
+    for wrong, why in (("1", "item 2 of entry 6 fails first"), ("4", "has no item 4")):
+        assert main(["skip", *arguments(builder.path, entry), "--item", wrong]) == 1
+        assert why in " ".join(capsys.readouterr().err.split())
+
+    repaired = []
+    for path in [*paths, builder.path]:  # it may be repeated
+        assert main(["skip", *arguments(path, entry), "--item", "2"]) == 0
+        assert held(path).keys() == {b"before", b"after", *(b"key%d" % n for n in range(5))}
+        with OfflineNode(path) as node:
+            repaired += node.entries(6, 6)
+            sessions = node.state(6).keyspace.tables.sessions
+        kept = [sessions.newest(Ticket(b"session", lane, 1)).kept for lane in range(3)]
+        assert kept == [[b"+OK\r\n"], [SKIPPED_REPLY if forms == [1] else None], [b":1\r\n"]]
+    assert repaired[0] == repaired[1] == repaired[2]
+    assert main(["verify", str(builder.path)]) == 0
+    assert "item 2 of entry 6 was skipped" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("forms", "expected"),
+    [
+        ([b"a", 2, b"b", 4], [b"a", 2, None, 4]),
+        ([b"a", 3, b"b", ~4], [b"a", SKIPPED_REPLY, None, ~4]),
+        ([1, b"a", ~3], [1, b"a", SKIPPED_REPLY]),
+        ([SKIPPED_REPLY, None, b"a"], [SKIPPED_REPLY, None, None]),
+    ],
+)
+def test_a_receipt_keeps_no_reply_that_may_rest_on_the_skipped_item(
+    forms: list[object], expected: list[object]
+) -> None:
+    head = [b"session", 0, 1, b"default", 2, 0]
+    assert after_skip([*head, forms], 3) == [*head, expected]
+
+
+HANG = """
+from ironkv.node import stall_watch
+from ironkv.state.keyspace.database import Database
+
+def hang(*arguments):
+    while True:
+        pass
+
+Database.set = hang
+stall_watch.STALL_S = 1
+stall_watch.TICK_S = 0.1
+"""
+"""Start-up code for a node in which a plain write never ends."""
+
+
+@pytest.mark.system
+def test_a_stalled_node_names_the_entry_and_ends_on_sigterm(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(HANG)
+    with Server(parent=tmp_path, environment={"PYTHONPATH": str(tmp_path)}) as server:
+        with server.connect() as client:
+            client.send(("RPUSH", "key", "secret"))
+            wait_for(lambda: "has blocked this node" in server.log_tail(), "the stall is logged", 30)
+        assert re.search(r"entry \d+ has blocked .* the command RPUSH.* ironkv skip /", server.log_tail())
+        assert "secret" not in server.log_tail()
+        server.stop()
+        assert "stopping amid entry" in server.log_tail()
+
+
 def test_damaged_directory_is_an_error_and_not_a_failing_entry(builder: Builder) -> None:
     builder.crash()
     (builder.path / "identity").write_text("{}")
@@ -141,7 +248,9 @@ def test_damaged_directory_is_an_error_and_not_a_failing_entry(builder: Builder)
 
 
 @pytest.mark.slow
-def test_cluster_runs_again_after_all_nodes_skip_the_entry(tmp_path: Path) -> None:
+def test_cluster_runs_again_after_all_nodes_skip_the_entry(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The test follows docs/guides/repair.md, with the command that the nodes' logs show."""
     with Cluster(parent=tmp_path) as cluster:
         cluster.write("SET", "before", "1")
@@ -169,6 +278,8 @@ def test_cluster_runs_again_after_all_nodes_skip_the_entry(tmp_path: Path) -> No
             node.stop()
         named = [re.findall(r"ironkv skip (.*)", node.log_tail()) for node in cluster.nodes]
         (command,) = next(each for each in named if each)
+        assert main(["skip", *shlex.split(command)]) == 1
+        (command,) = re.findall(r"ironkv skip (.*)", capsys.readouterr().out)
         _, *entry_given = shlex.split(command)
         for node in cluster.nodes:
             assert main(["skip", str(node.data_dir), *entry_given]) == 0

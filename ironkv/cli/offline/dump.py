@@ -134,10 +134,11 @@ def lines_of(entry: Entry) -> tuple[int, list[tuple[int | None, list[bytes]]]]:
     if entry.kind is not EntryKind.BATCH:
         return 0, [(None, [b"NOOP", entry.data] if entry.data else [b"NOOP"])]
     stamp_ms, items = entry_codec.decode(entry.data)
-    return stamp_ms, list(_commands(items)) or [(None, [b"TICK"])]
+    return stamp_ms, list(commands_in(items)) or [(None, [b"TICK"])]
 
 
-def _commands(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]]:
+def commands_in(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]]:
+    """Yield (database, command) for the items of an entry."""
     database = 0
     for item in items:
         if isinstance(item, int):
@@ -151,12 +152,12 @@ def _commands(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]]:
             is_one = sum(type(each) is list for each in effects) == 1
             if not is_one:
                 yield database, [b"MULTI"]
-            yield from _commands([database, *effects])
+            yield from commands_in([database, *effects])
             if not is_one:
                 yield database, [b"EXEC"]
         elif item[0] == b"EXEC" and len(item) == 3 and isinstance(item[2], list):
             yield database, [b"MULTI"]
-            yield from _commands([database, *item[2]])
+            yield from commands_in([database, *item[2]])
             yield database, [b"EXEC"]
         elif item[0] == b"IRONKV":
             yield database, without_secrets(item)

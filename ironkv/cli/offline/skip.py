@@ -1,17 +1,20 @@
-"""`ironkv skip`: find the log entry that a node cannot apply, and replace it with a no-op.
+"""`ironkv skip`: find the entry or the item that a node cannot apply, and remove it from the log.
 
-An entry that stops one replica stops all of them, at each start again. The no-op has the index and the term
-of the entry that it replaces, so Raft sees the same log. The data of the no-op holds that entry's checksum.
+An entry that stops one replica stops all of them, at each start again. `storage.skips` describes what takes
+its place.
 """
 
 from __future__ import annotations
 
 import argparse
+import ctypes
 import multiprocessing
 import shlex
 import signal
 import time
 from dataclasses import dataclass
+from functools import partial
+from itertools import count
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final
@@ -19,12 +22,14 @@ from typing import Any, Final
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.offline.dump import lines_of
+from ironkv.cli.offline.dump import commands_in
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.items import Deferred
 from ironkv.storage.codec import checksum_of
+from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
 
-SKIPPED: Final = b"skipped "
 TIMEOUT_S: Final = 60.0
 SHOWN: Final = 20
 """Maximum commands of the entry that are listed."""
@@ -33,12 +38,14 @@ SHOWN_BYTES: Final = 60
 
 EPILOG = """\
 examples:
-  ironkv skip data/node1                                           # find the entry, change nothing
-  ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e   # skip it
+  ironkv skip data/node1                                                    # find it, change nothing
+  ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e --item 3   # skip one item
+  ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e            # skip the whole entry
 
-Stop all nodes, and skip the same entry on every node: a replica that applied it would differ from the others.
+An item is one write, one transaction, or the effects of one script.
+Stop all nodes, and skip the same on every node: a replica that applied it would differ from the others.
 If any node can apply the entry, do not skip it. Upgrade the other nodes to the version of that node instead.
-The writes of a skipped entry are lost, although a client may have received OK.
+Skipped writes are lost, although a client may have received OK.
 
 Without --index, the exit status is 1 if an entry cannot be applied."""
 
@@ -48,7 +55,18 @@ class Failure:
     """First entry that cannot be applied, and the reason."""
 
     index: int
+    item: int
+    """Number of the item that fails, as in `Skip`; 0 if the entry fails outside of its items."""
     why: str
+
+    def __str__(self) -> str:
+        return f"item {self.item} of entry {self.index}" if self.item else f"entry {self.index}"
+
+
+class _Position(ctypes.Structure):
+    """Entry and item that the child process is applying, in shared memory."""
+
+    _fields_ = [("index", ctypes.c_uint64), ("item", ctypes.c_uint64)]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -57,6 +75,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--index", type=arguments.index, metavar="I", help="skip this entry")
     parser.add_argument("--term", type=arguments.index, metavar="T", help="its term")
     parser.add_argument("--checksum", metavar="HEX", help="its checksum")
+    parser.add_argument(
+        "--item", type=arguments.index, default=0, metavar="N", help="skip only this item of it, from 1"
+    )
     parser.add_argument(
         "--force", action="store_true", help="skip it even if it can be applied or another entry fails first"
     )
@@ -72,6 +93,8 @@ def run(options: argparse.Namespace) -> int:
     given = [options.index, options.term, options.checksum]
     if any(each is None for each in given) and any(each is not None for each in given):
         raise WrongUsage("--index, --term and --checksum must be given together")
+    if options.item and options.index is None:
+        raise WrongUsage("--item needs --index, --term and --checksum")
     return _find(options) if options.index is None else _skip(options)
 
 
@@ -98,12 +121,15 @@ def _find(options: argparse.Namespace) -> int:
         f"ironkv skip {shlex.quote(str(options.directory))} --index {entry.index} --term {entry.term} "
         f"--checksum {checksum_of(entry)}"
     )
+    if failure.item:
+        command += f" --item {failure.item}"
+    contents = _contents(entry, failure.item)
     found = {
         "index": entry.index, "term": entry.term, "checksum": checksum_of(entry), "why": failure.why,
-        "bytes": len(entry.data), "holds": _contents(entry),
+        "item": failure.item or None, "bytes": len(entry.data), "holds": contents,
     }  # fmt: skip
-    text = [f"entry {entry.index} of term {entry.term} cannot be applied: {failure.why}"]
-    text += [f"  {each}" for each in _contents(entry)]
+    text = [f"{failure} of term {entry.term} cannot be applied: {failure.why}"]
+    text += [f"  {each}" for each in contents]
     text += [
         "To lose these writes and continue, stop all nodes and run this for each node's directory:",
         f"  {command}",
@@ -115,12 +141,21 @@ def _find(options: argparse.Namespace) -> int:
 def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Failure | None:
     """Return the first entry that cannot be applied, or None. Raises Fault.
 
-    A child process applies the log, because it may crash or hang as the node does.
+    The first replay applies the log as a node does. If an entry fails, a second replay finds the item.
     """
+    failure = _replay_in_child(directory, timeout_s, quiet, 0)
+    if failure is None:
+        return None
+    again = _replay_in_child(directory, timeout_s, quiet, failure.index)
+    return again if again is not None and again.index == failure.index else failure
+
+
+def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: int) -> Failure | None:
+    """Run `_replay` in a child process, because it may crash or hang as the node does."""
     context = multiprocessing.get_context("fork")
-    applying: Any = context.Value("Q", 0, lock=False)
+    applying: Any = context.Value(_Position, lock=False)
     receiver, sender = context.Pipe(duplex=False)
-    child = context.Process(target=_replay, args=(directory, applying, sender), daemon=True)
+    child = context.Process(target=_replay, args=(directory, examined, applying, sender), daemon=True)
     child.start()
     sender.close()
     index = 0
@@ -128,13 +163,13 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
     with output.progress(quiet) as report:  # after the fork, because it has a thread
         while not receiver.poll(0.05):
             report(f"replaying the journal: entry {index:,}", None)
-            if applying.value != index:
-                index = applying.value
+            if applying.index != index:
+                index = applying.index
                 since = time.monotonic()
             elif index and time.monotonic() - since > timeout_s:
                 child.kill()
                 child.join()
-                return Failure(index, f"it takes longer than {timeout_s:g} s")
+                return Failure(index, applying.item, f"it takes longer than {timeout_s:g} s")
     try:
         why = receiver.recv()
     except EOFError:
@@ -142,21 +177,26 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
         number = -(child.exitcode or 0)
         why = f"the process ends by {signal.Signals(number).name}" if number > 0 else "the process ends"
     child.join()
-    if why is not None and not applying.value:
+    if why is not None and not applying.index:
         raise Fault(why)
-    return Failure(applying.value, why) if why is not None else None
+    return Failure(applying.index, applying.item, why) if why is not None else None
 
 
-def _replay(directory: Path, applying: Any, sender: Connection) -> None:
+def _replay(directory: Path, examined: int, applying: _Position, sender: Connection) -> None:
     """Apply the entries one by one, and send the first error, or None.
 
-    `applying` holds the index of the current entry.
+    `applying` shows the current entry. If that has the index `examined`, it also shows the item, and the
+    replay ends behind that entry.
     """
     try:
         with OfflineNode(directory) as node:
             machine = node.state(node.manifests[-1].index if node.manifests else 0)
             for entry in node.entries(machine.applied + 1):
-                applying.value = entry.index
+                applying.index = entry.index
+                if entry.index == examined and entry.kind is EntryKind.BATCH:
+                    stamp_ms, items, receipts = entry_codec.decode_all(entry.data)
+                    machine.run(entry.index, stamp_ms, _with_markers(items, applying), receipts)
+                    break
                 machine.apply(entry)
     except Exception as error:
         sender.send(str(error) or repr(error))
@@ -164,47 +204,84 @@ def _replay(directory: Path, applying: Any, sender: Connection) -> None:
         sender.send(None)
 
 
-def _contents(entry: Entry) -> list[str]:
-    """Return the entry's commands, one per line, or its first bytes if it cannot be decoded."""
+def _with_markers(items: list[Any], applying: _Position) -> list[object]:
+    """Return items with a marker in front of each, which notes its number. A marker is not logged."""
+
+    def marker(number: int) -> Deferred:
+        return Deferred([], partial(setattr, applying, "item", number), reads=False)
+
+    marked: list[object] = []
+    numbers = count(1)
+    for item in items:
+        if type(item) is not int:
+            marked.append(marker(next(numbers)))
+        marked.append(item)
+    return [*marked, marker(0)]
+
+
+def _contents(entry: Entry, only: int) -> list[str]:
+    """Return the commands of item `only`, or of all items for 0, one per line.
+
+    If the entry cannot be decoded, return its first bytes.
+    """
     try:
-        _, commands = lines_of(entry)
+        _, items = entry_codec.decode(entry.data)
     except Fault:
         return [f"data {output.shown(entry.data, SHOWN_BYTES)}"]
+    commands: list[tuple[int, int | None, list[bytes]]] = []
+    selected = 0
+    number = 0
+    for item in items:
+        if isinstance(item, int):
+            selected = item
+            continue
+        number += 1
+        if only in (0, number):
+            commands += ((number, *each) for each in commands_in([selected, item]))
     shown = [
-        f"db{database or 0} {' '.join(output.shown(word, SHOWN_BYTES) for word in words)}"
-        for database, words in commands[:SHOWN]
+        f"item {number}: db{database or 0} {' '.join(output.shown(word, SHOWN_BYTES) for word in words)}"
+        for number, database, words in commands[:SHOWN]
     ]
     return shown if len(commands) <= SHOWN else [*shown, f"… and {len(commands) - SHOWN:,} more"]
 
 
-# -- skip the entry
+# -- skip the entry or the item
 
 
 def _skip(options: argparse.Namespace) -> int:
-    index = options.index
     name = options.directory
+    skip = Skip(options.index, options.term, options.checksum, options.item)
     with OfflineNode(name) as node:
-        entry = _checked(node, options)
-    if entry is None:
+        repaired = _repaired(node, skip, options)
+    if repaired is None:
         return 0
     if not options.force:
-        failure = first_failure(name, options.timeout, options.quiet)
-        if failure is None or failure.index != index:
-            what = f"entry {failure.index} fails first" if failure else "every entry can be applied"
-            raise Refused(f"{name}: {what}. Do not skip entry {index} (--force skips it anyway)")
+        _require_failure(skip, options)
     with OfflineNode(name, writable=True) as node:
-        record = SKIPPED + checksum_of(entry).encode()
-        node.journal.replace(Entry(index, entry.term, EntryKind.NOOP, record))
-    _print(options, f"{name}: entry {index} is skipped; its writes are lost", skipped=True)
+        record_skip(name, skip)  # first, so that no crash leaves a skip of which the archive never hears
+        node.journal.replace(repaired)
+    _print(options, f"{name}: {skip} is skipped; its writes are lost", skipped=True)
     return 0
 
 
-def _checked(node: OfflineNode, options: argparse.Namespace) -> Entry | None:
-    """Return the entry to skip, or None if this node needs no change.
+def _require_failure(skip: Skip, options: argparse.Namespace) -> None:
+    """Raise Refused unless what the operator wants to skip is the first thing that fails."""
+    failure = first_failure(options.directory, options.timeout, options.quiet)
+    if failure is None:
+        what = "every entry can be applied"
+    elif failure.index != skip.entry or skip.item not in (0, failure.item):
+        what = f"{failure} fails first"
+    else:
+        return
+    raise Refused(f"{options.directory}: {what}. Do not skip {skip} (--force skips it anyway)")
+
+
+def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Entry | None:
+    """Return the entry as it is after the skip, or None if this node's log needs no change.
 
     Raises Refused if the entry must not be skipped.
     """
-    index = options.index
+    index = skip.entry
     name = options.directory
     newest = node.manifests[-1].index if node.manifests else 0
     if index <= max(newest, node.journal.first_index - 1):
@@ -213,22 +290,25 @@ def _checked(node: OfflineNode, options: argparse.Namespace) -> Entry | None:
             "node. This node's version can apply it: run that version on the other nodes"
         )
     if index > node.journal.last_index:
-        text = (
-            f"{name} ends at entry {node.journal.last_index}: it will receive the no-op from the other nodes"
-        )
-        _print(options, text, skipped=False)
+        record_skip(name, skip)  # the archive's uploader may ask this node
+        last = node.journal.last_index
+        _print(options, f"{name} ends at entry {last}: it will receive the repaired entry", skipped=False)
         return None
     (entry,) = node.entries(index, index)
-    if entry.term == options.term and skipped_checksum(entry) == options.checksum:
-        _print(options, f"{name}: entry {index} is already skipped", skipped=True)
-        return None
-    if (entry.term, checksum_of(entry)) != (options.term, options.checksum):
+    if not skip.fits(entry):
+        is_recorded = skip in read_skips(name) or (not skip.item and skipped_checksum(entry) == skip.checksum)
+        if entry.term == skip.term and is_recorded:
+            _print(options, f"{name}: {skip} is already skipped", skipped=True)
+            return None
         raise Refused(
             f"{name} holds another entry {index}: of term {entry.term}, with checksum {checksum_of(entry)}"
         )
     if entry.kind is not EntryKind.BATCH:
         raise Refused(f"entry {index} holds no commands: it belongs to Raft and cannot be skipped")
-    return entry
+    try:
+        return skip.applied(entry)
+    except (IndexError, Fault):
+        raise Refused(f"entry {index} has no item {skip.item} that this version can read") from None
 
 
 def _print(options: argparse.Namespace, text: str, **facts: object) -> None:

@@ -19,6 +19,7 @@ from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import Fault
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.storage.skips import read_skips
 
 EPILOG = """\
 examples:
@@ -131,6 +132,9 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
         )
     term = journal.term(journal.first_index - 1)
     count = max(journal.last_index + 1 - journal.first_index, 1)
+    for skip in read_skips(node.path):
+        if skip.item:  # a whole entry shows in the journal itself
+            found.notes.append(f"{skip} was skipped by ironkv skip (checksum {skip.checksum})")
     try:
         for entry in journal.replay():
             found.checked_entries += 1

@@ -58,6 +58,8 @@ SMALL: Final = 256
 """
 NOTED_BYTES: Final = 100
 """Approximate memory of a reply that waits for a receipt, beside its contents."""
+SKIPPED_REPLY: Final = b"-ERR an operator has removed this write from the log, and nothing was done\r\n"
+"""Kept reply to an item that `ironkv skip` has removed. Changing it would change the digests of restores."""
 
 
 class _ReplyBudget:
@@ -335,6 +337,29 @@ def keep(
                 replies.append(budget.encoded(results[~form], proto, limit))
         if replies:
             sessions.keep(Ticket(session, lane, number), user, first, replies, now_ms, is_fair=is_fair)
+
+
+def after_skip(receipt: Receipt, skipped: int) -> Receipt:
+    """Return a receipt for its entry without the item of this number (`storage.skips`).
+
+    The item's own reply becomes an error. The request still counts as answered, so no sender repeats it.
+
+    The leader has computed the replies that are bytes, and the entry does not say at which item. Such a reply
+    may be that of the skipped script, or of a read that has seen the skipped write. So it stays only in front
+    of the result of an item up to the skipped one. Otherwise it is dropped, and the sender reports an unknown
+    outcome. If item 3 is skipped, [b"a", 2, b"b", 4] becomes [b"a", 2, None, 4].
+    """
+    *head, old_forms = receipt
+    forms: list[Kept | int] = []
+    is_in_front = False
+    for form in reversed(old_forms):
+        if type(form) is int:
+            number = form if form >= 0 else ~form
+            is_in_front = number <= skipped
+            forms.append(SKIPPED_REPLY if number == skipped else form)
+        else:
+            forms.append(form if is_in_front or form == SKIPPED_REPLY else None)
+    return [*head, forms[::-1]]
 
 
 def _modest_users_first(receipts: Sequence[Receipt], results: Sequence[Reply] | None) -> Sequence[Receipt]:

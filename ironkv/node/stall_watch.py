@@ -1,0 +1,108 @@
+"""Stall watch: reports a node that stays in one entry, and lets SIGTERM end such a node.
+
+The leader's trials should keep every such entry out of the log. If one gets through, it blocks the event loop
+of every node, and again after each start. The event loop can then neither log nor handle SIGTERM. But Python
+runs the handler of a signal between two steps of the blocked code, so a timer signal does both.
+
+The watch counts those signals, one a second, and not the time on the clock. A process that was paused gets
+only one signal for the whole pause, and so its entry is not blamed.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shlex
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+from ironkv import exit_status
+from ironkv.state.machine.items import Item
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.system import clock
+
+log = logging.getLogger(__name__)
+
+STALL_S: Final = 10
+"""Seconds in one entry after which a node counts as stalled."""
+TICK_S: Final = 1.0
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+
+
+class StallWatch:
+    """Watch over the entry that a state machine is applying."""
+
+    def __init__(self, machine: StateMachine, directory: Path) -> None:
+        self._machine = machine
+        self._directory = directory
+        self._index = 0
+        """Index of the last entry that a tick has interrupted."""
+        self._ticks = 0
+        """Number of ticks in that entry, without the first."""
+        self._first_cpu_s = 0.0
+        """Processor time at the first tick. A long call into C also gets only one signal."""
+        self._has_reported = False
+        self._must_stop = False
+        self._handlers_of_loop: dict[int, Any] = {}
+
+    def start(self) -> None:
+        """Begin to watch. The event loop must have its own handlers for `STOP_SIGNALS` already."""
+        for number in STOP_SIGNALS:
+            self._handlers_of_loop[number] = signal.signal(number, self._on_stop)
+        signal.signal(signal.SIGALRM, lambda number, frame: self.tick(frame))
+        for number in (*STOP_SIGNALS, signal.SIGALRM):
+            signal.siginterrupt(number, False)  # LMDB would treat an interrupted sync as a failed one
+        signal.setitimer(signal.ITIMER_REAL, TICK_S, TICK_S)
+
+    def stop(self) -> None:
+        signal.setitimer(signal.ITIMER_REAL, 0.0)
+
+    def _on_stop(self, number: int, frame: FrameType | None) -> None:
+        self._must_stop = True
+        self._handlers_of_loop[number](number, frame)
+
+    def tick(self, frame: FrameType | None) -> None:
+        """Handle the timer's signal, which has interrupted `frame`. This may end the process."""
+        while frame is not None and frame.f_code is not StateMachine.run.__code__:
+            frame = frame.f_back
+        if frame is None:
+            return
+        if self._machine.applied != self._index:
+            self._index = self._machine.applied
+            self._ticks = 0
+            self._first_cpu_s = clock.cpu_s()
+            self._has_reported = False
+            return
+        self._ticks += 1
+        if max(self._ticks * TICK_S, clock.cpu_s() - self._first_cpu_s) < STALL_S:
+            return
+        if not self._has_reported:
+            self._has_reported = True
+            self._report(frame.f_locals["items"])
+        if self._must_stop:
+            log.critical("stopping amid entry %d, which the next start applies again", self._index)
+            os._exit(exit_status.FAULT)  # like a crash, this loses no acknowledged write
+
+    def _report(self, items: Sequence[object]) -> None:
+        log.error(
+            "entry %d has blocked this node for %d s, in %s. SIGTERM now ends the node at once. If the entry "
+            "blocks every node and does not end, stop all of them and skip it (docs/guides/repair.md): "
+            "ironkv skip %s",
+            self._index,
+            STALL_S,
+            _running(items, self._machine.replies),
+            shlex.quote(str(self._directory.absolute())),
+        )
+
+
+def _running(items: Sequence[Any], replies: Sequence[object] | None) -> str:
+    """Name the first item without a reply. Its arguments may be secret, and stay out of the log."""
+    answered = [item for item in items if type(item) is not int]
+    if replies is None or len(replies) >= len(answered):
+        return "work outside of its commands"
+    item = answered[len(replies)]
+    request = item.request if isinstance(item, Item) else item
+    return f"the command {request[0].decode('latin-1')}" if request else "a reply"

@@ -1,0 +1,94 @@
+"""Skips: the entries and items that an operator has removed from the log with `ironkv skip`.
+
+A skip rewrites one entry, and keeps its index and its term. So Raft sees the same log, and so does the
+uploader of an archive, which may have the original entry already. A restore would then bring the write back.
+Each node therefore records its skips, the uploader copies the records to the archive, and every reader of the
+archive repeats them (`after_skips`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from ironkv.raft.messages import Entry, EntryKind
+from ironkv.state.machine import entry_codec, receipts
+from ironkv.storage.codec import checksum_of
+from ironkv.storage.directory import replacing
+
+FILE: Final = "skips"
+"""File in a data directory with the name of each skip on a line."""
+SKIPPED: Final = b"skipped "
+"""Start of the data of a no-op that replaces a whole entry. The checksum of that entry follows."""
+
+_NAME: Final = re.compile(r"(\d{1,20})-(\d{1,20})-([0-9a-f]{8})-(\d{1,10})", re.ASCII)
+_NOTHING: Final = [b"EXEC", 0, [0]]
+"""An empty transaction, which takes the place of an item. The other items keep their numbers, by which
+receipts refer to them, and nodes of every version can apply the entry."""
+
+
+class Skip(NamedTuple):
+    """Removal of one item from an entry, or of the whole entry."""
+
+    entry: int
+    term: int
+    checksum: str
+    """Checksum of the entry before this skip."""
+    item: int
+    """Number of the item, from 1 and without the indexes of databases; 0 for the whole entry."""
+
+    @property
+    def name(self) -> str:
+        return f"{self.entry}-{self.term}-{self.checksum}-{self.item}"
+
+    @classmethod
+    def named(cls, name: str) -> Skip | None:
+        """Return the skip with this `name`, or None if that is no such name."""
+        found = _NAME.fullmatch(name)
+        return None if found is None else cls(int(found[1]), int(found[2]), found[3], int(found[4]))
+
+    def __str__(self) -> str:
+        return f"item {self.item} of entry {self.entry}" if self.item else f"entry {self.entry}"
+
+    def fits(self, entry: Entry) -> bool:
+        """Return whether this is the entry as it was before the skip."""
+        return (entry.index, entry.term) == (self.entry, self.term) and checksum_of(entry) == self.checksum
+
+    def applied(self, entry: Entry) -> Entry:
+        """Return the entry after the skip. The result is the same on every node.
+
+        Raises IndexError if the entry has no such item, and Fault if its items cannot be decoded.
+        """
+        if not self.item:
+            return Entry(entry.index, entry.term, EntryKind.NOOP, SKIPPED + self.checksum.encode())
+        stamp_ms, items, old_receipts = entry_codec.decode_all(entry.data)
+        positions = [position for position, item in enumerate(items) if type(item) is not int]
+        items[positions[self.item - 1]] = _NOTHING
+        new_receipts = [receipts.after_skip(receipt, self.item - 1) for receipt in old_receipts]
+        return Entry(entry.index, entry.term, entry.kind, entry_codec.encode(stamp_ms, items, new_receipts))
+
+
+def after_skips(entry: Entry, skips: Collection[Skip]) -> Entry:
+    """Return an entry after all skips that concern it. The checksums tell the order of several skips."""
+    for skip in skips:
+        if skip.fits(entry):
+            return after_skips(skip.applied(entry), [each for each in skips if each != skip])
+    return entry
+
+
+def read_skips(directory: Path) -> list[Skip]:
+    """Return the skips that a data directory has recorded. Raises OSError."""
+    try:
+        names = (directory / FILE).read_text(errors="replace").split()
+    except FileNotFoundError:
+        return []
+    return [skip for skip in map(Skip.named, names) if skip is not None]
+
+
+def record_skip(directory: Path, skip: Skip) -> None:
+    """Record a skip durably, in place of any other for the same form of its entry. Raises OSError."""
+    others = [each for each in read_skips(directory) if each._replace(item=skip.item) != skip]
+    with replacing(directory / FILE) as out:
+        out.write("".join(f"{each.name}\n" for each in [*others, skip]).encode())
