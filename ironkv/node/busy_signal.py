@@ -1,22 +1,27 @@
 """Busy signal: what a node does while its event loop is blocked.
 
 `replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
-The node then sends its peers a busy heartbeat, and a leader ends any read that has blocked it for too long.
-Other nodes end only queries and JSON reads. Every node ends a query that has taken its free memory.
+The node then sends its peers a busy heartbeat. It ends any read that has blocked it for too long, or that is
+taking the last of its free memory.
 """
 
 from __future__ import annotations
 
 from types import FrameType
+from typing import Final
 
 from ironkv.features.scripts.runner import Runner, TakesLong
 from ironkv.features.search.indexing import free_for_query
 from ironkv.interruption import interrupt, reader_of
 from ironkv.replication.batch import RUNNING
-from ironkv.server.read_timer import QueryLacksMemory, ReadInterrupted
+from ironkv.server.read_timer import ReadInterrupted, ReadLacksMemory
 from ironkv.server.server import Server
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.search.extraction_timer import running_timer
 from ironkv.system import clock
+
+GROWTH_BYTES: Final = 256 << 10
+"""Growth of the process between two signals from which a read is blamed for a lack of memory."""
 
 
 class BusySignal:
@@ -29,6 +34,10 @@ class BusySignal:
         self._runner = runner
         self._handled_s = 0.0
         """Monotonic time of the last signal in seconds."""
+        self._size = process_memory.resident_bytes()
+        """Bytes of the process at the last signal."""
+        self._has_grown = False
+        """Whether the process has grown by `GROWTH_BYTES` since the signal before that one."""
 
     def handle(self, frame: FrameType | None) -> None:
         """Handle a signal that has interrupted `frame`. Raises the exception that ends a read, if any."""
@@ -36,6 +45,9 @@ class BusySignal:
         blocked_s = now_s - self._group.cron.now_s
         elapsed_s = min(blocked_s, now_s - self._handled_s)
         self._handled_s = now_s
+        size = process_memory.resident_bytes()
+        self._has_grown = size >= self._size + GROWTH_BYTES
+        self._size = size
         if frame is not None and 1000 * blocked_s > 2 * self._group.settings.raft.heartbeat_ms:
             self.on_blocked(frame, blocked_s, elapsed_s)
 
@@ -48,9 +60,6 @@ class BusySignal:
         timer = self._reads.timer
         script = self._runner.context
         reader = reader_of(frame)
-        if not timer.applies and not _is_open_ended(reader):
-            self._group.links.send_busy_heartbeat()
-            return
         if reader is not None and (script is None or self._runner.running is not None):
             self._on_read(frame, reader, elapsed_s)
             return
@@ -60,7 +69,7 @@ class BusySignal:
         if reader is None and self._runner.running is None:
             # A draft estimates and runs the writes of a batch before they are logged.
             is_writing |= any(batch.state is RUNNING for batch in self._group.proposals.closed[:1])
-        if is_writing or self._admission.is_checking or blocked_s < timer.limit_s:
+        if is_writing or self._admission.is_checking or blocked_s < timer.limit_s or not timer.is_replaceable:
             self._group.links.send_busy_heartbeat()
         if reader is not None and self._runner.is_overdue:
             interrupt(frame, TakesLong)  # the script begins again in its thread
@@ -77,17 +86,11 @@ class BusySignal:
         self._reads.budget.hold()
         # The heartbeats cover the time that a read needs to end and to free its memory. They stop if the
         # reads cannot be ended, so that the followers replace this leader after all.
-        if not (timer.is_overrun and timer.applies):
+        if not (timer.is_overrun and timer.is_replaceable):
             self._group.links.send_busy_heartbeat()
         if timer.is_up:
             interrupt(frame, ReadInterrupted)
-        elif command.queries_index and free_for_query() < 0:
-            # A query counts its rows and its reply, but not its clauses or the texts by which it sorts. These
-            # can take hundreds of megabytes before its time is up.
-            interrupt(frame, QueryLacksMemory)
-
-
-def _is_open_ended(reader: FrameType | None) -> bool:
-    """Return whether a frame runs a read that is `open_ended`. A script's call may have no command yet."""
-    command = None if reader is None else reader.f_locals.get("command")
-    return command is not None and command.open_ended
+        elif self._has_grown and free_for_query() < 0:
+            # A read can take hundreds of megabytes before its time is up. Without the growth, any GET that a
+            # signal happens to meet would fail on a full machine.
+            interrupt(frame, ReadLacksMemory)

@@ -248,9 +248,9 @@ class RequestLoop:
             reply = handler(client, args)
             if type(reply) in COLLECTIONS and len(reply) >= ENCODED_FROM and is_interruptible(handler):
                 reply = PreEncoded(reply, client.proto)
-        except ReadInterrupted:
+        except ReadInterrupted as end:
             command.usage.failed += 1
-            reply = self._reads.timer.error()
+            reply = self._reads.timer.error(end)
         except ReplyError as error:
             command.usage.failed += 1
             reply = error.as_reply()

@@ -1,4 +1,4 @@
-"""Read timer: limits the time for which reads hold the event loop of a leader.
+"""Read timer: limits the time for which reads hold the event loop of a node.
 
 A leader that is caught in reads commits nothing, so its followers would replace it. Estimates cannot prevent
 that, because a busy machine is slower than any estimate. So the time is measured, and at no cost for a read:
@@ -8,8 +8,8 @@ The time counts from one turn of the Raft timer to the next, for all clients tog
 so as soon as the event loop is late (`Budget.hold`), and each of them then has the whole time for itself. The
 reads of one entry or one transaction cannot wait, and so they share the time.
 
-Followers and single nodes rely on estimates instead. But no estimate knows the work of a query, and that of a
-JSON path runs the path. So these nodes measure the `open_ended` reads in the same way, with a longer limit.
+A read costs followers and single nodes no election, but their other clients wait for it. So these nodes
+measure reads in the same way, with a longer limit.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ironkv.state.commands.table import Command
 
 READ_LIMIT_S: Final = 2.0
 """Seconds of reads after which a leader ends them, unless the election timeout is longer."""
-OPEN_ENDED_FACTOR: Final = 2
+WORK_FACTOR: Final = 2
 """Multiple of `limits.max_read_work_ms` after which other nodes end a read. A JSON path runs twice."""
 BLAMED_SHARE: Final = 0.01
 """Share of that time from which a client's calls of one command count as a cause of the delay."""
@@ -33,8 +33,8 @@ class ReadInterrupted(BaseException):
     """Ends a read whose time is up. It is a BaseException, so that no handler takes it for its own error."""
 
 
-class QueryLacksMemory(ReadInterrupted):
-    """Ends a query that has taken the free memory of the machine."""
+class ReadLacksMemory(ReadInterrupted):
+    """Ends a read that has taken the free memory of the machine."""
 
 
 class ReadTimer:
@@ -52,21 +52,17 @@ class ReadTimer:
         """Whether the reads have reached the limit."""
 
     @property
-    def applies(self) -> bool:
+    def is_replaceable(self) -> bool:
         """Whether this node leads, and another voter could replace it."""
         return self._group.leading and bool(self._group.driver.core.other_voters)
-
-    def applies_to(self, command: Command) -> bool:
-        """Return whether this node measures the time of a read."""
-        return command.open_ended or self.applies
 
     @property
     def _present_limit_s(self) -> float:
         """Seconds that reads may take, given this node's present role."""
-        if self.applies:
+        if self.is_replaceable:
             return self.limit_s
         work_s = self._group.settings.limits.max_read_work_ms / 1000 or math.inf
-        return max(self.limit_s, OPEN_ENDED_FACTOR * work_s)
+        return max(self.limit_s, WORK_FACTOR * work_s)
 
     @property
     def is_overrun(self) -> bool:
@@ -95,12 +91,16 @@ class ReadTimer:
         self._spent_by.clear()
         self.is_up = False
 
-    def error(self) -> CommandError:
-        """Return the reply to a read that was ended or refused."""
-        if not self.applies:
+    def error(self, end: ReadInterrupted | None = None) -> CommandError:
+        """Return the reply to a read that was refused, or ended by `end`."""
+        if isinstance(end, ReadLacksMemory):
+            return CommandError(
+                "OOM the node has too little free memory for this read: ask for fewer or smaller values"
+            )
+        if not self.is_replaceable:
             return CommandError(
                 f"ERR this read was ended because reads may block the node for {self._present_limit_s:g} s "
-                "only: use a narrower query or path, or raise limits.max_read_work_ms"
+                "only: ask for less at a time, or raise limits.max_read_work_ms"
             )
         return CommandError(
             f"ERR this read was ended because reads may block the leader for {self.limit_s:g} s only: "

@@ -3,7 +3,7 @@
     the client is owed no reply   at once under the leader's lease, else after a ReadIndex round
     it is owed replies            behind its writes, when their batch is applied (`replication.proposals`)
 
-A read that meets an expired key may report that only after an entry has logged a later time. A leader
+A read that meets an expired key may report that only after an entry has logged a later time. A node
 ends a read that takes too long (`server.read_timer`).
 """
 
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.errors import NO_ROOM_FOR_QUERY, CommandError, internal_error
+from ironkv.errors import CommandError, internal_error
 from ironkv.interruption import runs_reads
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.ticks import Ticks
@@ -23,7 +23,7 @@ from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.extension_point import ExtensionPoint
-from ironkv.server.read_timer import QueryLacksMemory, ReadInterrupted, ReadTimer
+from ironkv.server.read_timer import ReadInterrupted, ReadTimer
 from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.reply_future import WouldBlock
@@ -144,12 +144,9 @@ class Reads:
                 is_too_long = len(reply) > self._admission.limits.reply_bytes
                 if is_too_long and not client.no_evict:  # the client would be disconnected
                     raise CommandError("OOM this reply exceeds maxmemory-clients: raise the setting")
-        except QueryLacksMemory:
+        except ReadInterrupted as end:
             command.usage.failed += 1
-            reply = CommandError(NO_ROOM_FOR_QUERY)
-        except ReadInterrupted:
-            command.usage.failed += 1
-            reply = self.timer.error()
+            reply = self.timer.error(end)
         except CommandError as error:
             command.usage.failed += 1
             reply = error.as_reply()
@@ -167,14 +164,14 @@ class Reads:
     def call_limited(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
         """Call the bound handler of a read whose caller counts its calls and handles its exceptions itself.
 
-        Raises CommandError if the read takes too long.
+        Raises CommandError if the read takes too long or too much memory.
         """
         try:
             if self.timer.is_up and self.timer.refuses(client.id, command):
                 raise ReadInterrupted
             return handler()
-        except ReadInterrupted:
-            raise self.timer.error() from None
+        except ReadInterrupted as end:
+            raise self.timer.error(end) from None
 
     def _after_raft_timer(self) -> None:
         if self.budget.is_held:

@@ -75,14 +75,27 @@ def test_long_read_ends_with_an_error_and_causes_no_election(
         assert term_of(leader) == term
 
 
+ENDLESS_LOOKUP = """
+from ironkv.interruption import interruptible
+from ironkv.state.keyspace.database import Database
+
+@interruptible
+def hang(*arguments):
+    while True:
+        pass
+
+Database.find = hang
+"""
+"""Start-up code for a node in which a read never ends, whatever its estimate says."""
+
+
 @pytest.mark.system
-def test_a_single_server_ends_a_long_query(tmp_path: Path) -> None:
-    steps = [word for _ in range(400) for word in ("APPLY", "+".join(["@n"] * 50), "AS", "sum")]
+def test_a_single_server_ends_a_long_read(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(ENDLESS_LOOKUP)
     settings = {"limits": {"max_read_work_ms": 100}}
-    with Server(parent=tmp_path, settings=settings) as server, server.connect() as client:
-        client.call("FT.CREATE", "numbers", "SCHEMA", "n", "NUMERIC", "SORTABLE")
-        client.pipeline([("HSET", number, "n", number) for number in range(2000)])
-        (error,) = client.pipeline([("FT.AGGREGATE", "numbers", "*", *steps)])
+    server = Server(parent=tmp_path, settings=settings, environment={"PYTHONPATH": str(tmp_path)})
+    with server, server.connect() as client:
+        (error,) = client.pipeline([("SCARD", "key")])
         assert is_ended(error), str(error)[:200]
 
 

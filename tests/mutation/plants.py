@@ -2684,6 +2684,20 @@ PLANTS: Final = (
         ("tests/change_feeds/test_records.py",),
     ),
     Plant(
+        "a receipt keeps the reply of a skipped script",
+        "state/machine/receipts.py",
+        "form if is_in_front or form == SKIPPED_REPLY else None",
+        "form",
+        ("tests/cli/test_skip.py",),
+    ),
+    Plant(
+        "clients can choose collisions among pending ids",
+        "state/types/stream_groups.py",
+        "self._by_key[id_.to_bytes(ID_BYTES)] = pending",
+        "self._by_key[id_] = pending",
+        ("tests/state/test_hash_keys.py",),
+    ),
+    Plant(
         "a resolved future keeps its callbacks, and so its client",
         "state/commands/reply_future.py",
         "        self.interrupt = None\n",

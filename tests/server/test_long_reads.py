@@ -1,7 +1,8 @@
-"""Long reads: a leader ends them with an error, in whichever way they run, and everything else goes on."""
+"""Long reads: a node ends them with an error, in whichever way they run, and everything else goes on."""
 
 from __future__ import annotations
 
+import sys
 from types import FrameType
 from typing import Any
 
@@ -10,7 +11,9 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.server.connection import FULL
 from ironkv.server.read_timer import READ_LIMIT_S
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs.model import Cost
+from ironkv.state.keyspace.database import Database
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.server.long_reads import at_each_step, is_ended, signal, slow_down
@@ -77,12 +80,53 @@ def test_a_long_read_ends_with_an_error_that_names_the_ways_out(
     assert ask(client, "GET a", "MULTI", SLOW, "GET a", "EXEC")[-1] == ["ended", None]
 
 
-def test_only_a_leader_with_other_voters_ends_a_read(
+@pytest.fixture(params=["leader", "follower", "single server"])
+def any_node(request: pytest.FixtureRequest, make_cluster: Maker) -> VirtualNode:
+    cluster = make_cluster(1 if request.param == "single server" else 3).boot()
+    leader = cluster.elect()
+    leader.client().ask("SADD slow a")
+    return cluster.followers()[0] if request.param == "follower" else leader
+
+
+def test_every_node_ends_a_long_read(any_node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.LONG_READ_NS", 0)
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
+    slow_down(monkeypatch, any_node, b"slow", 100.0)
+    client = any_node.client()
+    assert ask(client, "SCARD slow", "GET a") == ["ended", None]
+    assert ask(client, "MULTI", "SCARD slow", "EXEC")[-1] == ["ended"]
+    assert ask(client, "EVAL_RO return{redis.pcall('SMEMBERS','slow')} 0") == [["ended"]]
+
+
+def test_a_node_that_nobody_could_replace_gives_a_read_more_time(
     make_cluster: Maker, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for node in (cluster.followers()[0], make_cluster(1).boot().elect()):
-        slow_down(monkeypatch, node, b"slow", 100.0)
+        slow_down(monkeypatch, node, b"slow", 2 * READ_LIMIT_S)
         assert node.client().ask(SLOW) == [PLACE]
+
+
+@pytest.mark.parametrize(("growth", "free"), [(1 << 20, -1), (0, -1), (1 << 20, 0)])
+def test_every_node_ends_a_read_that_takes_the_last_memory(
+    any_node: VirtualNode, monkeypatch: pytest.MonkeyPatch, growth: int, free: int
+) -> None:
+    size = 1 << 40
+    find = Database.find
+
+    def growing(database: Database, key: bytes, *more: bool) -> Any:
+        nonlocal size
+        size += growth
+        with monkeypatch.context() as blocked:
+            blocked.setattr(any_node.group.cron, "now_s", any_node.group.cron.now_s - 1)
+            any_node.busy_signal.handle(sys._getframe())
+        return find(database, key, *more)
+
+    monkeypatch.setattr(process_memory, "resident_bytes", lambda: size)
+    monkeypatch.setattr("ironkv.node.busy_signal.free_for_query", lambda: free)
+    any_node.busy_signal.handle(None)
+    monkeypatch.setattr(Database, "find", growing)
+    (reply,) = ask(any_node.client(), "SCARD slow")
+    assert str(reply).startswith("-OOM the node has too little free memory" if growth and free else "1")
 
 
 @pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])

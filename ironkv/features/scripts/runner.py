@@ -433,20 +433,18 @@ class Runner:
         self._authorizer.check_index_access(client, command, db, args)
 
     # A read in the script's thread delays no heartbeat, but all clients wait for it. A timer signal can end a
-    # read that takes too long, and only the event loop's thread receives signals. So on a leader, the
-    # script's thread hands long reads to the event loop.
+    # read that takes too long, and only the event loop's thread receives signals. So the script's
+    # thread hands long reads to the event loop.
 
     def long_read(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
         reads = self._server.reads
-        if not reads.timer.applies:
-            return handler()
         return self._group.scheduler.run_on_loop(partial(reads.call_limited, client, command, handler))
 
     def queued_read(
         self, client: Client, command: Command, read: Callable[[], Reply], is_long: bool
     ) -> Reply:
         timer = self._queued_reads
-        if self.running is None or not timer.applies_to(command):
+        if self.running is None:
             return read()
         if timer.is_up and timer.refuses(client.id, command):
             raise timer.error()

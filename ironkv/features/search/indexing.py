@@ -365,7 +365,7 @@ def _status_of(index: LocalIndex) -> IndexStatus:
 
 
 def free_for_query() -> int:
-    """Return the bytes that a query may still take from the machine."""
+    """Return the bytes that a query, or any other read, may still take from the machine."""
     available = machine_memory.available_bytes(process_memory.unused)
     return available + int(QUERY_RESERVE_SHARE * machine_memory.RESERVE)
 

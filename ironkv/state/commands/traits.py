@@ -17,10 +17,7 @@ class Traits:
     heavy: bool = False
     """WRITE: whether each call is timed for the slow log, instead of its batch. No limit depends on this."""
     open_ended: bool = False
-    """Whether only running its query or its path shows its work, so that no estimate can refuse it cheaply.
-
-    Every node measures the time of such a read (`server.read_timer`), and not only a leader.
-    """
+    """Whether only running its query or its path shows its work, so no estimate can refuse it cheaply."""
     adds_data: bool = False
     """Whether a full disk rejects it. `denyoom` implies this. Scripts have it: their writes are not known."""
     deletes: bool = False

@@ -48,7 +48,7 @@ class LongReads:
         part = self._chance.choice((0.0, 0.4, 1.0)) if cluster.has_scenes else 0.0
         is_script_on_loop = runner.context is not None and runner.running is None
         is_delivered = signal(process, frame, part * timer.limit_s)
-        if is_delivered and part == 1.0 and timer.applies and not is_script_on_loop:
+        if is_delivered and part == 1.0 and timer.is_replaceable and not is_script_on_loop:
             self._must_end = True
 
     def _signalled(self, find: Callable[..., Any]) -> Callable[..., Any]:

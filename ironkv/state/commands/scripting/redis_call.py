@@ -58,7 +58,7 @@ WORD_BYTES: Final = 2
 LONG_WRITE_NS: Final = 200_000_000
 """Estimated work of a write above which it does not run on the event loop."""
 LONG_READ_NS: Final = 10_000_000
-"""Estimated work of a read above which it runs where a leader can end it (`ScriptEnv.long_read`)."""
+"""Estimated work of a read above which it runs where a signal can end it (`ScriptEnv.long_read`)."""
 SMALL_BYTES: Final = 4_096
 MEMORY_PER_BYTE: Final = 100
 """Upper bound of the memory that one byte of effects may add.
