@@ -3,6 +3,7 @@
 `replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
 The node then sends its peers a busy heartbeat. It ends any read that has blocked it for too long, or that is
 taking the last of its free memory.
+A leader also ends a write on a draft that exceeds its limits (`server.trials`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from ironkv.replication.batch import RUNNING
 from ironkv.server.read_timer import ReadInterrupted, ReadLacksMemory
 from ironkv.server.server import Server
 from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.commands.costs.write_meter import WriteMeter, meter_of
 from ironkv.state.search.extraction_timer import running_timer
 from ironkv.system import clock
 
@@ -40,7 +42,7 @@ class BusySignal:
         """Whether the process has grown by `GROWTH_BYTES` since the signal before that one."""
 
     def handle(self, frame: FrameType | None) -> None:
-        """Handle a signal that has interrupted `frame`. Raises the exception that ends a read, if any."""
+        """Handle a signal that has interrupted `frame`. Raises the exception that ends a request, if any."""
         now_s = clock.boot_s()
         blocked_s = now_s - self._group.cron.now_s
         elapsed_s = min(blocked_s, now_s - self._handled_s)
@@ -50,6 +52,14 @@ class BusySignal:
         self._size = size
         if frame is not None and 1000 * blocked_s > 2 * self._group.settings.raft.heartbeat_ms:
             self.on_blocked(frame, blocked_s, elapsed_s)
+        if (meter := meter_of(frame)) is not None:
+            self._on_write(meter)
+
+    def _on_write(self, meter: WriteMeter) -> None:
+        """End a write on a draft that exceeds a limit, or whose script must leave the event loop."""
+        meter.check_running()
+        if self._runner.context is not None and self._runner.running is None and self._runner.is_overdue:
+            raise TakesLong
 
     def on_blocked(self, frame: FrameType, blocked_s: float, elapsed_s: float) -> None:
         """Handle an event loop that has been blocked for `blocked_s`, for the last `elapsed_s` by `frame`."""
@@ -67,7 +77,7 @@ class BusySignal:
         # harm. Other work, such as parsing a huge request, gets as much time as a read.
         is_writing = self._group.keyspace.applying or (script is not None and script.has_written)
         if reader is None and self._runner.running is None:
-            # A draft estimates and runs the writes of a batch before they are logged.
+            # A draft runs the writes of a batch before they are logged.
             is_writing |= any(batch.state is RUNNING for batch in self._group.proposals.closed[:1])
         if is_writing or self._admission.is_checking or blocked_s < timer.limit_s or not timer.is_replaceable:
             self._group.links.send_busy_heartbeat()

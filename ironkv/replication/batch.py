@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
-from itertools import chain, repeat
+from itertools import chain, islice, repeat
 from math import inf
 from typing import ClassVar, Final, TypeAlias
 
 from ironkv.errors import Fault, ReplyError
 from ironkv.resp.replies import Reply
-from ironkv.state.commands.costs.model import Growths, cost_of_request
+from ironkv.state.commands.costs.model import cost_of_request
 from ironkv.state.commands.table import Args, find
 from ironkv.state.machine.items import (
     BatchItem,
@@ -122,13 +122,12 @@ class Batch:
         "deadline",
         "decision",
         "error",
-        "examined",
-        "growths",
         "index",
         "is_late",
         "items",
         "memory",
         "name",
+        "needs_trial",
         "owners",
         "receipts",
         "replies",
@@ -158,9 +157,8 @@ class Batch:
         """Approximate bytes of its items and receipts; once it is proposed, at least those of its entry."""
         self.work = self.memory = 0
         """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
-        self.growths: Growths | None = None
-        """What the first `examined` items may add to keys; None until an estimate needs it."""
-        self.examined = 0
+        self.needs_trial = False
+        """Whether it may have a write that must run on a draft before it is logged (`server.trials`)."""
         self.ticks = False
         """Whether to log the batch even if it has no write."""
         self.index = self.term = self.stamp_ms = 0
@@ -241,6 +239,11 @@ class Batch:
             else:
                 yield next(owners), item, database
 
+    def owner_at(self, position: int) -> ReplyReceiver:
+        """Return the receiver of the item at a position."""
+        earlier = sum(type(item) is not int for item in self.items[:position])
+        return next(islice(self.owned(), earlier, None))[0]
+
     def recorded(self) -> dict[Recorder, Recorded]:
         """Return the items of each recorded request group, in the form that `Recorder.receipt` takes."""
         found: dict[Recorder, Recorded] = {}
@@ -273,7 +276,7 @@ class Batch:
         before = self.items[position]
         self.items[position] = item
         self.typed += isinstance(item, Item) - isinstance(before, Item)
-        self.unprepared -= isinstance(before, NeedsState)
+        self.unprepared += isinstance(item, NeedsState) - isinstance(before, NeedsState)
 
     def decide(self) -> None:
         """Make the decision, if there is one. Replace an item that must not be logged by its reply."""
@@ -289,6 +292,7 @@ class Batch:
         self.items[position + 1 : position + 1] = [0, *other.items, database]
         self.typed += other.typed
         self.unprepared += other.unprepared
+        self.needs_trial |= other.needs_trial
         at = 0
         for number, count in enumerate(self.counts):
             if at + count >= replies:
@@ -311,6 +315,8 @@ class Batch:
         rest.database = self.database
         rest.unprepared = self.unprepared
         self.unprepared = 0
+        rest.needs_trial = self.needs_trial
+        rest.work = self.work  # the clients of the rest must still wait for their turn
         del self.items[position:]
         rest.memory = _memory_of(rest.items)  # the other writes behind it run on the draft
         rest.typed = sum(isinstance(item, Item) for item in rest.items)

@@ -192,7 +192,6 @@ class InFlight:
             batch.owners = []
             batch.counts = []
             batch.replies = []
-            batch.growths = None
             batch.receipts = ()
         if not batches:
             self._orphaned = False

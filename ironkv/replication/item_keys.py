@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ironkv.errors import CommandError
 from ironkv.raft.messages import BATCH, Entry
-from ironkv.replication.batch import Batch
+from ironkv.replication.batch import PREPARED, Batch
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting.effects import EFFECTS, EVICTIONS, REDIS_FORMS
 from ironkv.state.commands.table import ONE_KEY, TABLE, Args, command_named, find
@@ -44,6 +44,8 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], feeds: ChangeFeeds) ->
     if sum(len(batch.items) for batch in batches) > CHECKED_COMMANDS_MAX:
         return True
     for batch in batches:
+        if batch.needs_trial and batch.state < PREPARED:
+            return True  # a write that lacks room in its trial puts an eviction of any keys ahead of itself
         for item in batch.items:
             if isinstance(item, NeedsState):
                 return True

@@ -1,26 +1,24 @@
-"""Preparation: runs the `NeedsState` items of a sealed batch on a draft, and replaces each by its outcome.
+"""Preparation: runs the items of a sealed batch on a draft, before the batch is logged.
 
-The whole log is applied at this time, and no other entry with commands comes before this batch. The writes in
-front of such an item are applied to the draft by the rules with which every replica will apply them
-(`Application`). So a script call sees exactly the state to which its effects are applied.
+The whole log is applied at this time, and no other entry with commands comes before this batch. Writes are
+applied to the draft by the rules with which every replica will apply them (`WriteTrials`), and each
+`NeedsState` item is replaced by its outcome. So a trial or a script call sees exactly the state that the
+replicas will have at that point of the entry.
 
-Sometimes the draft no longer matches that state, for example after an aborted script call, or after a write
-with a random choice. The batch then ends there, and its remaining items wait for the next entry.
+Sometimes the draft no longer matches that state, for example after a refused write or an aborted script call.
+The batch then ends there, and its remaining items wait for the next entry.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
-from ironkv.errors import Fault
 from ironkv.replication.batch import PREPARED, RUNNING, Batch
-from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.machine.application import Application
 from ironkv.state.machine.items import Item, Later, NeedsState, Outcome, Prepared, Transaction, commands_of
 
 EFFECTS_PER_ENTRY: Final = 1 << 20
@@ -33,17 +31,41 @@ Its arguments are a function that returns the call's commands, and the database 
 """
 
 
+class WriteTrials(Protocol):
+    """What runs the writes of a batch on a draft, within the leader's limits (`server.trials`)."""
+
+    @property
+    def is_free(self) -> bool:
+        """Whether a trial may begin now. If not, `Group.wake` must be called once it may."""
+
+    def begin(self, batch: Batch) -> None:
+        """Replace the requests that must not run at all by their refusals."""
+
+    def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
+        """Run the items at these positions, of which none is a `NeedsState`. `database` is selected there.
+
+        Return None if the draft matches the state behind them. Otherwise return the position at which the
+        batch must end. The item at which the trial has stopped may have been replaced.
+        """
+
+
 class Preparation:
     """Progress of running one batch's items on a draft."""
 
-    __slots__ = ("_batch", "_database", "_followers", "_keyspace", "_position", "_postpone")
+    __slots__ = ("_batch", "_database", "_followers", "_keyspace", "_position", "_postpone", "_trials")
 
     def __init__(
-        self, batch: Batch, keyspace: Keyspace, followers: Followers, postpone: Callable[[Batch], None]
+        self,
+        batch: Batch,
+        keyspace: Keyspace,
+        trials: WriteTrials,
+        followers: Followers,
+        postpone: Callable[[Batch], None],
     ) -> None:
         """Prepare to run the items of a sealed batch. `postpone` takes those that are cut off."""
         self._batch = batch
         self._keyspace = keyspace
+        self._trials = trials
         self._followers = followers
         self._postpone = postpone
         self._position = 0
@@ -59,7 +81,8 @@ class Preparation:
         batch = self._batch
         batch.state = RUNNING
         batch.stamp_ms = stamp_ms
-        draft = Draft(self._keyspace, stamp_ms, index)
+        self._trials.begin(batch)
+        draft = Draft(self._keyspace, stamp_ms, index, records_uses=batch.unprepared > 0)
         try:
             slow = self._run_on(draft)
         finally:
@@ -72,10 +95,9 @@ class Preparation:
     def _run_on(self, draft: Draft) -> NeedsState | None:
         """Run items on the event loop. Return the first one if it needs a thread."""
         batch = self._batch
-        writes = Application(draft, WRITE_HANDLERS, draft.now_ms)
         size = 0
         is_unchanged = True
-        while batch.unprepared:
+        while (batch.unprepared or batch.needs_trial) and self._position < len(batch.items):
             item = batch.items[self._position]
             draft.has_chosen = False
             if isinstance(item, NeedsState):
@@ -92,22 +114,34 @@ class Preparation:
                     if outcome.is_void or size > EFFECTS_PER_ENTRY:
                         break
                     continue
+            elif type(item) is list or (isinstance(item, Item) and item.is_logged):
+                is_unchanged = False
+                if not self._run_writes(draft):
+                    break
             else:
-                self._position += 1
-                if isinstance(item, int):
-                    self._database = item
-                    continue
-                logged = item.logged() if isinstance(item, Item) else item
-                if isinstance(logged, list):
-                    is_unchanged = False
-                    try:
-                        writes.apply([self._database, logged])
-                    except Fault as fault:
-                        # Only the draft is in doubt. In the log, this write would stop every replica.
-                        raise fault.__cause__ or fault from None
-            if writes.failed_effects or draft.has_chosen:
-                break  # the replicas apply the request again, and may get another result than the draft
+                self._advance(self._position + 1)
+            if draft.has_chosen:
+                break  # the replicas choose again, and a script must not rely on the choice of the draft
         return None
+
+    def _run_writes(self, draft: Draft) -> bool:
+        """Run the items up to the next `NeedsState`. Return False if the batch must end behind those done."""
+        items = self._batch.items
+        stop = self._position if self._batch.unprepared else len(items)
+        while stop < len(items) and not isinstance(items[stop], NeedsState):
+            stop += 1
+        end = self._trials.run(self._batch, range(self._position, stop), draft, self._database)
+        self._advance(stop if end is None else end)
+        return end is None
+
+    def _advance(self, position: int) -> None:
+        """Move on to a position, and follow the selections of databases on the way."""
+        items = self._batch.items
+        if position < len(items):
+            for item in items[self._position : position]:
+                if type(item) is int:
+                    self._database = item
+        self._position = position
 
     def _run_in_thread(self, item: NeedsState, draft: Draft) -> None:
         batch = self._batch
@@ -138,7 +172,7 @@ class Preparation:
 
     def _finish(self, draft: Draft) -> None:
         batch = self._batch
-        if batch.unprepared:
+        if batch.unprepared or batch.needs_trial:
             self._cut()
         batch.ticks |= draft.met_unlogged_expiry
         batch.state = PREPARED

@@ -10,10 +10,10 @@ after every write that was acknowledged before it. A batch in flight gives no su
 already store it, and the next leader may have committed it and further entries. Reads are deferred to that
 batch only while the lease holds. Otherwise they wait until it is resolved, and then run like any other read.
 
-Some batches need the state: those with `NeedsState` items, and those that begin with a `Decision`. Such a
-batch waits until the whole log is applied. Then it is sealed and prepared (`replication.preparation`), and no
-other entry with commands comes in between. A batch with nothing to log also waits for the whole log, because
-its reads must see the entries before it.
+Some batches need the state: those with `NeedsState` items or with a write that needs a trial, and those that
+begin with a `Decision`. Such a batch waits until the whole log is applied. Then it is sealed and prepared
+(`replication.preparation`), and no other entry with commands comes in between. A batch with nothing to log
+also waits for the whole log, because its reads must see the entries before it.
 
 Nothing joins a batch without being *charged*. The submitter must name the cost of applying the item, and the
 item's bytes are counted here. Bytes close the batch and hold back clients (`server.backpressure`); work and
@@ -42,7 +42,7 @@ from ironkv.replication.batch import (
 )
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.in_flight import InFlight
-from ironkv.replication.preparation import Preparation
+from ironkv.replication.preparation import Preparation, WriteTrials
 from ironkv.replication.stats import ReplicationStats
 from ironkv.resp.replies import Reply, size_of
 from ironkv.state.commands.costs.model import Cost
@@ -103,6 +103,11 @@ class Proposals:
         """Bytes of memory that items may add before `server.admission` must measure the memory again."""
         self._has_recorders = False
         """Whether a request group was recorded in this term. Until then no batch is searched for one."""
+        self._trials: WriteTrials
+
+    def use_trials(self, trials: WriteTrials) -> None:
+        """Name what runs the writes of a batch on a draft. Call this before the first batch is proposed."""
+        self._trials = trials
 
     # -- adding to batches
 
@@ -132,6 +137,7 @@ class Proposals:
         owner.pending += count
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
+        batch.needs_trial |= cost.needs_trial
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
             self._count_item(owner, requests)
@@ -149,6 +155,7 @@ class Proposals:
             batch.decision = decision
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
+        batch.needs_trial |= cost.needs_trial
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
             self._count_item(owner, item)
@@ -197,6 +204,7 @@ class Proposals:
         """Add a cost to a batch."""
         batch.work += cost.work
         batch.memory += cost.memory
+        batch.needs_trial |= cost.needs_trial
         self.credit -= cost.memory
 
     def count_bytes(self, owner: ReplyReceiver, size: int) -> None:
@@ -277,7 +285,7 @@ class Proposals:
             batch = self.closed[0] if self.closed else self.open_batch
             refusal = None
             try:
-                if batch.typed and not self._prepare(batch, stamp_ms, log):
+                if (batch.typed or batch.needs_trial) and not self._prepare(batch, stamp_ms, log):
                     return
             except Exception as error:
                 refusal = self._refusal_after(self._prepare, error)
@@ -340,16 +348,20 @@ class Proposals:
     def _prepare(self, batch: Batch, stamp_ms: int, log: ProposalLog) -> bool:
         """Advance the oldest waiting batch as far as possible. Return False if it has to wait."""
         if batch.state <= SEALED:
-            if not batch.unprepared and batch.decision is None and batch.changes_something:
+            needs_draft = batch.needs_trial or batch.unprepared
+            if not needs_draft and batch.decision is None and batch.changes_something:
                 return True
             index = log.next_index
-            if index is None or (batch.unprepared and not _may_run(batch)):
+            if index is None or (needs_draft and not self._may_run(batch)):
                 return False
             if batch.state is OPEN:
                 self._seal()
             batch.decide()
-            if batch.unprepared:
-                Preparation(batch, self._keyspace, self._followers, self._postpone).run(stamp_ms, index)
+            if needs_draft:
+                preparation = Preparation(
+                    batch, self._keyspace, self._trials, self._followers, self._postpone
+                )
+                preparation.run(stamp_ms, index)
             else:
                 batch.state = PREPARED
                 batch.stamp_ms = stamp_ms
@@ -360,6 +372,15 @@ class Proposals:
             elif batch.state is PREPARED:
                 self._confirm(batch, log)
         return batch.state in (PREPARED, CONFIRMED)
+
+    def _may_run(self, batch: Batch) -> bool:
+        """Return whether the trial of a batch and its first `NeedsState` item may run now."""
+        if batch.needs_trial and not self._trials.is_free:
+            return False
+        return (
+            not batch.unprepared
+            or next(each for each in batch.items if isinstance(each, NeedsState)).may_run()
+        )
 
     def _followers(self, commands: Callable[[], Sequence[Args | int]], database: int) -> Batch | None:
         """Return what observers submit directly behind these commands, such as attempts of blocked pops."""
@@ -403,8 +424,3 @@ class Proposals:
 def _settle(recorded: dict[Recorder, Recorded], *, is_logged: bool) -> None:
     for recorder, items in recorded.items():
         recorder.settle(items, is_logged=is_logged)
-
-
-def _may_run(batch: Batch) -> bool:
-    """Return whether the first item of a batch that needs the state may run now."""
-    return next(item for item in batch.items if isinstance(item, NeedsState)).may_run()

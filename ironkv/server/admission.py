@@ -1,12 +1,12 @@
-"""Admission: decides by its estimated cost whether a request may run (docs/decisions/0030-costs.md).
+"""Admission: decides whether a write may join a batch (docs/decisions/0062-trials.md).
 
-A write is estimated when it arrives, with upper bounds for what the writes in flight add to its keys. If that
-estimate is within the limits, the write joins the open batch, and the batch is charged with it. Otherwise it
-goes the way of scripts: it runs on a draft once all earlier entries are applied, where a `WriteMeter` sees
-the exact sizes. There it is refused, or waits for an eviction, or is logged as it is.
+Admission looks only at the request, never at the values of its keys. It checks the arguments, and charges the
+batch with what follows from their size. A write that is not `+plain` also marks the batch for a trial, which
+measures the rest of its cost (`server.trials`). A write whose arguments may not fit into the memory is tried
+alone. There it is refused, or waits for an eviction, or is logged as it is.
 
 The request loop, its shortcut and EXEC all ask `Admission`. A script's `redis.call` has a draft already, and
-uses the same rules there: `Command.is_refused_for`, `Command.verify` and `fits`.
+uses the same rules there: `Command.is_refused_for`, `Command.verify` and a meter from `new_meter`.
 
 What the leader logs by itself, such as a step of a move or a session, goes through `Admission.submit`. By
 default such effects must be small, and need room as a write does.
@@ -32,30 +32,23 @@ from ironkv.errors import (
 )
 from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.group import Group
+from ironkv.server.cooldown import Cooldown
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.feed_estimates import bound_of_records, needs_room
-from ironkv.state.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
-from ironkv.state.commands.costs.model import (
-    FREE,
-    REPLACED,
-    UNCHANGED,
-    WORD_BYTES,
-    Cost,
-    Growths,
-    Sizes,
-    cost_of_request,
-    cost_of_state,
-)
-from ironkv.state.commands.scripting.effects import EVICTIONS
+from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
+from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost, Sizes, cost_of_request, cost_of_state
+from ironkv.state.commands.costs.write_meter import WriteMeter, refusal_for_length
 from ironkv.state.commands.streams.change_feeds import parse_rule
-from ironkv.state.commands.table import LONG_REQUEST, SHORT_REQUEST, WRITE, Args, Command, command_named, find
-from ironkv.state.machine.items import BatchItem, Deferred, Effects, commands_of, cost_of_size
+from ironkv.state.commands.table import LONG_REQUEST, WRITE, Args, Command
+from ironkv.state.machine.items import Effects, cost_of_size
 from ironkv.state.tables.change_feeds import ChangeFeed, ChangeFeeds
 
 ENTRY_WORK_NS: Final = 100_000_000
-"""Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
-TRIALS_MAX: Final = 16
-"""Number of a client's requests with an unknown cost at which its next costly request waits for them."""
+"""Work at which a batch is closed, and at which a client's next costly request waits for it."""
+TRIALS_MAX: Final = 256
+"""Number of a client's writes that wait for their trial at which its next costly request waits for them."""
+ALONE_MAX: Final = 16
+"""The same for writes that may lack room, each of which may need an entry of its own."""
 REPLY_BYTE_NS: Final = 8
 """Work that a byte of a deferred reply counts as, so that a batch holds some 12 MB of them at most."""
 CREDIT_MAX: Final = 32 << 20
@@ -96,6 +89,9 @@ class MemoryGauge(Protocol):
     def room(self, admitted: int) -> MemoryRoom:
         """Measure the memory, and renew `no_room`. Writes of `admitted` bytes came since the last call."""
 
+    def process_bytes(self) -> int:
+        """Return the present size of the process, in some microseconds."""
+
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         """Return the bytes that the keys of a move may add (`RoomForWrites.room_for_import`)."""
 
@@ -111,8 +107,10 @@ class Undecided(Enum):
 
     WAIT = "wait"
     """It must be admitted again, alone, after the earlier writes of its client."""
-    ON_DRAFT = "on a draft"
-    """It must run on a draft of the state."""
+    AS_SCRIPT = "as a script"
+    """It must run on a draft, and the log gets its effects."""
+    LACKS_ROOM = "lacks room"
+    """It may not fit into the memory, so it must be tried alone (`server.trials.WaitsForRoom`)."""
 
 
 class Need(Enum):
@@ -154,8 +152,11 @@ class Admission:
         """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
         self.memory = ExtensionPoint[MemoryGauge]("Admission.memory")
         self.limits = Limits()
+        self.cooldown = Cooldown(group, self.limits)
         self.is_checking = False
-        """Whether a write is being checked or estimated. Either may take as long as the write itself."""
+        """Whether a write is being checked, which may take as long as the write itself."""
+        self._trial_ns = ENTRY_WORK_NS // TRIALS_MAX
+        """Work with which a request is charged that waits for its trial (`note_trial`)."""
         self._granted = 0
         """Value of `Proposals.credit` at the last measurement."""
         self._is_fresh = False
@@ -188,9 +189,18 @@ class Admission:
         self._is_fresh = True
         charged = sum(batch.memory for batch in self._proposals.unresolved())
         self._room = room._replace(data=room.data - charged, machine=room.machine - charged)
-        # A write without an estimate needs three further copies of its request, and takes about 10 ns a byte.
+        # A write needs three further copies of its request, and takes about 10 ns a byte.
         free = min(self._room.data, self._room.machine // 4, self.limits.write_ns // 10)
         self._proposals.credit = self._granted = max(0, min(free, room.unnoticed, CREDIT_MAX))
+
+    @property
+    def limits_data(self) -> bool:
+        """Whether `maxmemory` is set."""
+        return self._group.settings.limits.maxmemory > 0
+
+    def process_bytes(self) -> int:
+        """Return the present size of the process."""
+        return self.memory.current.process_bytes()
 
     def fits(self, cost: Cost, promised: int = 0) -> bool:
         """Return whether the last measurement leaves room for a cost. `promised` bytes of data always fit."""
@@ -219,54 +229,53 @@ class Admission:
                 return Undecided.WAIT
             if (error := self.refusal_for_room(command)) is not None:
                 return error
+        if (refusal := self._refusal_of_arguments(command, requests)) is not None:
+            return refusal
+        if command.runs_on_leader or command.uses_index:
+            return Undecided.AS_SCRIPT
+        cost = self._cost_of(command, requests)
+        if cost.work and self.must_wait(owner):
+            return Undecided.WAIT
+        if cost.work < ENTRY_WORK_NS and (cost.memory <= self._proposals.credit or self._has_credit(cost)):
+            return cost
+        if len(requests) > 1:
+            return Undecided.WAIT
+        verdict = self.estimate([(command, requests[0], index)])
+        return Undecided.LACKS_ROOM if verdict is None else verdict
+
+    def _refusal_of_arguments(self, command: Command, requests: list[Args]) -> Invalid | NoRoom | None:
         is_large = not command.adds_data and sum(map(len, requests[0])) > LARGE_BYTES
         if is_large and not self.holds_copies([(command, requests[0])]):
             return MACHINE_IS_FULL
-        count = len(requests)
-        words = requests[0]
-        if count == 1:
-            longest = len(words)
-            has_options = longest != command.unchecked_size
-        else:
-            lengths = [*map(len, requests)]
-            longest = max(lengths)
-            has_options = lengths.count(command.unchecked_size) != count
-            words = [*chain.from_iterable(requests)]
-        if has_options and command.is_checked:
+        if command.is_checked:
+            unchecked_size = command.unchecked_size
             for args in requests:
-                if complaint := self.complaint(command, args):
+                if len(args) != unchecked_size and (complaint := self.complaint(command, args)):
                     return Invalid(complaint)
-        if command.runs_on_leader or command.uses_index:
-            return Undecided.ON_DRAFT
-        feeds = self._keyspace.tables.change_feeds
-        records = bound_of_records(feeds, command, requests) if feeds.by_stream else FREE
-        if self._coming_rules:
-            records += self._bound_of_coming_records(command, requests)
-        costs_when = command.costs_when
-        is_cheap = (
-            longest < command.estimated_from
-            or (command.cost_bytes_max and longest <= SHORT_REQUEST)
-            or (costs_when and not any(map(costs_when, requests)))
-        )
-        if records.work and self.must_wait(owner):
-            return Undecided.WAIT
-        if is_cheap and records.work < ENTRY_WORK_NS:
-            if not (command.adds_data or command.cost_bytes_max or (records.memory and needs_room(command))):
-                return records
-            memory = sum(map(len, words)) + WORD_BYTES * len(words) + records.memory
-            memory += (command.key_bytes + command.cost_bytes_max) * count
-            if memory > self._proposals.credit and (
-                self._proposals.credit < self._granted or not self._is_fresh
-            ):
-                self._measure()
-            if memory <= self._proposals.credit:
-                return Cost(records.work, memory)
-        elif self.must_wait(owner):
-            return Undecided.WAIT
-        if count > 1:
-            return Undecided.WAIT
-        cost = self.estimate([(command, words, index)])
-        return Undecided.ON_DRAFT if cost is None else cost
+        return None
+
+    def _cost_of(self, command: Command, requests: list[Args]) -> Cost:
+        """Return the charge for requests of one write. Short plain ones have no work, so they never wait."""
+        count = len(requests)
+        words = requests[0] if count == 1 else [*chain.from_iterable(requests)]
+        longest = len(words) if count == 1 else max(map(len, requests))
+        work = command.word_ns * len(words) if longest >= command.estimated_from else 0
+        memory = 0
+        if command.adds_data:
+            memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
+        needs_trial = longest >= command.tried_from and any(map(command.needs_trial, requests))
+        if needs_trial:
+            work += count * self._trial_ns
+        cost = Cost(work, memory, 0, needs_trial)
+        if self._keyspace.tables.change_feeds.by_stream or self._coming_rules:
+            return cost + self._bound_of_records(command, requests)
+        return cost
+
+    def _has_credit(self, cost: Cost) -> bool:
+        """Return whether a cost that exceeds the credit needs no memory, or fits after a new measurement."""
+        if cost.memory and (self._proposals.credit < self._granted or not self._is_fresh):
+            self._measure()
+        return cost.memory <= max(self._proposals.credit, 0)
 
     def end_entry(self, owner: ReplyReceiver, command: Command, args: Args) -> None:
         """Close the batch that a command with the trait `ends_entry` has just joined."""
@@ -275,20 +284,25 @@ class Admission:
             self._coming_rules.append((owner.batch, ChangeFeeds([ChangeFeed(parse_rule(args), 0)])))
         self._proposals.close_batch()
 
-    def _bound_of_coming_records(self, command: Command, requests: Sequence[Args]) -> Cost:
-        """Return a bound for the records of rules that are in flight.
+    def _bound_of_records(self, command: Command, requests: Sequence[Args]) -> Cost:
+        """Return a bound for the records that change feeds make of requests of one write.
 
-        The state does not have such a rule yet, but it will record the writes that are admitted now. One
-        pipeline behind the CREATE could otherwise fill the stream, whatever memory there is.
+        This includes the rules in flight. The state does not have such a rule yet, but it will record the
+        writes that are admitted now. One pipeline behind the CREATE could otherwise fill the stream.
         """
-        unresolved = self._proposals.unresolved()
-        self._coming_rules = [each for each in self._coming_rules if each[0] in unresolved]
-        return sum((bound_of_records(feeds, command, requests) for _, feeds in self._coming_rules), FREE)
+        total = bound_of_records(self._keyspace.tables.change_feeds, command, requests)
+        if self._coming_rules:
+            unresolved = self._proposals.unresolved()
+            self._coming_rules = [each for each in self._coming_rules if each[0] in unresolved]
+            for _, feeds in self._coming_rules:
+                total += bound_of_records(feeds, command, requests)
+        # No record keeps a delete from running, but their work still closes the batch.
+        return total if needs_room(command) else Cost(min(total.work, ENTRY_WORK_NS))
 
     def holds_copies(self, requests: Sequence[tuple[Command, Args]]) -> bool:
         """Return whether the machine has room for the copies that logging makes of writes that add no data.
 
-        No estimate covers these, but each node needs them for an EXPIRE of a huge name, too. Deletes do not
+        No charge covers these, but each node needs them for an EXPIRE of a huge name, too. Deletes do not
         count, because they must work on a full node.
         """
         size = sum(
@@ -326,113 +340,62 @@ class Admission:
 
     def refusal_for_length(self, requests: Iterable[tuple[Command, Args]]) -> TooCostly | None:
         """Return the error if writes have too many arguments to be worth a check, or None."""
+        return refusal_for_length(requests, self.limits.write_ns)
+
+    def estimate(self, commands: Commands) -> Cost | ReplyError | None:
+        """Return the charge for a write or a transaction that may join the open batch.
+
+        Return the error if it is too costly already, and None if it must be tried alone.
+        """
+        cost = FREE
+        needs_trial = False
+        reads = []
+        has_feeds = self._keyspace.tables.change_feeds.by_stream or self._coming_rules
+        for command, args, index in commands:
+            if command.route is WRITE:
+                cost += cost_of_request(command, args)
+                needs_trial = needs_trial or command.needs_trial(args)
+                if has_feeds:
+                    cost += self._bound_of_records(command, [args])
+            elif len(args) >= command.estimated_from:
+                reads.append((command, args, index))
+        if cost.work > self.limits.write_ns:  # the bound for records may be far too high: a draft shows them
+            return self.refusal_for_length((command, args) for command, args, _ in commands)
+        reading = self._cost_of_reads(reads) if reads else FREE
+        if reading.scratch > HELD_FREE and not self.machine_holds(reading):
+            return MACHINE_IS_FULL
+        if not self._has_room(cost):
+            return None
+        work = cost.work + min(reading.work, ENTRY_WORK_NS) + needs_trial * self._trial_ns
+        return Cost(work, cost.memory, cost.scratch, needs_trial)
+
+    def _cost_of_reads(self, reads: Commands) -> Cost:
+        """Return the cost of a transaction's reads. All their replies stay in memory until it ends."""
         work = 0
-        for command, args in requests:
-            if command.route is WRITE and not (command.deletes or command.runs_lua):
-                work += command.word_ns * len(args)
-        if work > self.limits.write_ns:
-            return TooCostly("write", work, self.limits.write_ns)
-        return None
+        held = 0
+        for command, args, index in reads:
+            cost = cost_of_state(command, Sizes(self._keyspace.database(index), ENTRY_WORK_NS), args)
+            work += cost.work
+            held += cost.scratch
+            if work > READS_ESTIMATED_NS:
+                break
+        return Cost(max(work, REPLY_BYTE_NS * held), 0, held)
 
-    def estimate(self, commands: Commands) -> Cost | TooCostly | None:
-        """Return the cost of writes, or of a transaction, that may join the open batch.
+    def _has_room(self, cost: Cost) -> bool:
+        """Return whether there is room for a cost. This measures the memory if the credit is not enough."""
+        if cost.memory + cost.scratch <= max(self._proposals.credit, 0):
+            return True
+        if self._proposals.credit < self._granted or not (self._is_fresh and self.fits(cost)):
+            self._measure()
+        return self.fits(cost)
 
-        Return the error if they are certainly too costly, and None if they must run on a draft.
+    def estimate_deferred(self, command: Command, args: Args, index: int) -> int:
+        """Return the nanoseconds with which a read is charged that joins a batch.
+
+        The writes in front of it may enlarge its keys, so the read is checked against its limit when it runs.
         """
-        work = memory = scratch = unlimited_ns = 0
-        copies = 0  # a reply may hold each copy of a string until the whole entry is applied
-        limit_ns = self.limits.write_ns
-        is_exact = True
-        reads_ns = 0
-        earlier: list[Growths] = []
-        known = 0  # the commands before this position are in the last of `earlier`
-        feeds = self._keyspace.tables.change_feeds
-        for position, (command, args, index) in enumerate(commands):
-            if (feeds.by_stream or self._coming_rules) and command.route is WRITE:
-                records = bound_of_records(feeds, command, [args])
-                if self._coming_rules:
-                    records += self._bound_of_coming_records(command, [args])
-                if not needs_room(command):
-                    unlimited_ns += min(records.work, ENTRY_WORK_NS)
-                elif records.work:
-                    work += records.work
-                    memory += records.memory
-                    is_exact = False  # a draft shows how large the values are
-            if command.adds_data:
-                cost = cost_of_request(command, args)
-                work += cost.work
-                memory += cost.memory
-                if cost.scratch > scratch:  # `max` takes five times as long
-                    scratch = cost.scratch
-            elif command.route is WRITE and not command.deletes:
-                work += command.word_ns * min(len(args), command.estimated_from)  # the estimate counts more
-            if len(args) >= command.estimated_from and command.has_estimate(args):
-                is_read = command.route is not WRITE
-                if is_read and reads_ns > READS_ESTIMATED_NS:
-                    continue
-                if not earlier:
-                    earlier = self._in_flight()
-                    if len(commands) > 1:
-                        earlier.append(Growths())
-                while known < position:
-                    write, its_args, _ = commands[known]
-                    if write.route is WRITE:
-                        earlier[-1].add(write, its_args)
-                    known += 1
-                work_max = READS_ESTIMATED_NS if is_read else limit_ns
-                sizes = Sizes(self._keyspace.database(index), work_max, earlier)
-                self.is_checking = not is_read
-                try:
-                    cost = cost_of_state(command, sizes, args)
-                finally:
-                    self.is_checking = False
-                copies += cost.scratch
-                if is_read:  # it is checked when it runs
-                    reads_ns += cost.work
-                    unlimited_ns += min(cost.work, ENTRY_WORK_NS)
-                elif command.deletes:
-                    unlimited_ns += cost.work
-                    scratch = max(scratch, cost.scratch - HELD_FREE)  # a full node must take small pops
-                elif cost.memory and self._proposals.open_batch.unprepared:
-                    return None  # the batch may be split, and only a run is charged in the right part then
-                else:
-                    work += cost.work
-                    memory += cost.memory
-                    if cost.scratch > scratch:
-                        scratch = cost.scratch
-                    is_exact = is_exact and sizes.is_exact
-            if work > limit_ns:
-                return TooCostly("write", work, limit_ns) if is_exact else None
-        if len(commands) > 1:
-            if unlimited_ns > limit_ns and unlimited_ns > DELETING_NS:
-                return None
-            scratch = max(scratch, copies)
-        if memory + scratch > self._proposals.credit:
-            total = Cost(work, memory, scratch)
-            if self._proposals.credit < self._granted or not (self._is_fresh and self.fits(total)):
-                self._measure()
-            if not self.fits(total):
-                return None
-        if unlimited_ns or copies:
-            # A byte of the copies counts as a nanosecond, so that they also close the batch.
-            further_ns = copies - work if copies - work > unlimited_ns else unlimited_ns
-            work += further_ns if further_ns < ENTRY_WORK_NS else ENTRY_WORK_NS
-        return Cost(work, memory, scratch)
-
-    def estimate_deferred(self, command: Command, args: Args, index: int) -> tuple[int, bool]:
-        """Return the nanoseconds that a read may take behind the writes in flight, and whether that is final.
-
-        It is final if the read is within its limit, and no write in flight adds to its key. Any other read is
-        estimated again when it runs, because only then the elements are known that a pattern must match.
-        """
-        if not command.has_estimate(args):
-            return 0, True
-        sizes = Sizes(self._keyspace.database(index), ENTRY_WORK_NS, self._in_flight())
-        cost = cost_of_state(command, sizes, args)
-        # Beyond `ENTRY_WORK_NS`, the estimate may have stopped counting.
-        is_small = cost.work < ENTRY_WORK_NS and cost.work <= self.limits.read_ns
-        is_final = is_small and command.has_one_key and sizes.growth(args[1]) is UNCHANGED
-        return max(cost.work, REPLY_BYTE_NS * cost.scratch), is_final
+        cost = cost_of_state(command, Sizes(self._keyspace.database(index), ENTRY_WORK_NS), args)
+        return max(cost.work, REPLY_BYTE_NS * cost.scratch)
 
     def charge_read(self, owner: ReplyReceiver, work_ns: int) -> None:
         """Charge the newest batch of `owner`, which a deferred read has just joined."""
@@ -446,9 +409,9 @@ class Admission:
             self._proposals.close_batch()
 
     @property
-    def cost_of_trial(self) -> Cost:
-        """Charge for a request whose cost only a draft will show. `after_run` adds its memory."""
-        return Cost(ENTRY_WORK_NS // TRIALS_MAX)
+    def cost_on_draft(self) -> Cost:
+        """Charge for a write that runs on a draft with a meter of its own. `after_run` adds its memory."""
+        return Cost(ENTRY_WORK_NS // ALONE_MAX)
 
     def must_wait(self, owner: ReplyReceiver, work_ns: int = 0) -> bool:
         """Return whether a client's costly request waits for its earlier ones, so that others get turns."""
@@ -463,45 +426,6 @@ class Admission:
             return False
         own_ns = sum(batch.work for batch in batches if batch.work and owner in batch.owners)
         return work_ns + own_ns >= ENTRY_WORK_NS
-
-    def _in_flight(self) -> list[Growths]:
-        """Return what each batch may add. Each item is examined once, and only if an estimate asks."""
-        found = []
-        driver = self._group.driver
-        if driver.applied_term < driver.core.term:
-            # A new leader has not applied the last entries of the previous one, and they may hold anything.
-            inherited = Growths()
-            inherited.is_unknown = True
-            found.append(inherited)
-        for batch in self._proposals.unresolved():
-            count = len(batch.items)
-            if not count:
-                continue
-            growths = batch.growths = batch.growths or Growths()
-            if batch.examined < count:
-                for item in batch.items[batch.examined :]:
-                    if type(item) is list:
-                        command = command_named(item[0])
-                        growths.add(find(item) if command is None or command.subcommands else command, item)
-                    elif not isinstance(item, Deferred):
-                        _add(growths, item)
-            batch.examined = count
-            found.append(growths)
-        if self._keyspace.tables.change_feeds.by_stream or self._coming_rules:
-            found.append(self._records_in_flight())
-        return found
-
-    def _records_in_flight(self) -> Growths:
-        """Return what the batches may add to the streams of change feeds, which none of their commands names.
-
-        Even an entry without commands may add many megabytes, for the keys that it purges. Each COPY of the
-        stream behind that entry would otherwise be charged with the size that the stream has now.
-        """
-        growths = Growths()
-        if not self._proposals.idle:
-            for feeds in (self._keyspace.tables.change_feeds, *(feeds for _, feeds in self._coming_rules)):
-                growths.by_key |= {feed.rule.stream: REPLACED for feed in feeds}
-        return growths
 
     # -- effects of the leader itself
 
@@ -543,13 +467,25 @@ class Admission:
 
     # -- when it runs on a draft
 
+    def new_meter(self, promised: int = 0) -> WriteMeter:
+        """Return a meter for writes on a draft. The leader has made room for `promised` bytes of data."""
+        return WriteMeter(self.limits, self, promised)
+
+    def note_trial(self, mean_ns: int) -> None:
+        """Learn from the mean time of the requests in a trial how many of them a client may queue.
+
+        Writes are logged in the order of their admission. If `TRIALS_MAX` writes of a second each were always
+        admitted together, the writes of other clients would wait for minutes.
+        """
+        self._trial_ns = min(max(mean_ns, self._trial_ns // 2, ENTRY_WORK_NS // TRIALS_MAX), ENTRY_WORK_NS)
+
     def before_run(self) -> None:
         """Renew the measurement for `fits`, if it is old."""
         if self._proposals.credit < self._granted // 2 or not self._is_fresh:
             self._measure()
 
     def before_rerun(self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool) -> bool | NoRoom:
-        """Return whether a script call that has lacked memory may begin again now, or its error.
+        """Return whether a request that has lacked memory may begin again now, or its error.
 
         If not, an eviction of other keys than `spared` has gone ahead of it.
         """
@@ -569,16 +505,6 @@ class Admission:
         return needs.memory <= room or OUT_OF_MEMORY
 
     def after_run(self, memory: int) -> None:
-        """Charge the batch that is being prepared with the memory of a script call."""
+        """Charge the batch that is being prepared with the memory that a run on its draft has taken."""
         for batch in self._proposals.closed[:1]:  # none if this node has lost leadership meanwhile
             self._proposals.charge(batch, Cost(0, memory))
-
-
-def _add(growths: Growths, item: BatchItem) -> None:
-    for args in commands_of(item):
-        if isinstance(args, int) or growths.is_unknown:
-            continue
-        if isinstance(item, Effects):
-            growths.is_unknown = args[0] not in EVICTIONS
-        else:
-            growths.add(find(args), args)

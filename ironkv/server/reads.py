@@ -93,9 +93,9 @@ class Reads:
                 self.wait_for_tick(client)
                 return False
             if client.next_reply_is_kept:
-                self._submit_for_draft(client, command, args, 0, False)
+                self._submit_for_draft(client, command, args, 0)
             else:
-                answer = partial(self._deferred, client, command, args, client.db_index, False, keyspace)
+                answer = partial(self._deferred, client, command, args, client.db_index, keyspace)
                 self.defer_with_tick(client, args, answer, client.db_index)
             return True
         if (size := client.answer(reply)) >= self._stats.large_reply:
@@ -111,12 +111,8 @@ class Reads:
         args: Args,
         now_ms: int,
         budget: Budget | None = None,
-        is_estimated: bool = False,
     ) -> Reply:
-        """Run a read, and return its reply or its error. Raises ExpiryNotLogged and WouldBlock.
-
-        `is_estimated` says that the read is already known to be within the limit for its work.
-        """
+        """Run a read, and return its reply or its error. Raises ExpiryNotLogged and WouldBlock."""
         stats = self._stats
         began = clock.stopwatch_ns()
         try:
@@ -124,7 +120,7 @@ class Reads:
                 raise ReadInterrupted
             if command.uses_index:
                 self.check_index_access.current(client, command, database, args)
-            if len(args) >= command.estimated_from and not is_estimated:
+            if len(args) >= command.estimated_from:
                 work = check_read(self._admission.limits, command, database, args)
                 if budget is not None:
                     budget.spend(work)
@@ -292,9 +288,8 @@ class Reads:
     def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
         index = client.db_index
         work = 0
-        is_estimated = False
         if len(args) >= command.estimated_from:
-            work, is_estimated = self._admission.estimate_deferred(command, args, index)
+            work = self._admission.estimate_deferred(command, args, index)
         if client.pending >= WEIGHED_FROM and command.name == "GET":
             value = self._keyspace.database(index).values[slot_of(args[1])].get(args[1])
             work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0
@@ -303,23 +298,21 @@ class Reads:
         if client.in_session and client.next_reply_is_kept:
             if command.is_cached:  # a read on a draft is not tracked
                 return False
-            self._submit_for_draft(client, command, args, work, is_estimated)
+            self._submit_for_draft(client, command, args, work)
         else:
-            answer = partial(self._deferred, client, command, args, index, is_estimated, self._keyspace)
+            answer = partial(self._deferred, client, command, args, index, self._keyspace)
             self.defer(client, args, answer, work)
         return True
 
-    def _submit_for_draft(
-        self, client: Client, command: Command, args: Args, work_ns: int, is_estimated: bool
-    ) -> None:
+    def _submit_for_draft(self, client: Client, command: Command, args: Args, work_ns: int) -> None:
         """Run a read before its batch is proposed, because the entry must hold the reply for a session."""
-        answer = partial(self._deferred, client, command, args, client.db_index, is_estimated)
+        answer = partial(self._deferred, client, command, args, client.db_index)
         self._group.submit_item(client, DraftRead(args, answer), Cost(work_ns), client.db_index)
         if work_ns:
             self._admission.close_if_full()
 
     def _deferred(
-        self, client: Client, command: Command, args: Args, index: int, is_estimated: bool, keyspace: Keyspace
+        self, client: Client, command: Command, args: Args, index: int, keyspace: Keyspace
     ) -> Reply:
         if keyspace.sharding is not None and (
             refusal := refusal_of_request(keyspace.sharding, command, args)
@@ -327,7 +320,7 @@ class Reads:
             return refusal  # the entries in front of it have taken its slot away
         try:
             database = keyspace.database(index)
-            return self.execute(client, command, database, args, keyspace.now_ms, None, is_estimated)
+            return self.execute(client, command, database, args, keyspace.now_ms)
         except WouldBlock:
             return NULL_ARRAY
         except ExpiryNotLogged as error:  # the time of the batch is logged

@@ -8,7 +8,7 @@ linearizable for the same reason as a read: while the lease holds, the state has
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
@@ -21,18 +21,15 @@ from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.states import Step
-from ironkv.state.commands.costs.meter import TooCostly
+from ironkv.server.trials import Trials, WaitsForRoom
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import NeedsState, Transaction, cost_of_size
 from ironkv.system import clock
 
 DraftItemMaker: TypeAlias = Callable[[Client, Command, Args | Transaction], NeedsState]
-
-PAUSE_AFTER_ESTIMATE_S: Final = 0.1
-"""Seconds for which a pipeline pauses after an estimate that may have taken long, and has refused a write."""
 
 
 class FutureReceiver(ReplyReceiver):
@@ -109,10 +106,11 @@ class Writes:
         self._group = clients.group
         self._stats = clients.command_stats
         self.admission = admission
+        self.trials = Trials(clients.group, admission)
         self._barriers = barriers
         self.user_changes = UserChanges(clients.group)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
-        """Returns the item for a request that must run on a draft. `features.scripts` provides it."""
+        """Returns the item for a request whose effects the log gets. `features.scripts` provides it."""
         self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self.redirect)
         """Step for a request that only the leader can run, on another node. The default refuses."""
 
@@ -123,6 +121,9 @@ class Writes:
         """
         if not self._group.leading:
             return self.to_leader.current(client, command, args)
+        cooldown = self.admission.cooldown
+        if cooldown.is_active and cooldown.holds(client, [(command, args)]):
+            return False
         requests = [args]
         verdict = self.admission.admit(client, command, requests, client.db_index)
         if type(verdict) is not Cost:
@@ -143,7 +144,7 @@ class Writes:
         elif type(verdict) is Cost:
             self.submit(client, command, requests, verdict)
         else:
-            self.submit_for_draft(client, command, args)
+            self.submit_for_draft(client, command, args, lacks_room=verdict is Undecided.LACKS_ROOM)
         return True
 
     def _refuse(self, client: Client, command: Command, args: Args, reason: ReplyError | Invalid) -> None:
@@ -154,18 +155,6 @@ class Writes:
         else:
             command.usage.rejected += 1
             client.reply(reason)
-            if command.open_ended and type(reason) is TooCostly:
-                self.pause_after_estimate(client)
-
-    def pause_after_estimate(self, client: Client) -> None:
-        """Give other clients a turn after an `open_ended` write was refused for its estimate.
-
-        The estimate has run the write's path up to the limit, and no batch is charged with that work. A
-        pipeline of such writes would hold the leader for hours, while its heartbeats prevent an election.
-        """
-        if client.queued:
-            client.suspend("pause after an estimate")
-            self._group.scheduler.call_later(PAUSE_AFTER_ESTIMATE_S, client.resume)
 
     def submit(self, client: Client, command: Command, requests: list[Args], cost: Cost) -> None:
         """Log admitted requests of one command."""
@@ -182,14 +171,20 @@ class Writes:
         if command.ends_entry:
             self.admission.end_entry(client, command, requests[0])
 
-    def submit_for_draft(self, client: Client, command: Command, args: Args) -> None:
-        """Log a script, a message, or a write whose cost only a draft will show."""
+    def submit_for_draft(
+        self, client: Client, command: Command, args: Args, *, lacks_room: bool = False
+    ) -> None:
+        """Log the effects of a script, a message or a change of indexes, or a write that may lack room."""
         cost = FREE  # a script or a message is charged when it runs
         if not (command.runs_on_leader or command.publishes):
             client.written_name = args[0]
             args[0] = command.wire_name
-            cost = self.admission.cost_of_trial
-        item = self.on_draft.current(client, command, args)
+            cost = self.admission.cost_on_draft
+        item: NeedsState
+        if lacks_room:
+            item = WaitsForRoom(self.trials, client, args)
+        else:
+            item = self.on_draft.current(client, command, args)
         self._group.submit_item(client, item, cost, client.db_index)
         if command.ends_entry:
             self.admission.end_entry(client, command, args)
@@ -199,7 +194,8 @@ class Writes:
         if not self._group.leading:
             raise self._group.redirects.not_leader()
         owner = self.user_changes.receiver(client)
-        self._group.submit(owner, [args], cost_of_size(replies.size_of(args)), client.db_index)
+        cost = cost_of_size(replies.size_of(args)) + Cost(needs_trial=find(args).needs_trial(args))
+        self._group.submit(owner, [args], cost, client.db_index)
         return self._barriers.everywhere(owner.future)
 
     def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:

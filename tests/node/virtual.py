@@ -151,6 +151,9 @@ class VirtualNode(OpenNode):
         self.faults: list[Fault] = []
         self._held: list[Callable[[], None]] | None = None
         super().__init__(settings)
+        self.process_bytes = 0
+        """Size of the process as a trial sees it. The real size would differ from run to run."""
+        self.features.memory.process_bytes = lambda: self.process_bytes  # type: ignore[method-assign]
         self._charge_lua_polls()
         fix_script_time(self, 0.01)
         self.script_ms = 50.0

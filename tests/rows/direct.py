@@ -10,15 +10,14 @@ from time import thread_time_ns
 from typing import Final
 
 from ironkv.errors import CommandError
-from ironkv.features.migration import memory
 from ironkv.resp.replies import Reply, encode
 from ironkv.state.commands import blocking
 from ironkv.state.commands.admin import source_commands
-from ironkv.state.commands.costs.model import Cost, Growths, Sizes, cost_of_state
+from ironkv.state.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.state.commands.key_specs import keys_and_uses
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.routing import classify
-from ironkv.state.commands.table import LOCAL, SHORT_REQUEST, WORD_NS, WRITE, Args, Command
+from ironkv.state.commands.table import LOCAL, WORD_NS, WRITE, Args, Command
 from ironkv.state.types.packing import PackedValue
 from tests.rows import limits
 from tests.rows.data import NOW_MS, Data
@@ -83,30 +82,28 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
         blocking.with_less_time(row, args, 5.0)
         with suppress(CommandError):
             blocking.same_request(row, args, row, args)
-    in_flight = Growths()
     if row.route is WRITE:
-        in_flight.add(row, args)
-    if row.has_estimate(args):
-        unknown = Growths()
-        unknown.is_unknown = True
-        for earlier in (in_flight, unknown):
-            cost = cost_of_state(row, Sizes(db, RUN_MAX_NS, [earlier]), args)
-            assert min(cost.work, cost.memory, cost.scratch) >= 0
-            if row.cost_bytes_max and len(args) <= SHORT_REQUEST:
-                assert cost.memory <= row.cost_bytes_max
+        row.needs_trial(args)
+    elif row.has_estimate(args):
+        cost = cost_of_state(row, Sizes(db, RUN_MAX_NS), args)
+        assert min(cost.work, cost.memory, cost.scratch) >= 0
+    if row.allocates is not None:
+        with suppress(CommandError):
+            cost = row.allocates(db, args)
+            assert min(cost.memory, cost.scratch) >= 0
     if source_commands.is_write(row) and not row.subcommands:
         with suppress(CommandError):
             source_commands.normalized(row, [*args])
-        if limits.estimate(row, db, args).work < RUN_MAX_NS:
-            memory.PartWrites([args], 0).upper_bound(data.keyspace)
 
 
 def excess(row: Command, data: Data, args: Args, above: float) -> Excess:
     """Return the largest excess of a request. One above the ratio `above` is confirmed."""
-    return Trial(row, data, args).excess(above)
+    if row.route is WRITE and row.needs_trial(args):
+        return NO_EXCESS  # it claims no cost, because the leader measures it
+    return Measurement(row, data, args).excess(above)
 
 
-class Trial:
+class Measurement:
     """Measurements of one request of a row that `runs_alone`. Each run begins with the original values."""
 
     def __init__(self, row: Command, data: Data, args: Args) -> None:
@@ -146,7 +143,7 @@ class Trial:
         try:
             if row.route is WRITE and len(args) != row.unchecked_size:
                 row.verify(args, db.keyspace)
-            if row.has_estimate(args):
+            if row.route is not WRITE and row.has_estimate(args):
                 cost_of_state(row, Sizes(db, RUN_MAX_NS), args)
         except CommandError:
             self._is_valid = False
@@ -162,7 +159,7 @@ class Trial:
         self._runs += 1
         if self._runs > 1 and data.small is not None:
             # Restoring a large value has pushed the interpreter's code out of the processor's caches.
-            Trial(self._row, data.small, self._args)._run()
+            Measurement(self._row, data.small, self._args)._run()
         limits.forget_caches()
         began = thread_time_ns()
         reply = self._handle()

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from ironkv.state.commands.costs.model import (
     BYTE_NS,
+    FREE,
     WORD_BYTES,
     Cost,
     Sizes,
@@ -23,7 +24,7 @@ from ironkv.state.commands.costs.model import (
     cost_of_state,
 )
 from ironkv.state.commands.patterns import _long_matcher, _short_matcher
-from ironkv.state.commands.table import SHORT_REQUEST, Args, Command
+from ironkv.state.commands.table import SHORT_REQUEST, WRITE, Args, Command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.json.path_parser import _compile_cached
 from ironkv.state.types.packing import shared_copy
@@ -61,12 +62,10 @@ def estimate(row: Command, db: Database, args: Args) -> Cost:
 
     A short request that adds no data is not charged. Its size bounds its cost at the same rates.
     """
-    cost = cost_of_request(row, args)
-    is_estimated = row.has_estimate(args)
-    if is_estimated:
-        cost += cost_of_state(row, Sizes(db, RUN_MAX_NS), args)
     if row.adds_data:
-        return cost
+        return cost_of_request(row, args)
+    is_estimated = row.route is not WRITE and row.has_estimate(args)
+    cost = cost_of_state(row, Sizes(db, RUN_MAX_NS), args) if is_estimated else FREE
     size = sum(map(len, args))
     work = 0 if is_estimated and len(args) > SHORT_REQUEST else BYTE_NS * size + row.word_ns * len(args)
     return Cost(cost.work + work, cost.memory + size + WORD_BYTES * len(args), cost.scratch + 3 * size)

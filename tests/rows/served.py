@@ -28,6 +28,8 @@ REQUEST_NS: Final = 500_000
 WORD_NS: Final = 5_000
 BYTE_NS: Final = 10
 """Work of the node around a command: for its entry and its other clients, to parse, check and log it."""
+TRIED_BYTES: Final = 16 << 20
+"""Room that the node has for one write."""
 
 LOGIN: Final = [b"AUTH", b"restricted", b"secret"]
 RESTRICTED: Final = "ACL SETUSER restricted on >secret +@all -keys ~[a-n]* ~s* ~tiny %R~x* &[^x]* (+get ~*)"
@@ -106,6 +108,8 @@ class Served:
         self._node = self._cluster.elect()
         handlers = self._node.server.loop.handlers
         handlers.update({name: self._timed(name, handler) for name, handler in handlers.items()})
+        # A short request may pad a string to 512 MB, which would only make the test slow.
+        self._node.server.admission.fits = lambda cost, promised=0: cost.memory + cost.scratch < TRIED_BYTES  # type: ignore[method-assign]
         self._is_changed = True
         self._bystanders = []
 
@@ -171,7 +175,7 @@ class Served:
             handler = self._handler_ns.get(row.name, 0), allowed_ns(own_ns)
             return max(whole, handler, key=lambda pair: pair[0] / pair[1])
 
-        if row.deletes and not runs_alone(row):
+        if (row.deletes and not runs_alone(row)) or (row.route is WRITE and row.needs_trial(args)):
             run()
             return NO_EXCESS
         return confirmed(run, f"{way}, it", args, above)

@@ -9,14 +9,15 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.features.blocking import blocking
 from ironkv.features.memory import buffers, counted_memory, machine_memory, room
 from ironkv.server import admission
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.draft import DraftDatabase
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.server.long_reads import signal
+from tests.server.slow_writes import make_costly
 
 MB = 1 << 20
 LIMIT = 10 * MB
@@ -24,7 +25,6 @@ MARGIN = 3 * MB
 PADS = [f"SETRANGE k{number} {MB} x" for number in range(40)]
 PADDING = "for i = 1, ARGV[1] do redis.call('setrange', 's' .. i, 1048576, 'x') end return 1"
 MEMBERS = " ".join(f"m{number}" for number in range(1_000))
-UNION = "SUNIONSTORE d" + " s" * 1_000
 
 
 class Gauge:
@@ -148,6 +148,16 @@ def test_copies_that_the_replies_of_a_transaction_hold_count(
     assert ask(client, "MULTI", *["SETBIT k 2 1", "GETBIT k 2"] * 30, "EXEC")[-1][-2:] == [1, 1]
 
 
+@pytest.mark.parametrize("write", ["HGETEX h FIELDS 30" + " f" * 30, "SORT l" + " GET h*->f" * 30])
+def test_reply_that_repeats_a_value_needs_room_for_each_copy(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, write: str
+) -> None:
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10 * MB)
+    client = leader.client()
+    ask(client, "CONFIG SET maxmemory 0", f"HSET h f {'v' * MB}", f"HSET h1 f {'v' * MB}", "RPUSH l 1")
+    assert str(ask(client, write)[0])[:4] == "-OOM"
+
+
 def test_copies_close_the_batch(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """The replies of an entry may hold all copies of a string, on every node."""
     monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * MB)
@@ -158,31 +168,29 @@ def test_copies_close_the_batch(leader: VirtualNode, monkeypatch: pytest.MonkeyP
     assert leader.core.last_index >= before + 4
 
 
-@pytest.mark.parametrize(("first", "ahead_max"), [("PING", 3), ("RENAME s s", 20)])
-def test_cheap_requests_between_costly_ones_leave_others_their_turn(
-    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, first: str, ahead_max: int
+def test_client_with_costly_writes_leaves_others_their_turn(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 100_000)
+    make_costly(monkeypatch, leader, "SUNIONSTORE", ms=100)
     busy = leader.client()
     other = leader.client()
-    ask(busy, f"SADD s {MEMBERS}")
-    busy.raw(encode(first.split()) + (encode(["SUNIONSTORE", "d", "s"]) + encode(["INCR", "n"])) * 30)
-    assert ask(other, "INCR n")[0] <= ahead_max
+    ask(busy, "SUNIONSTORE d s")
+    busy.send(*["SUNIONSTORE d s", "INCR n"] * 30)
+    assert ask(other, "INCR n")[0] <= 3
 
 
 def test_blocked_readers_of_a_stream_do_not_all_share_one_entry(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each of them gets a copy of the new entry, on every node."""
-    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 200_000)
-    monkeypatch.setattr(blocking, "FOLLOWING_NS", 200_000)
+    make_costly(monkeypatch, leader, "XREADGROUP", ms=1, size=2 * MB)
     writer = leader.client()
     readers = [leader.client() for _ in range(12)]
     for number, reader in enumerate(readers):
         ask(writer, f"XGROUP CREATE s g{number} 0 MKSTREAM")
         ask(reader, f"XREADGROUP GROUP g{number} c BLOCK 0 STREAMS s >")
     before = leader.core.last_index
-    ask(writer, ["XADD", "s", "*", "f", "v" * 100_000])
+    ask(writer, ["XADD", "s", "*", "f", "v"])
     assert [len(reader.take()) for reader in readers] == [1] * 12
     assert leader.core.last_index >= before + 5
 
@@ -193,39 +201,19 @@ def test_messages_of_a_script_count_as_effects(leader: VirtualNode, monkeypatch:
     assert "nothing was done" in str(ask(leader.client(), ["EVAL", script, "0"])[0])
 
 
-@pytest.mark.parametrize(
-    "before",
-    [
-        [f"SADD s {MEMBERS}"],
-        ["RENAME t s"],
-        ["SUNIONSTORE s t"],
-        ["MOVE t 1", "SELECT 1", "RENAME t s", "SWAPDB 0 1", "SELECT 0"],
-        ["EVAL redis.call('rename','t','s') 0"],
-    ],
-)
-@pytest.mark.parametrize("in_transaction", [False, True])
-def test_work_counts_what_earlier_writes_add(
-    leader: VirtualNode, before: list[str], in_transaction: bool
-) -> None:
-    client = leader.client()
-    ask(client, f"SADD t {MEMBERS}", "CONFIG SET limits.max_write_work_ms 50")
-    commands = ["MULTI", *before, UNION, "EXEC"] if in_transaction else [*before, UNION]
-    assert "limits.max_write_work_ms" in ask(client, *commands)[-1]
-    assert ask(client, "EXISTS d", "EXISTS s") == [0, int(not in_transaction)]
-
-
 def test_limit_holds_for_sums_but_not_for_pipelines_and_deletes(
-    cluster: Cluster, leader: VirtualNode
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = leader.client()
-    union = "SUNIONSTORE d" + " s" * 100
-    ask(client, f"SADD s {MEMBERS}", "CONFIG SET limits.max_write_work_ms 50")
+    union = "SUNIONSTORE d s"
+    make_costly(monkeypatch, leader, "SUNIONSTORE", ms=15)
+    ask(client, "SADD s a b", "CONFIG SET limits.max_write_work_ms 50")
     assert "max_write_work_ms" in ask(client, "MULTI", *[union] * 5, "EXEC")[-1]
     script = "for i = 1, 5 do redis.pcall(unpack(ARGV)) end"
     assert "max_write_work_ms" in ask(client, ["EVAL", script, "0", *union.split()])[0]
     assert ask(client, "EXISTS d") == [0]
     before = leader.core.last_index
-    assert ask(client, *[union] * 20) == [1_000] * 20
+    assert ask(client, *[union] * 20) == [2] * 20
     assert leader.core.last_index >= before + 3, "the pipeline is cut into entries"
     ask(client, "CONFIG SET limits.max_write_work_ms 1")
     assert ask(client, "MULTI", "LREM l 0 x", "DEL d", "FLUSHALL", "EXEC")[-1] == [0, 1, b"OK"]
@@ -264,12 +252,13 @@ def test_heavy_read_is_refused_everywhere(cluster: Cluster, leader: VirtualNode)
 def test_temporary_keys_count_once(leader: VirtualNode, gauge: Gauge, steps: list[str], fits: bool) -> None:
     client = leader.client()
     ask(client, f"SADD s {MEMBERS}")
-    lines = [step.replace("#", str(number)) for number in range(120) for step in steps]
+    count = 300 if "s" in steps[0].split() else 30
+    lines = [step.replace("#", str(number)) for number in range(count) for step in steps]
     assert ("OOM" not in str(ask(client, "MULTI", *lines, "EXEC")[-1])) is fits
     calls = "; ".join(
         f"redis.call('{step}')".replace(" ", "', '").replace("#", "' .. i .. '") for step in steps
     )
-    assert (ask(client, ["EVAL", f"for i = 1, 120 do {calls} end return 1", "0"]) == [1]) is fits
+    assert (ask(client, ["EVAL", f"for i = 1, {count} do {calls} end return 1", "0"]) == [1]) is fits
 
 
 def test_scans_of_a_large_collection_cost_what_they_return(leader: VirtualNode) -> None:
@@ -277,15 +266,6 @@ def test_scans_of_a_large_collection_cost_what_they_return(leader: VirtualNode) 
     ask(client, "ZADD z " + " ".join(f"1 m{number}" for number in range(2_000)))
     replies = ask(client, "MULTI", *["ZSCAN z 0"] * 1_500, "EXEC")[-1]
     assert {type(reply) for reply in replies} == {list}
-
-
-def test_index_of_a_long_list_counts_when_it_may_be_built_again(leader: VirtualNode) -> None:
-    client = leader.client()
-    ask(
-        client, "RPUSH l" + " x" * 30_000, "CONFIG SET limits.max_write_work_ms 10 limits.max_read_work_ms 10"
-    )
-    assert "max_write_work_ms" in ask(client, "MULTI", *["LPOP l 2", "LSET l 9999 y"] * 1_500, "EXEC")[-1]
-    assert ask(client, "MULTI", *["LINDEX l 9999"] * 1_500, "EXEC")[-1] == [b"x"] * 1_500
 
 
 @pytest.mark.parametrize(
@@ -392,30 +372,16 @@ def test_leader_sends_busy_heartbeats_while_it_checks_a_long_write(
     assert heartbeats
 
 
-@pytest.mark.parametrize("sent", ["SORT l GET w*", "EVAL return(redis.call('sort','l','get','w*')) 0"])
-def test_leader_sends_busy_heartbeats_while_it_estimates_a_long_write(
-    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, sent: str
-) -> None:
-    """The estimate of SORT looks up every key that the command will look up."""
-    heartbeats: list[bool] = []
-    monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
-    monkeypatch.setattr(
-        "ironkv.state.commands.costs.estimates._found_bytes",
-        lambda *_: signal(leader, sys._getframe(), 5.0) or 0,
-    )
-    ask(leader.client(), "RPUSH l 1")
-    assert ask(leader.client(), sent) == [[None]]
-    assert heartbeats
-
-
-def test_leader_sends_busy_heartbeats_while_a_draft_runs_the_writes_in_front_of_a_script(
-    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    "sent", [["APPEND k x"], ["EVAL return(redis.call('append','k','x')) 0"], ["INCR n", "EVAL return(1) 0"]]
+)
+def test_leader_sends_busy_heartbeats_while_a_draft_runs_a_write(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, sent: list[str]
 ) -> None:
     heartbeats: list[bool] = []
     monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
-    handlers = {b"SET": lambda *_: signal(leader, sys._getframe(), 5.0)}
-    monkeypatch.setattr("ironkv.replication.preparation.WRITE_HANDLERS", handlers)
-    assert ask(leader.client(), "SET a 1", "EVAL return(1) 0") == [b"OK", 1]
+    monkeypatch.setattr(DraftDatabase, "find", lambda *_: signal(leader, sys._getframe(), 5.0) and None)
+    assert ask(leader.client(), *sent) == [1] * len(sent)
     assert heartbeats
 
 
@@ -438,14 +404,15 @@ def test_pop_is_refused_if_the_machine_cannot_hold_its_reply(
     client = leader.client()
     members = [f"1 m{number}" if fill == "ZADD" else f"m{number}" for number in range(3_000)]
     ask(client, f"{fill} k {' '.join(members)}")
-    monkeypatch.setattr(admission, "HELD_FREE", 30_000, raising=False)
-    monkeypatch.setattr("ironkv.state.commands.costs.meter.HELD_FREE", 30_000)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: -MB)
     ask(client, "CONFIG SET maxmemory 1gb")
-    assert "OOM" in str(ask(client, pop.format(10**9))[0])[:9]
+    make_costly(monkeypatch, leader, pop.partition(" ")[0], ms=1, size=3 * MB)
     assert "OOM" in str(ask(client, "MULTI", *[pop.format(1_000)] * 3, "EXEC")[-1])[:99]
-    assert type(ask(client, pop.format(50))[0]) is list
-    assert type(ask(client, "MULTI", pop.format(20), pop.format(20), "EXEC")[-1]) is list
+    assert type(ask(client, pop.format(1_000))[0]) is list, "a full machine still takes small pops"
+    make_costly(monkeypatch, leader, pop.partition(" ")[0], size=9 * MB)
+    refused = ask(client, pop.format(10**9))[0]
+    assert refused.startswith("-OOM")
+    assert "delete in steps" in refused
     assert are_equal(cluster)
 
 
@@ -454,13 +421,3 @@ def test_removing_a_range_builds_no_reply(leader: VirtualNode, monkeypatch: pyte
     ask(client, "ZADD z 1 a 2 b 3 c 4 d")
     monkeypatch.delattr("ironkv.state.types.zsets.SortedSet.scored")
     assert ask(client, "ZREMRANGEBYRANK z 0 1", "ZREMRANGEBYSCORE z 0 9", "EXISTS z") == [2, 2, 0]
-
-
-def test_a_deferred_read_is_estimated_again_only_if_its_key_grows(
-    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    checked = []
-    monkeypatch.setattr("ironkv.server.reads.check_read", lambda *args: checked.append(args[3][1]) or 0)
-    replies = ask(leader.client(), "SADD grown m", "SMEMBERS grown", "SMEMBERS other")
-    assert replies == [1, [b"m"], []]
-    assert checked == [b"grown"]

@@ -31,9 +31,10 @@ from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
+from ironkv.server.trials import WaitsForRoom
 from ironkv.state.commands.blocking import wait_ms, with_less_time
-from ironkv.state.commands.costs.meter import TooCostly
-from ironkv.state.commands.costs.model import FREE, UNKNOWN, Cost, Sizes, cost_of_state
+from ironkv.state.commands.costs.model import FREE, UNKNOWN, Cost, Sizes
+from ironkv.state.commands.costs.stream_estimates import unread_bytes
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.state.commands.streams.stream_reads import parse_read
@@ -149,7 +150,7 @@ class Blocking(Feature, Observer):
         """Add an attempt of the command to the batch. As in Redis, it tries all its keys again.
 
         `follows` means that the attempt goes directly behind a write that may fill the key. Such an attempt
-        is skipped if it would have to run on a draft, or if it is costly and the batch is full. `_serve` then
+        is skipped if it may lack room, or if it is costly and the batch is full. `_serve` then
         makes the attempt once the write is applied.
         """
         group = self.group
@@ -163,8 +164,8 @@ class Blocking(Feature, Observer):
             )
             return
         args = list(waiter.args)
-        cost: Cost | TooCostly | None = FREE
-        if len(args) >= waiter.command.estimated_from:
+        cost: Cost | ReplyError | None = FREE
+        if len(args) >= waiter.command.estimated_from or waiter.command.needs_trial(args):
             try:
                 cost = admission.estimate([(waiter.command, args, waiter.database)])
             except Exception as error:
@@ -181,8 +182,8 @@ class Blocking(Feature, Observer):
             if cost.work and not follows:
                 admission.close_if_full()
         else:
-            waiter.item = self.server.writes.on_draft.current(waiter.client, waiter.command, args)
-            group.submit_item(waiter, waiter.item, admission.cost_of_trial, waiter.database)
+            waiter.item = WaitsForRoom(self.server.writes.trials, waiter.client, args)
+            group.submit_item(waiter, waiter.item, admission.cost_on_draft, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
         if self._pacing.holds_back(waiter) and waiter.overdue is None:
@@ -460,9 +461,7 @@ class Blocking(Feature, Observer):
                     elif waiter.type_name == b"stream":
                         if self._has_news(waiter, key) and not self._denied(waiter):
                             sizes = Sizes(self.keyspace.database(index), UNKNOWN)
-                            self._pacing.add(
-                                waiter, cost_of_state(waiter.command, sizes, waiter.args).scratch
-                            )
+                            self._pacing.add(waiter, unread_bytes(sizes, waiter.args))
                             self._attempt(waiter)
                     elif available := self._available(waiter, key):
                         if left is None:

@@ -117,6 +117,9 @@ class NodeMemory(Feature):
         self._admission.renew_no_room()
         return room
 
+    def process_bytes(self) -> int:
+        return process_memory.own_bytes()
+
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         return self.for_writes.room_for_import(is_frozen=is_frozen, transient=transient)
 

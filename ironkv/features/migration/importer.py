@@ -436,8 +436,8 @@ class RedisImporter(Feature, ReplyReceiver):
         source has already acknowledged these writes to its clients, so a single one cannot be refused. And a
         part that exhausts the memory after it is logged would take down every replica.
 
-        The cheap upper bound is tried first. It can be far too high, so before giving up, the writes are run
-        on a draft, which shows their real sizes.
+        For plain writes, a cheap upper bound is tried first. If it is too high, or if there are other writes,
+        the part runs on a draft, which shows its real size.
         """
         admission = self.server.admission
         state = self.keyspace.migration
@@ -447,13 +447,11 @@ class RedisImporter(Feature, ReplyReceiver):
         writes = None
         # The end of a transfer creates the search indexes, which may need as much memory as the keys.
         if received.kind in (EffectKind.FOLLOW, EffectKind.COMMANDS) and state is not None:
-            # The database is out of date while earlier parts are in flight. That does no harm: only
-            # estimates that depend on the state use it, and these wait until those parts are applied.
+            # The database is out of date while earlier parts are in flight. That does no harm: only the
+            # draft uses it, which waits until those parts are applied.
             writes = PartWrites(received.values[3], state.database)
-            if writes.depend_on_state and self.pending:
-                return None
-            cost = writes.upper_bound(self.keyspace)
-        if admission.machine_holds(cost):
+            cost = writes.of_requests
+        if not (writes and writes.depend_on_state) and admission.machine_holds(cost):
             return cost.memory
         if self.pending or self._waits_for_script():
             return None
@@ -466,7 +464,8 @@ class RedisImporter(Feature, ReplyReceiver):
             taken += cost.memory
             return holds
 
-        if writes is not None and writes.trial(self.keyspace, take):
+        admission.before_run()
+        if writes is not None and writes.trial(self.keyspace, admission, take):
             return taken
         self._after(link, NO_MEMORY, True)
         return None

@@ -1,6 +1,8 @@
-"""Estimates of the memory that a part of the replication stream needs.
+"""The memory that a part of the replication stream needs.
 
-The size of the part is no bound: `SETRANGE k 500000000 x` takes about 40 bytes, and allocates 500 MB.
+The size of the part is no bound: `SETRANGE k 500000000 x` takes about 40 bytes, and allocates 500 MB. So
+writes that are not plain are measured on a draft, as those of clients are. But their time has no limit, and
+neither has `maxmemory` a say, because the source has already acknowledged them.
 """
 
 from __future__ import annotations
@@ -9,10 +11,27 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 
 from ironkv.state.commands.admin import source_commands
-from ironkv.state.commands.costs.model import UNKNOWN, Cost, Growths, Sizes, cost_of_request, cost_of_state
+from ironkv.state.commands.costs.meter import Limits
+from ironkv.state.commands.costs.model import Cost, cost_of_request
+from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter, WriteRoom
 from ironkv.state.commands.table import TABLE, Args, Command
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
+
+
+class _Machine:
+    """Room in the machine, whatever `maxmemory` says. Implements `WriteRoom`."""
+
+    limits_data = False
+
+    def __init__(self, room: WriteRoom) -> None:
+        self._room = room
+
+    def fits(self, cost: Cost, promised: int = 0) -> bool:
+        return self._room.fits(Cost(0, 0, cost.memory + cost.scratch))
+
+    def process_bytes(self) -> int:
+        return self._room.process_bytes()
 
 
 class PartWrites:
@@ -32,8 +51,9 @@ class PartWrites:
             cost = cost_of_request(row, args)
             memory += cost.memory
             scratch += cost.scratch
-            self.depend_on_state |= _has_estimate(row, args)
-        self._of_requests = Cost(0, memory, scratch)
+            self.depend_on_state |= _is_measured(row, args)
+        self.of_requests = Cost(0, memory, scratch)
+        """Upper bound of the cost of all writes, unless they `depend_on_state`."""
 
     def _each(self) -> Iterator[tuple[Command, Args, int]]:
         """Yield (row of the command table, arguments, database index) for each write to keys."""
@@ -44,54 +64,40 @@ class PartWrites:
             elif (row := TABLE.get(item[0])) is not None and not row.subcommands:
                 yield row, item, database
 
-    def upper_bound(self, keyspace: Keyspace) -> Cost:
-        """Return an upper bound of the cost of all writes, without running them.
+    def trial(self, keyspace: Keyspace, room: WriteRoom, take: Callable[[Cost], bool]) -> bool:
+        """Run the writes on a draft. All earlier parts must have been applied to `keyspace`.
 
-        If `depend_on_state` is set, all earlier parts must have been applied to `keyspace`.
+        `take` is called with the cost of each request before it runs, and at the end with the measured rest.
+        Return False as soon as `take` does, or if the memory runs out.
         """
-        total = self._of_requests
-        if not self.depend_on_state:
-            return total
-        growths = Growths()  # what earlier writes of this part may add to the values that later ones use
-        for row, args, index in self._each():
-            if _has_estimate(row, args):
-                cost = cost_of_state(row, Sizes(keyspace.database(index), UNKNOWN - 1, [growths]), args)
-                if cost.work >= UNKNOWN and row.grows is not None:  # the estimate may have given up
-                    return Cost(0, UNKNOWN)
-                total += cost
-            growths.add(row, args)
-        return total
-
-    def trial(self, keyspace: Keyspace, take: Callable[[Cost], bool]) -> bool:
-        """Run the writes on a draft, where each one sees the exact sizes that the earlier ones have left.
-
-        `take` is called with the cost of each write before the write runs. Return False as soon as `take`
-        does, or if the memory runs out.
-        """
+        meter = WriteMeter(Limits(of_writes=None), _Machine(room))
         with closing(Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)) as draft:
-            return self._run(draft, take)
+            fits = self._run(draft, meter, take)
+        return fits and take(Cost(0, max(meter.memory, meter.process_growth)))
 
-    def _run(self, draft: Draft, take: Callable[[Cost], bool]) -> bool:
+    def _run(self, draft: Draft, meter: WriteMeter, take: Callable[[Cost], bool]) -> bool:
         for row, args, index in self._each():
             db = draft.database(index)
-            cost = cost_of_request(row, args)
-            if _has_estimate(row, args):
-                cost += cost_of_state(row, Sizes(db, UNKNOWN), args)
-            if not take(cost):
+            if not take(cost_of_request(row, args)):
                 return False
+            # After another failure than a lack of memory, the write will fail again when the part is applied,
+            # and stop the migration with a proper message. The writes behind it will never run.
             try:
                 with draft.writing():
-                    source_commands.apply(db, [*args], draft.now_ms)
-            except MemoryError:
+                    if _is_measured(row, args):
+                        meter.run(row, db, [*args], draft.now_ms, source_commands.apply)
+                    else:
+                        source_commands.apply(db, [*args], draft.now_ms)
+            except (MemoryError, LacksMemory):
                 return False
+            except Refused as refused:
+                return not str(refused).startswith("OOM")
             except Exception:
-                # This write will fail again when the part is applied, and stop the migration with a proper
-                # message. The writes behind it will never run, so they need no memory.
                 break
             if draft.packing_due:
                 draft.pack_oldest()
         return True
 
 
-def _has_estimate(row: Command, args: Args) -> bool:
-    return row.cost is not None and not row.deletes and row.has_estimate(args)
+def _is_measured(row: Command, args: Args) -> bool:
+    return not row.deletes and row.needs_trial(args)

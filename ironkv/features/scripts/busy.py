@@ -34,6 +34,8 @@ class BusyScript(Gate):
         self.context: Context | None = None
         self.end: Abandoned | None = None
         """Exception that the next `poll` raises in the script's thread to end the call, or None."""
+        self.thread = 0
+        """Identifier of the thread, once the call has begun there."""
         self.refuses = False
         """Whether `busy-reply-threshold` has passed, so that clients get BUSY instead of waiting."""
 

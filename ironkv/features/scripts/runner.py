@@ -1,6 +1,6 @@
-"""Runner: runs a script, a transaction with one, or a write whose cost only a draft can show.
+"""Runner: runs a script, a transaction with one, or another request whose effects the log gets.
 
-All three are a `ScriptCall`. A call begins on the event loop, and most calls finish there within
+Each of them is a `ScriptCall`. A call begins on the event loop, and most calls finish there within
 microseconds. A longer one would delay heartbeats and cost the node its leadership. So after 10 ms the runner
 discards the call's work and starts it again in a thread. That is safe, because the call has changed only a
 draft.
@@ -11,8 +11,10 @@ wait (`busy`). All calls share one Lua state, so only one runs at a time.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError, internal_error
 from ironkv.features.acl.authorization import Authorizer
@@ -22,15 +24,14 @@ from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead, ScriptReads
 from ironkv.replication.events import Event
-from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
+from ironkv.resp.replies import Reply, size_of
 from ironkv.server import budget
-from ironkv.server.admission import Shortage
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.read_timer import ReadTimer
 from ironkv.server.server import Server
-from ironkv.state.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
-from ironkv.state.commands.named_keys import named_keys
+from ironkv.server.trials import MeteredRequest
+from ironkv.state.commands.costs.write_meter import LacksMemory, Refused
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.lua_state import LuaState
@@ -47,54 +48,35 @@ from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.commands.transactions import Unlogged, aborted, execute
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
-from ironkv.state.machine.items import Later, NeedsState, Outcome, Prepared, Transaction
+from ironkv.state.machine.items import Later, Outcome, Prepared, Transaction
 from ironkv.state.machine.shards import slot_fence
 from ironkv.state.tables import encoding_limits
 from ironkv.system import clock
+
+WATCH_S: Final = 0.01
+"""Seconds between two looks at the write that a script is running in its thread."""
 
 
 class TakesLong(ScriptInterrupt):
     """Signal that a script call has used up its time on the event loop and must restart in a thread."""
 
 
-class ScriptCall(NeedsState):
-    """One execution of a script, or of another request that must run on a draft before it is logged."""
+class ScriptCall(MeteredRequest):
+    """One execution of a script, or of another request that runs on a draft and whose effects are logged."""
 
-    __slots__ = (
-        "_runner", "client", "command", "feed_ids", "is_script", "redirect", "shortage", "spared",
-        "takes_long",
-    )  # fmt: skip
+    __slots__ = ("_runner", "client", "command", "redirect", "takes_long")
 
     def __init__(
         self, runner: Runner, client: Client, command: Command, original: Args | Transaction
     ) -> None:
-        self.original = original
+        super().__init__(original)
         self._runner = runner
         self.client = client
         self.command = command
-        self.is_script = (
-            command.runs_lua
-            or command.runs_on_leader
-            or command.publishes
-            or command.uses_index  # it must not be logged if its user lacks access to the index
-            or type(original) is Transaction
-        )
-        """Whether the log gets the call's effects.
-
-        Otherwise the call is only a trial that measures the request's cost, and the log gets the request.
-        """
         self.takes_long = False
         """Whether an earlier attempt has taken too long on the event loop, so that it needs a thread."""
         self.redirect: NotAvailable | None = None
         """On a follower, the reply if the script tries to write (`Context.redirect`)."""
-        self.shortage: Shortage | None = None
-        self.spared: set[bytes] | None = None
-        """Keys that the transaction has watched.
-
-        An eviction that makes room for the call must spare these keys, and those that the request names.
-        """
-        self.feed_ids: list[int] | None = None
-        """Last ids of the change feeds whose streams are among the watched keys, at the first attempt."""
 
     def may_run(self) -> bool:
         return self._runner.is_free
@@ -111,7 +93,7 @@ class ScriptCall(NeedsState):
 class ScriptResult(Prepared):
     """Result of a script call. Nobody sees it before the effects are committed (`Runner.deliver`)."""
 
-    __slots__ = ("_runner", "call", "context", "ns", "value")
+    __slots__ = ("_runner", "call", "context", "is_refused", "ns", "value")
 
     def __init__(
         self,
@@ -129,6 +111,8 @@ class ScriptResult(Prepared):
         """Reply of the script; `Later.NEXT_ENTRY` if it ran out of memory and must run again."""
         self.context = context
         self.ns = ns
+        self.is_refused = False
+        """Whether the call has exceeded a limit for writes."""
         self.reply_bytes = 0 if type(value) is int else size_of(value)
 
     @property
@@ -209,18 +193,8 @@ class Runner:
 
     def prepare(self, call: ScriptCall, draft: Draft, database: int) -> Outcome:
         """Run a call of a batch on the event loop. Return its outcome, or why it must run later."""
-        if call.spared and _has_watched_feed_changed(call, draft):
-            return ScriptResult(self, call, NULL_ARRAY, Context(), None)
-        if call.shortage is None:
-            self._admission.before_run()
-        else:
-            spared = {*named_keys(call.commands()), *(call.spared or ())}
-            is_open_ended = call.command.runs_lua or type(call.original) is Transaction
-            verdict = self._admission.before_rerun(call.shortage, spared, may_need_more=is_open_ended)
-            if isinstance(verdict, ReplyError):
-                return ScriptResult(self, call, _refusal(call, verdict), Context(), None)
-            if not verdict:
-                return Later.NEXT_ENTRY
+        if (hindrance := call.hindrance(self._admission, draft)) is not None:
+            return hindrance
         if not call.takes_long:
             try:
                 return self.outcome_of(
@@ -238,9 +212,9 @@ class Runner:
             self._admission.after_run(result.context.meter.memory)
         if result.context.has_logged_message:  # subscribers on the followers wait for the commit
             self._group.driver.core.announce_next_commit()
-        if result.is_void or result.call.is_script:
-            return result
-        return result.call.original  # the trial has shown that the request fits, so it is logged as it is
+        if result.is_refused:
+            self._admission.cooldown.note_refusal(result.call.client, result.call.original, result.ns)
+        return result
 
     def run_in_thread(
         self, call: ScriptCall, draft: Draft, database: int, done: Callable[[ScriptResult], None]
@@ -255,6 +229,7 @@ class Runner:
         self._queued_reads.restart()
 
         def work() -> ScriptResult:
+            busy.thread = threading.get_ident()
             try:
                 return self._result(call, db, draft.now_ms, context)
             except BaseException as error:  # always return a result: the node applies nothing until then
@@ -276,7 +251,18 @@ class Runner:
         clients.close_gate(busy)
         if threshold_ms := self._server.settings.limits.busy_reply_threshold:
             scheduler.call_later(threshold_ms / 1000, refuse)
+        scheduler.call_later(WATCH_S, partial(self._watch, busy, scheduler.steady_ms()))
         scheduler.run_in_thread(work, finished)
+
+    def _watch(self, busy: BusyScript, since_ms: float) -> None:
+        """End a write of the call in the thread if it exceeds a limit. That thread gets no signals."""
+        if busy.context is None or busy.context.meter is None:
+            return
+        scheduler = self._group.scheduler
+        now_ms = scheduler.steady_ms()
+        scheduler.call_later(WATCH_S, partial(self._watch, busy, now_ms))
+        # After a longer time the whole process was probably paused, and the write has not run either.
+        busy.context.meter.watch_thread(busy.thread, min((now_ms - since_ms) / 1000, 5 * WATCH_S), busy.end)
 
     def cancel(self, reply: CommandError | NotAvailable) -> None:
         """End the call in the thread, if there is one, and discard its effects."""
@@ -290,7 +276,6 @@ class Runner:
         calls = len(self._command_stats.commands)
         failures = len(self._command_stats.failed)
         context = self._context(call, self._poll_slice, self._command_stats)
-        context.before_long_write = _leave_loop
         began_ns = clock.stopwatch_ns()
         self._slice_ends_ns = began_ns + budget.SLICE_NS
         try:
@@ -312,10 +297,7 @@ class Runner:
         context.no_room = admission.confirmed_no_room()
         context.env = self
         context.client = call.client
-        context.meter = WriteMeter(
-            admission.limits, admission.fits, call.shortage.promised if call.shortage else 0
-        )
-        context.is_script = call.is_script
+        context.meter = admission.new_meter(call.promised)
         context.is_cluster = self._is_cluster and call.client.in_cluster_mode
         context.redirect = call.redirect
         context.logs_messages = call.client.in_session
@@ -337,6 +319,7 @@ class Runner:
         began = clock.stopwatch_ns()
         original = call.original
         encoded = None
+        is_refused = False
         # A new leader may have admitted the request before it applied the freeze of the slot.
         if (sharding := db.keyspace.sharding) is not None:
             write = original.write if isinstance(original, Transaction) else original
@@ -357,10 +340,12 @@ class Runner:
                 context.charge_records(db.keyspace)
             encoded = context.take_effects()
         except Abandoned as end:
-            reason = end.reply.as_reply()
-            value = _refusal(call, reason) if type(reason) is TooCostly else reason
+            value = end.reply.as_reply()
+        except Refused as end:
+            value = _refusal(call, end.reply.as_reply())
+            is_refused = True
         except LacksMemory as lack:
-            call.shortage = Shortage(lack.cost, call.shortage.promised if call.shortage else 0)
+            call.lacks(lack.cost)
             value = Later.NEXT_ENTRY
         except ExpiryNotLogged:
             raise
@@ -369,7 +354,9 @@ class Runner:
         finally:
             self.context = None
             encoding_limits.active = encoding_limits.DEFAULT
-        return ScriptResult(self, call, value, context, encoded, clock.stopwatch_ns() - began)
+        result = ScriptResult(self, call, value, context, encoded, clock.stopwatch_ns() - began)
+        result.is_refused = is_refused
+        return result
 
     def deliver(self, result: ScriptResult) -> Reply:
         """Return the reply of a script call after its effects are committed.
@@ -453,22 +440,6 @@ class Runner:
             return self._group.scheduler.run_on_loop(read) if is_long else read()
         finally:
             timer.count(client.id, command, clock.stopwatch_s() - began_s)
-
-
-def _has_watched_feed_changed(call: ScriptCall, draft: Draft) -> bool:
-    """Return whether a watched stream has got records since the transaction's first attempt.
-
-    The watch has ended by then. An eviction that makes room for the transaction spares the watched keys, but
-    its records still change the stream of a change feed.
-    """
-    ids = draft.tables.change_feeds.last_ids(call.spared or ())
-    if call.feed_ids is None:
-        call.feed_ids = ids
-    return ids != call.feed_ids
-
-
-def _leave_loop() -> None:
-    raise TakesLong
 
 
 def _refusal(call: ScriptCall, error: ReplyError) -> ReplyError:

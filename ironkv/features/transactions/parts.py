@@ -11,6 +11,7 @@ from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.state.commands.costs.meter import ReadMeter
+from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.reply_future import ReplyFuture, WouldBlock
 from ironkv.state.commands.scripting.redis_call import LONG_READ_NS, Context
 from ironkv.state.commands.slot_checks import refusal_of_request
@@ -143,6 +144,12 @@ class Read(Unlogged):
         if is_metered:
             self._meter.hold(self, reply)
         return reply
+
+    def kept_values(self, db: Database) -> Reply:
+        if "string" not in self.command.acl_categories:
+            return None
+        values = (db.look_at(key, as_logged=True) for key in keys_of(self.command, self.args))
+        return [value for value in values if type(value) is bytes]
 
     def _run(self, context: Context | None, work: Callable[[], Reply], is_long: bool) -> Reply:
         if context is None or context.env is None:

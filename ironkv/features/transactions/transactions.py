@@ -30,9 +30,10 @@ from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
+from ironkv.server.trials import WaitsForRoom
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.arguments import database_index
-from ironkv.state.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter, TooCostly
+from ironkv.state.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.scripting.eval import asks_to_debug
@@ -49,7 +50,7 @@ from ironkv.state.commands.transactions import (
     execute,
 )
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
-from ironkv.state.machine.items import Transaction
+from ironkv.state.machine.items import NeedsState, Transaction
 from ironkv.system import clock
 
 QUEUED: Final = Status(b"QUEUED")
@@ -262,6 +263,8 @@ class Transactions(Feature):
             return self._redirect(client, queue)
         if queue.changes_users and self.server.writes.user_changes.holds(client):
             return False
+        if self._admission.cooldown.is_active and self._admission.cooldown.holds(client, queue.commands):
+            return False
         if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):
             return self._abort(client, refusal)
         if queue.bytes > LARGE_BYTES and not self._admission.holds_copies(queue.commands):
@@ -332,15 +335,12 @@ class Transactions(Feature):
         if client.in_session:
             is_script |= not item.parts or any(isinstance(part, Unlogged) for part in item.parts)
         cost = None if is_script else self._admission.estimate(_commands(item.parts, index))
-        if isinstance(cost, TooCostly):
+        if isinstance(cost, ReplyError):
             self._abort(client, cost)
-            if any(command.open_ended for command, _ in queue.commands):
-                self.server.writes.pause_after_estimate(client)
             return
         decision: Decision | None = None
-        watched: set[bytes] = set()
         if (watching := client.state(Watching)) is not None:
-            watched = {name for _, name in watching.watch.keys}
+            watched = item.watched = {name for _, name in watching.watch.keys}
             # `may_touch` parses other clients' commands, and may raise an exception. So it comes before
             # `hand_over`, while the client still owns the watch.
             is_contended = may_touch(group.proposals.unresolved(), watched, self.keyspace.tables.change_feeds)
@@ -351,16 +351,14 @@ class Transactions(Feature):
                     client.reply(refusal)
                     return
                 decision = None
-        if cost is None:  # it runs on a draft first: as a script, or as a trial that shows its cost
+        if cost is None:
+            call: NeedsState
             if is_script:
-                command = self._command_for(client, queue)
+                call = self._scripts.on_draft(client, self._command_for(client, queue), item)
                 charge = FREE
             else:
-                command = self._exec_command
-                charge = self._admission.cost_of_trial
-            call = self._scripts.on_draft(client, command, item)
-            call.spared = watched
-            call.is_script = is_script
+                call = WaitsForRoom(self.server.writes.trials, client, item)
+                charge = self._admission.cost_on_draft
             owner = self._receiver(client, queue)
             group.submit_item(owner, call, charge, index, decision)
         else:
@@ -409,7 +407,7 @@ class Transactions(Feature):
         costly = [(command, args) for command, args in queue.commands if len(args) >= command.estimated_from]
         work = 0
         for command, args in costly:
-            work += self._admission.estimate_deferred(command, args, index)[0]
+            work += self._admission.estimate_deferred(command, args, index)
             if work > READS_ESTIMATED_NS:
                 break
         if client.pending:  # changes of watched keys are known only after they are applied

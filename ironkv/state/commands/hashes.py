@@ -57,7 +57,7 @@ def check_pairs(args: Args) -> None:
     "HSET",
     -4,
     Route.WRITE,
-    "write denyoom fast @hash",
+    "write denyoom fast @hash +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=check_pairs,
@@ -83,7 +83,7 @@ def hset(db: Database, args: Args, now_ms: int) -> Reply:
     "HMSET",
     -4,
     Route.WRITE,
-    "write denyoom fast @hash +heavy",
+    "write denyoom fast @hash +heavy +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=check_pairs,
@@ -96,7 +96,12 @@ def hmset(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "HSETNX", 4, Route.WRITE, "write denyoom fast @hash +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+    "HSETNX",
+    4,
+    Route.WRITE,
+    "write denyoom fast @hash +counts_changes +plain",
+    keys=ONE_KEY,
+    key_flags="RW insert",
 )
 def hsetnx(db: Database, args: Args, now_ms: int) -> Reply:
     """HSETNX key field value."""
@@ -112,7 +117,7 @@ def hsetnx(db: Database, args: Args, now_ms: int) -> Reply:
     "HDEL",
     -3,
     Route.WRITE,
-    "write fast @hash +deletes +heavy +counts_changes",
+    "write fast @hash +deletes +heavy +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW delete",
 )
@@ -134,7 +139,12 @@ def parse_amount(args: Args) -> int:
 
 
 @command(
-    "HINCRBY", 4, Route.WRITE, "write denyoom fast @hash +checks_first", keys=ONE_KEY, check=parse_amount
+    "HINCRBY",
+    4,
+    Route.WRITE,
+    "write denyoom fast @hash +checks_first +plain",
+    keys=ONE_KEY,
+    check=parse_amount,
 )
 def hincrby(db: Database, args: Args, now_ms: int) -> Reply:
     """HINCRBY key field increment."""

@@ -50,7 +50,7 @@ from ironkv.state.commands.table import TABLE, Handler, Route
 
 # isort: split
 # These add to the rows above.
-from ironkv.state.commands.costs import estimates, json_estimates, local_estimates  # noqa: F401
+from ironkv.state.commands.costs import allocations, estimates, json_estimates, local_estimates, plain_forms  # noqa: F401
 
 WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
     name: command.handler

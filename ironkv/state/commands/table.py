@@ -11,11 +11,11 @@ Every fact about a command is a field of its row, or one of its `traits`. No oth
 The documentation of the commands is in `command_docs.json`, which `command_info` reads.
 
 The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `cost`,
-`costs_when` and `grows`. A hook must handle every request that has the right number of arguments, whether or
-not `check` has seen the request. Gates look for keys before any check, and scripts and migrations have checks
-of their own. For a malformed request, `fills`, `costs_when` and `key_flags_of` return any value of their
-type, and the other hooks may raise CommandError. `tests/rows` holds every row to this rule and to its
-estimate.
+`tried_when` and `allocates`. A hook must handle every request that has the right number of arguments, whether
+or not `check` has seen the request. Gates look for keys before any check, and scripts and migrations have
+checks of their own. For a malformed request, `fills`, `tried_when` and `key_flags_of` return any value of
+their type, and the other hooks may raise CommandError. `tests/rows` holds every row to this rule, a read to
+its estimate, and a plain write to the cost of its request.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from ironkv.state.types.definitions.value_type import ValueType
 from ironkv.state.types.value_types import VALUE_TYPES
 
 if TYPE_CHECKING:
-    from ironkv.state.commands.costs.model import Estimate, Grows
+    from ironkv.state.commands.costs.model import Allocation, Estimate
     from ironkv.state.keyspace.keyspace import Keyspace
 
 log = logging.getLogger(__name__)
@@ -170,12 +170,11 @@ class Command(Traits):
 
     __slots__ = (
         "acl_categories",
+        "allocates",
         "arity",
         "blocks",
         "check",
         "cost",
-        "cost_bytes_max",
-        "costs_when",
         "counterparts",
         "estimated_from",
         "fills",
@@ -183,8 +182,6 @@ class Command(Traits):
         "find_prefixes",
         "flags",
         "former_keys",
-        "grown_keys",
-        "grows",
         "handler",
         "has_one_key",
         "is_checked",
@@ -206,6 +203,8 @@ class Command(Traits):
         "shard_refusal",
         "subcommands",
         "timed",
+        "tried_from",
+        "tried_when",
         "unchecked_size",
         "usage",
         "wire_name",
@@ -302,26 +301,21 @@ class Command(Traits):
         `tests/rows` verifies that no such request needs a feature level.
         """
         self.cost: Estimate | None = None
-        """Estimates the cost that the size of a request does not bound (`state.commands.costs`)."""
+        """Estimates the cost of a read that the size of its request does not bound (`costs.estimates`)."""
         self.word_ns = WORD_NS
         """Work for each argument, in nanoseconds."""
         self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
         """Number of arguments from which a request has an estimate (`costs.model.cost_of_state`).
 
-        A write that adds data is charged with the size of its request in any case.
+        The estimate of a write counts only its arguments. One that adds data is charged with its size in any
+        case.
         """
-        self.costs_when: Callable[[Args], bool] | None = None
-        """Returns whether such a request needs the estimate. None if all do."""
-        self.cost_bytes_max = 0
-        """WRITE: upper bound of the memory in `cost` for a `SHORT_REQUEST`, 0 if there is no such bound.
-
-        While there is room, admission charges this bound instead of asking `cost`, which takes longer. The
-        bound also stands for the work, at 10 ns a byte.
-        """
-        self.grows: Grows | None = None
-        """WRITE: returns what it may add to its keys. None if that is at most its arguments."""
-        self.grown_keys = slice(None)
-        """WRITE: those of its keys that may grow."""
+        self.tried_from = NEVER if self.plain else 0
+        """WRITE: number of arguments from which a request may need a trial (`server.trials`)."""
+        self.tried_when: Callable[[Args], bool] | None = None
+        """Returns whether such a request needs the trial. None if all do."""
+        self.allocates: Allocation | None = None
+        """WRITE: returns the memory that a trial would notice too late or never (`costs.allocations`)."""
         self.key_bytes = next(
             (each.key_bytes for each in VALUE_TYPES.values() if each.category in self.acl_categories),
             ValueType.key_bytes,
@@ -344,7 +338,11 @@ class Command(Traits):
 
     def has_estimate(self, args: Args) -> bool:
         """Return whether `cost_of_state` must be asked for a request."""
-        return len(args) >= self.estimated_from and (self.costs_when is None or self.costs_when(args))
+        return len(args) >= self.estimated_from
+
+    def needs_trial(self, args: Args) -> bool:
+        """Return whether the leader must run a request of this write on a draft before logging it."""
+        return len(args) >= self.tried_from and (self.tried_when is None or self.tried_when(args))
 
     def verify(self, args: Args, keyspace: Keyspace) -> None:
         """Check a write before it is logged. Raises CommandError."""
@@ -488,20 +486,14 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
     return enter
 
 
-def cost_of(
-    *names: str, minimum: int = 0, when: Callable[[Args], bool] | None = None, bytes_max: int = 0
-) -> Callable[[Estimate], Estimate]:
-    """Add the estimate for these commands.
-
-    `minimum`, `when` and `bytes_max` are `Command.estimated_from`, `costs_when` and `cost_bytes_max`.
-    """
+def cost_of(*names: str, minimum: int = 0) -> Callable[[Estimate], Estimate]:
+    """Add the estimate for these reads or LOCAL commands. `minimum` is `Command.estimated_from`."""
 
     def enter(estimate: Estimate) -> Estimate:
         for command in map(_named, names):
+            assert command.route is not WRITE, f"{command.name} is measured instead"
             command.cost = estimate
             command.estimated_from = minimum
-            command.costs_when = when
-            command.cost_bytes_max = bytes_max
         return estimate
 
     return enter
@@ -514,14 +506,29 @@ def cost_of_arguments(word_ns: int, *names: str) -> None:
         command.estimated_from = min(command.estimated_from, LONG_REQUEST * WORD_NS // word_ns)
 
 
-def growth_of(*names: str, keys: slice = slice(None)) -> Callable[[Grows], Grows]:
-    """Add a function that returns what one of these writes may add to each of these `keys`."""
+def tried_when(*names: str, minimum: int) -> Callable[[Callable[[Args], bool]], Callable[[Args], bool]]:
+    """Add a function that finds the requests of these plain writes that need a trial after all.
 
-    def enter(grows: Grows) -> Grows:
+    `minimum` is the number of arguments, with the name, from which the function is asked.
+    """
+
+    def enter(is_tried: Callable[[Args], bool]) -> Callable[[Args], bool]:
         for command in map(_named, names):
-            command.grows = grows
-            command.grown_keys = keys
-        return grows
+            assert command.plain, f"{command.name} is always tried"
+            command.tried_from = minimum
+            command.tried_when = is_tried
+        return is_tried
+
+    return enter
+
+
+def allocation_of(*names: str) -> Callable[[Allocation], Allocation]:
+    """Add the function that is `Command.allocates` for these writes."""
+
+    def enter(allocates: Allocation) -> Allocation:
+        for command in map(_named, names):
+            command.allocates = allocates
+        return allocates
 
     return enter
 

@@ -21,7 +21,13 @@ class Traits:
     adds_data: bool = False
     """Whether a full disk rejects it. `denyoom` implies this. Scripts have it: their writes are not known."""
     deletes: bool = False
-    """WRITE: whether it only frees data. Its estimate is that of the search, and alone never refuses it."""
+    """WRITE: whether it only frees data, so that it works above `maxmemory` and on a full disk."""
+    plain: bool = False
+    """WRITE: whether its cost follows from its request alone, so that it is logged without a trial.
+
+    Freeing what it removes does not count. A wrong claim lets one request stop all nodes: leave it out unless
+    the command is very common. `costs.plain_forms` names the options that need a trial after all.
+    """
     ends_entry: bool = False
     """WRITE: whether it changes rules that hold for a whole entry, so no item may follow it there."""
     during_migration: bool = False

@@ -1,4 +1,4 @@
-"""Draft: a private view of the keyspace, which a script may change.
+"""Draft: a private view of the keyspace, which a script or a trial may change.
 
 A script cannot simply be logged and run on each replica: it may take too long, or make random choices. So the
 leader runs it once, on a draft, and logs the commands that changed something there. Every node, the leader
@@ -10,8 +10,9 @@ A draft copies nothing at first. It reads from the keyspace *below* it, and copi
 table only when a write is about to change it.
 
 Invariants
-    D1  The keyspace below is never changed through a draft. A slot's dicts are copied before their first
-        change, and a structure is forked before a write can reach it.
+    D1  The keyspace below is never changed through a draft, not even for a moment. A slot's dicts are copied
+        before their first change, and a structure is forked before a write can reach it. So a write on a
+        draft may be ended between any two steps (`costs.write_meter`).
     D2  The keyspace below does not change while a draft of it is in use. Only the forms of its values may
         (P1), and a structure that is packed meanwhile stays as it is for its forks.
 
@@ -105,8 +106,8 @@ class DraftDatabase(Database):
         self.deadlines = _Slots(below.deadlines)  # type: ignore[assignment]
         self.expiry_index = cast(ExpiryIndex, _NoExpiryIndex())
         self.field_deadlines = _FieldDeadlinesBelow(below.field_deadlines)
-        self.accesses = below.accesses
-        self._shares_slots = below.accesses is None and not below.field_deadlines.by_name
+        self.accesses = below.accesses if draft.records_uses else None
+        self._shares_slots = self.accesses is None and not below.field_deadlines.by_name
         """Whether `find` may look up the keys of uncopied slots directly in the database below.
 
         It may not if uses must be recorded or fields may expire, nor after a flush or a swap on the draft.
@@ -199,15 +200,18 @@ class DraftDatabase(Database):
 class Draft(Keyspace):
     """The keyspace as a script sees it, at one fixed time."""
 
-    __slots__ = ("below", "forked", "has_chosen", "met_unlogged_expiry")
+    __slots__ = ("below", "forked", "has_chosen", "met_unlogged_expiry", "records_uses", "repeats_choices")
 
-    def __init__(self, below: Keyspace, stamp_ms: int, entry: int) -> None:
+    def __init__(self, below: Keyspace, stamp_ms: int, entry: int, *, records_uses: bool = True) -> None:
         """Create a draft on top of `below`.
 
         `stamp_ms` and `entry` are the timestamp and the index of the log entry that will carry the effects.
+        Without `records_uses`, commands leave the records for eviction alone. A trial needs that, because its
+        writes record their uses when they are applied.
         """
         super().__init__(Tables(below=below.tables), below.read_rng)
         self.below = below
+        self.records_uses = records_uses
         self.now_ms = stamp_ms
         self.stamp_ms = stamp_ms if below.migration is None else below.stamp_ms
         self.applied_index = entry
@@ -216,7 +220,9 @@ class Draft(Keyspace):
         self.forked: dict[int, Value] = {}
         """Structures that belong to this draft only, by their `id`. A write may change these in place."""
         self.has_chosen = False
-        """Whether a write has made a random choice, which the replicas would not repeat."""
+        """Whether a write has made a random choice, which the replicas may not repeat."""
+        self.repeats_choices = False
+        """Whether writes choose as the replicas will if the entry gets the expected index, as in a trial."""
         self.met_unlogged_expiry = False
         """Whether a command has taken a key for expired although no entry says so yet.
 
@@ -243,9 +249,9 @@ class Draft(Keyspace):
 
     @property
     def rng(self) -> random.Random:
-        """The random generator for writes. Replicas do not repeat its choices, see `has_chosen`."""
+        """The random generator for writes. See `has_chosen` and `repeats_choices`."""
         self.has_chosen = True
-        return self.read_rng
+        return super().rng if self.repeats_choices else self.read_rng
 
     def database(self, index: int) -> Database:
         database = self.databases[index]

@@ -19,16 +19,16 @@ item joins a batch only together with its estimated cost (`replication.proposals
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from enum import Enum
 from typing import Final, TypeAlias, cast
 
-from ironkv.errors import internal_error
+from ironkv.errors import ReplyError, internal_error
 from ironkv.resp.replies import Reply, size_of
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.commands.table import Args, Command
-from ironkv.state.commands.transactions import EXEC, Part
+from ironkv.state.commands.transactions import EXEC, Part, aborted
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine import entry_codec
 
@@ -100,7 +100,7 @@ _EXEC_REQUEST: Final = [EXEC]
 class Transaction(Item):
     """The commands between MULTI and EXEC (`state.commands.transactions`)."""
 
-    __slots__ = ("expires_at_ms", "parts", "queued")
+    __slots__ = ("expires_at_ms", "parts", "queued", "watched")
 
     def __init__(self, parts: list[Part], queued: list[tuple[Command, Args]] | None = None) -> None:
         self.parts = parts
@@ -108,6 +108,8 @@ class Transaction(Item):
         """The queued requests, for the next leader; None after WATCH, which no other leader knows of."""
         self.expires_at_ms = 0
         """Earliest deadline of a watched key in ms, or 0. In an entry from then on, EXEC is aborted."""
+        self.watched: Collection[bytes] = ()
+        """Keys that were watched. An eviction that makes room for the transaction must spare them."""
 
     @property
     def request(self) -> Args:
@@ -244,6 +246,32 @@ class Prepared(Effects):
         if self.encoded and not self._effects:  # the leader applies what its followers decode
             self._effects = entry_codec.decode_item(self.encoded)[1]
         return cast("Sequence[Args | int]", self._effects)
+
+
+class RefusedWrite(Prepared):
+    """Request that the leader has refused after it had joined a batch. It changes nothing."""
+
+    __slots__ = ("_original", "_reply")
+
+    def __init__(self, original: Args | Item, reply: Reply) -> None:
+        super().__init__(None)
+        self._original = original
+        is_aborted = isinstance(original, Transaction) and isinstance(reply, ReplyError)
+        self._reply = aborted(cast("ReplyError", reply)) if is_aborted else reply
+
+    @property
+    def request(self) -> Args:
+        return self._original.request if isinstance(self._original, Item) else self._original
+
+    @property
+    def source(self) -> Args | Transaction | None:
+        return self._original.source if isinstance(self._original, Item) else self._original
+
+    def known_reply(self) -> tuple[Reply]:
+        return (self._reply,)
+
+    def reply(self, result: Reply) -> Reply:
+        return self._reply
 
 
 class Later(Enum):

@@ -254,7 +254,7 @@ def test_later_transactions_wait_with_the_first_one(cluster: Cluster) -> None:
 
 
 def test_admission_refuses_a_single_transaction_of_a_group(make_cluster: Maker) -> None:
-    cluster = _boot(make_cluster, max_write_work_ms=1)
+    cluster = _boot(make_cluster, maxmemory=200 << 20)
     costly = ["MULTI", "INCR n", "SETRANGE large 400000000 x", "EXEC"]
     replies = _codes(_client(cluster).ask(*ADD, *costly, *ADD))
     assert replies == [OK, QUEUED, [1], OK, QUEUED, QUEUED, "-EXECABORT", OK, QUEUED, [2]]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -261,4 +262,6 @@ def test_exception_in_the_trial_of_a_part_stops_no_node(
         raise error
 
     monkeypatch.setattr(source_commands, "apply", fail)
-    assert PartWrites([[b"APPEND", b"k", b"x"]], 0).trial(Replica().keyspace, lambda cost: True) is fits
+    room = SimpleNamespace(fits=lambda *_: True, process_bytes=lambda: 0)
+    for name in (b"APPEND", b"SET"):
+        assert PartWrites([[name, b"k", b"x"]], 0).trial(Replica().keyspace, room, lambda cost: True) is fits

@@ -15,7 +15,6 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.features.memory import machine_memory
 from ironkv.features.memory.eviction import _size_of
 from ironkv.features.search import indexing
-from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import find
 from ironkv.state.search.contents import IndexContents
 from ironkv.state.search.indexer import CoveredKeys, LocalIndex
@@ -201,7 +200,7 @@ def test_an_index_counts_as_memory_of_its_keys(client: Client, monkeypatch: pyte
     client.ask()
     create = "FT.CREATE i PREFIX 1 d: SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1000 DISTANCE_METRIC L2"
     args = create.encode().split()
-    estimate = cost_of_state(find(args), Sizes(db, UNKNOWN), args).memory
+    estimate = find(args).allocates(db, args).memory
     with monkeypatch.context() as patch:
         patch.setattr(machine_memory, "available_bytes", lambda *_: 1_000_000)
         node.server.admission.forget()

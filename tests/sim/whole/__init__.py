@@ -9,6 +9,7 @@ simulated:
     knobs       the thresholds that each seed draws: sizes of batches, chunks and buffers, often tiny
     script_time the drawn time of scripts, which moves some of them to the thread
     long_reads  the signal that ends a long read, or makes further reads wait
+    long_writes the signal that ends a write on a draft
     lmdb        LMDB in memory, on disks that fail, fill up, and lose unsynced data
     threads     the threads of journal and snapshots, as delays
     computer    a machine: its clock and disk, and the process that runs on it

@@ -48,6 +48,7 @@ from tests.sim.whole.exceptions import Exceptions
 from tests.sim.whole.knobs import Knobs
 from tests.sim.whole.lmdb import Disk, Lmdb
 from tests.sim.whole.long_reads import LongReads
+from tests.sim.whole.long_writes import LongWrites
 from tests.sim.whole.membership import Operator, added
 from tests.sim.whole.proxies import Proxies
 from tests.sim.whole.script_time import ScriptTime
@@ -599,6 +600,7 @@ class Cluster:
             self.knobs.applied(),
             self.script_time.applied(),
             LongReads(self).applied(),
+            LongWrites(self).applied(),
             contextlib.nullcontext() if self.searches is None else self.searches.applied(),
             contextlib.nullcontext() if self.workers is None else self.workers.applied(),
             source.applied(self),

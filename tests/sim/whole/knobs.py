@@ -52,6 +52,11 @@ CONSTANTS: Final[Table] = {
     # costs
     "server.admission.ENTRY_WORK_NS": (1, 20_000),
     "server.admission.TRIALS_MAX": (1, 2),
+    "server.admission.ALONE_MAX": (1, 2),
+    "server.cooldown.WASTED_MIN_NS": (0,),
+    "server.trials.ENTRY_GROWTH": (0,),
+    "state.commands.costs.write_meter.POLL_S": (0.0,),
+    "features.scripts.runner.WATCH_S": (0.001,),
     "server.admission.LARGE_BYTES": (0, 20),
     "server.admission.CREDIT_MAX": (0, 2_000),
     "state.commands.table.SHORT_REQUEST": (0, 4),
@@ -60,7 +65,6 @@ CONSTANTS: Final[Table] = {
     "features.memory.eviction.AHEAD_KEYS_MAX": (1, 2),
     "state.commands.costs.estimates.FEW": (0, 2),
     "state.commands.costs.stream_estimates.FEW": (0, 2),
-    "state.commands.scripting.redis_call.LONG_WRITE_NS": (0,),
     "state.commands.scripting.redis_call.SMALL_BYTES": (0,),
     # long reads
     "server.read_timer.READ_LIMIT_S": (0.0, 30.0),

@@ -8,22 +8,24 @@ import json
 import sys
 import tracemalloc
 from time import thread_time_ns
+from types import SimpleNamespace
 
 import pytest
 
 from ironkv.errors import CommandError
 from ironkv.resp.replies import encode
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.model import (
-    REPLACED,
     Cost,
-    Growths,
     Sizes,
     cost_of_request,
     cost_of_state,
     words_of,
 )
-from ironkv.state.commands.table import LOCAL, WRITE, Args, every, find
+from ironkv.state.commands.costs.write_meter import WriteMeter
+from ironkv.state.commands.table import READ, WRITE, Args, every, find
+from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.extent import extent
@@ -106,7 +108,7 @@ FT.ALIASUPDATE alias index; FT.ALIASDEL alias; FT.DROPINDEX other DD
 `word*n` repeats a word. `<key>` is the key's DUMP, or the text of its JSON document. The estimate of
 FT.SEARCH cannot know its matches, so its sample has few. A query with many is ended like any long read.
 """
-REMOVING = {"DEL", "UNLINK", "GETDEL", "FLUSHALL", "FLUSHDB", "XGROUP|DESTROY"}
+REMOVING = {"DEL", "UNLINK", "GETDEL", "FLUSHALL", "FLUSHDB"}
 """Commands that only free what they are given. Adding it has cost more."""
 WITHOUT_KEYS = {"ACL", "EXEC", "FUNCTION", "IRONKV", "SCRIPT", "SHARDS"}
 
@@ -163,23 +165,41 @@ def samples(db: Database) -> list[Args]:
     return [[word for text in line.split() for word in words(text)] for line in lines]
 
 
-def estimate(db: Database, args: Args, earlier: Growths | None = None) -> Cost:
+def estimate(db: Database, args: Args) -> Cost:
     row = find(args)
-    cost = cost_of_request(row, args)
-    if row.has_estimate(args):
-        cost += cost_of_state(row, Sizes(db, 1 << 60, [earlier] if earlier else []), args)
-    return cost
+    if row.route is WRITE:
+        return cost_of_request(row, args)
+    return cost_of_state(row, Sizes(db, 1 << 60), args) if row.has_estimate(args) else Cost()
+
+
+def is_tried(args: Args) -> bool:
+    row = find(args)
+    return row.route is WRITE and row.needs_trial(args)
+
+
+def measured_bytes(db: Database, args: Args) -> int:
+    """Return the bytes that a trial charges in addition to the request."""
+    room = SimpleNamespace(limits_data=True, fits=lambda *_: True, process_bytes=lambda: 0)
+    meter = WriteMeter(Limits(), room)
+    if is_tried(args):
+        with (
+            contextlib.closing(Draft(db.keyspace, 1, 1)) as draft,
+            draft.writing(),
+            contextlib.suppress(CommandError),
+        ):
+            meter.run(find(args), draft.database(0), args, 1)
+    return meter.memory
 
 
 def test_every_command_has_a_sample(db: Database) -> None:
     needed = {
         row.name
         for row in every()
-        if row.route is not LOCAL
+        if (row.route is READ or row.plain)
         and not (row.subcommands or row.runs_lua or row.name.endswith("|HELP"))
         and row.name.partition("|")[0] not in WITHOUT_KEYS
     }
-    assert needed - REMOVING == {find(args).name for args in samples(db)}
+    assert needed - REMOVING <= {find(args).name for args in samples(db)}
 
 
 @pytest.mark.slow
@@ -195,16 +215,18 @@ def test_estimates_bound_the_work(db: Database) -> None:
         for args in samples(db):
             db.remove(b"new")
             allowed = SLOWER * estimate(db, args).work + NOISE_NS
-            assert any(took_ns(args) <= allowed for _ in range(3)), args[:4]  # the fastest run counts
+            # The fastest run counts.
+            assert any(took_ns(args) <= allowed or is_tried(args) for _ in range(3)), args[:4]
     finally:
         gc.enable()
 
 
-def test_estimates_bound_the_memory(db: Database) -> None:
+def test_charges_bound_the_memory_that_a_write_keeps(db: Database) -> None:
+    """`maxmemory` relies on the sum of what admission charges and what the meter counts."""
     for args in samples(db):
         if find(args).route is WRITE and len(args) < 100:
             db.remove(b"new")
-            cost = estimate(db, args)
+            cost = estimate(db, args) + Cost(0, measured_bytes(db, args))
             tracemalloc.start()
             try:
                 run(db, args)
@@ -218,11 +240,8 @@ def test_estimates_bound_the_memory(db: Database) -> None:
             assert kept - replaced <= allowed, args[:4]
 
 
-def test_no_estimate_fails_for_unknown_sizes_or_odd_arguments(db: Database) -> None:
-    unknown = Growths()
-    unknown.is_unknown = True
+def test_no_estimate_fails_for_odd_arguments(db: Database) -> None:
     for args in samples(db):
-        estimate(db, args, unknown)
         row = find(args)
         for place in range(1 + ("|" in row.name), min(len(args), 8)):
             for odd in (
@@ -238,10 +257,9 @@ def test_no_estimate_fails_for_unknown_sizes_or_odd_arguments(db: Database) -> N
     "line",
     [
         "SINTER missing <s>",
-        "SINTERSTORE new missing <s>",
         "SDIFF missing <s>",
-        "ZINTERSTORE new 301 missing <s>",
-        "SORT numbers BY nosort GET h*->1 STORE new",
+        "ZINTER 301 missing <s>",
+        "SORT_RO numbers BY nosort GET h*->1",
         "MSETEX 300 <h=> XX",
     ],
 )
@@ -265,19 +283,6 @@ def test_estimates_bound_the_unpacking_of_many_keys(line: str) -> None:
     finally:
         tracemalloc.stop()
     assert peak <= cost.memory + cost.scratch + NOISE_BYTES
-
-
-def test_sort_counts_the_values_of_each_pattern(db: Database) -> None:
-    run(db, [b"SET", b"large1", b"x" * (1 << 20)])
-    assert estimate(db, b"SORT list BY w* GET large* GET large* STORE new".split()).memory >= 2 << 20
-
-
-def test_write_that_stores_makes_only_its_destination_unknown() -> None:
-    for line in ("SUNIONSTORE d a b", "ZUNIONSTORE d 2 a b", "BITOP OR d a", "COPY a d", "SORT a STORE d"):
-        growths = Growths()
-        args = line.encode().split()
-        growths.add(find(args), args)
-        assert growths.by_key == {b"d": REPLACED}
 
 
 def test_compressed_payload_counts_with_its_full_size() -> None:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import ctypes
 import math
+import mmap
 import os
 import re
 import resource
@@ -124,6 +125,11 @@ class _ProcessMemory:
         """Make the next call of `bytes` measure, whatever the cost."""
         self._measured_s = -math.inf
 
+    def own_bytes(self) -> int:
+        """Return the resident size without mapped files. A signal handler may call this."""
+        resident, of_files = _resident()
+        return resident - of_files
+
     def resident_bytes(self) -> int:
         """Return the resident size, mapped files included."""
         return _resident()[0]
@@ -166,11 +172,15 @@ def _libc() -> ctypes.CDLL:
     return ctypes.CDLL(None)
 
 
+@cache
+def _statm(pid: int) -> int:
+    """Return a descriptor of `_STATM`, which stays open. A forked process needs one of its own."""
+    return os.open(_STATM, os.O_RDONLY | os.O_CLOEXEC)
+
+
 def _resident() -> tuple[int, int]:
     try:
-        with open(_STATM, "rb") as statm:
-            _, resident, of_files, *_ = map(int, statm.read().split())
+        _, resident, of_files, _ = os.pread(_statm(os.getpid()), 200, 0).split(None, 3)
     except OSError:
         return _resident_without_proc(), 0
-    page = os.sysconf("SC_PAGE_SIZE")
-    return resident * page, of_files * page
+    return int(resident) * mmap.PAGESIZE, int(of_files) * mmap.PAGESIZE

@@ -1,6 +1,8 @@
-"""Costs: the work and the memory that a command may need, estimated before it runs.
+"""Costs: the work and the memory of a request. No cost influences how an entry is applied.
 
-Read `model` first, then `estimates`, `stream_estimates` and `json_estimates`, then `meter`. Only the node
-that takes a request estimates it. No estimate influences how an entry is applied. `feed_estimates` adds the
-cost of the records that change feeds make of a write.
+A read is estimated before it runs: read `model`, then `estimates`, `stream_estimates`, `json_estimates` and
+`local_estimates`, then `meter`.
+
+A write is measured on a draft unless it is plain: read `plain_forms`, `write_meter` and `allocations`.
+`feed_estimates` adds the records that change feeds make of a write, because no draft records them.
 """

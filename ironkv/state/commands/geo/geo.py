@@ -70,7 +70,7 @@ def as_zadd(args: Args) -> Args:
     "GEOADD",
     -5,
     Route.WRITE,
-    "write denyoom @geo",
+    "write denyoom @geo +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=as_zadd,

@@ -21,7 +21,7 @@ from ironkv.state.types.json.text import check_depth, check_syntax
 CHECKED_BYTES_MAX: Final = 128 << 10
 """Bytes of paths and values up to which a write is parsed before it is logged.
 
-A check runs before the estimate, so nothing else would bound its time. The handler finds the same mistakes.
+A check runs before the trial, so nothing else would bound its time. The handler finds the same mistakes.
 """
 
 NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"
@@ -56,10 +56,9 @@ def json_write(
 ) -> Callable[[F], F]:
     """Add the row of a write.
 
-    No JSON write has the trait `deletes`, which would exempt it from the limit on work. The cost of JSON.DEL
-    lies in its path, and not in what it removes.
+    No JSON write has the trait `deletes`, because removing a part of a document stores a new one.
     """
-    flags = f"write @write @json +counts_changes +open_ended {flags}"
+    flags = f"write @write @json +counts_changes {flags}"
     return command(name, arity, Route.WRITE, flags, keys=keys, check=check, level=feature_level.JSON)
 
 
@@ -122,7 +121,8 @@ class DocumentEditor(DocumentReader):
     __slots__ = ()
 
     def __init__(self, db: Database, document: JsonDocument) -> None:
-        super().__init__(document, Effort())
+        is_limited = db.keyspace.limits is not None
+        super().__init__(document, Effort.limited(document.size) if is_limited else Effort())
 
     def check_growth(self, locations: Sequence[Location], values: Sequence[bytes]) -> None:
         """Raise CommandError if these values at each location would make the root too large or too deep."""

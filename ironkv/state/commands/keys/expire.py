@@ -99,7 +99,7 @@ def allows(conditions: Collection[bytes], current_ms: int | None, deadline_ms: i
     "EXPIRE",
     -3,
     Route.WRITE,
-    "write fast @keyspace +counts_changes",
+    "write fast @keyspace +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_expire,
@@ -113,7 +113,7 @@ def expire(db: Database, args: Args, now_ms: int) -> Reply:
     "PEXPIRE",
     -3,
     Route.WRITE,
-    "write fast @keyspace +counts_changes",
+    "write fast @keyspace +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_pexpire,
@@ -127,7 +127,7 @@ def pexpire(db: Database, args: Args, now_ms: int) -> Reply:
     "EXPIREAT",
     -3,
     Route.WRITE,
-    "write fast @keyspace +counts_changes",
+    "write fast @keyspace +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_expireat,
@@ -141,7 +141,7 @@ def expireat(db: Database, args: Args, now_ms: int) -> Reply:
     "PEXPIREAT",
     -3,
     Route.WRITE,
-    "write fast @keyspace +counts_changes",
+    "write fast @keyspace +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_pexpireat,
@@ -152,7 +152,12 @@ def pexpireat(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "PERSIST", 2, Route.WRITE, "write fast @keyspace +counts_changes", keys=ONE_KEY, key_flags="RW update"
+    "PERSIST",
+    2,
+    Route.WRITE,
+    "write fast @keyspace +counts_changes +plain",
+    keys=ONE_KEY,
+    key_flags="RW update",
 )
 def persist(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a key's deadline: PERSIST key."""

@@ -29,7 +29,7 @@ _TYPE_REPLIES: Final = {name: Status(name) for name in (b"none", *VALUE_TYPES)}
     "DEL",
     -2,
     Route.WRITE,
-    "write @keyspace +deletes +heavy +counts_changes +splits",
+    "write @keyspace +deletes +heavy +counts_changes +splits +plain",
     keys=ALL_KEYS,
     key_flags="RM delete",
 )
@@ -44,7 +44,7 @@ def del_(db: Database, args: Args, now_ms: int) -> Reply:
     "UNLINK",
     -2,
     Route.WRITE,
-    "write fast @keyspace +deletes +counts_changes +splits",
+    "write fast @keyspace +deletes +counts_changes +splits +plain",
     keys=ALL_KEYS,
     key_flags="RM delete",
 )
@@ -94,7 +94,7 @@ def randomkey(db: Database, args: Args, now_ms: int) -> Reply:
     "RENAME",
     3,
     Route.WRITE,
-    "write @keyspace",
+    "write @keyspace +plain",
     keys=TWO_KEYS,
     key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: OW update",
     fills=fills.second_key,
@@ -117,7 +117,7 @@ def rename(db: Database, args: Args, now_ms: int) -> Reply:
     "RENAMENX",
     3,
     Route.WRITE,
-    "write fast @keyspace +counts_changes",
+    "write fast @keyspace +counts_changes +plain",
     keys=TWO_KEYS,
     key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: OW insert",
     fills=fills.second_key,
@@ -203,7 +203,7 @@ def _never_on_shard(args: Args) -> CommandError:
     "MOVE",
     3,
     Route.WRITE,
-    "write fast @keyspace",
+    "write fast @keyspace +plain",
     keys=ONE_KEY,
     check=parse_move,
     fills=fills.moved,
@@ -264,7 +264,7 @@ def check_flush(args: Args) -> None:
     "FLUSHALL",
     -1,
     Route.WRITE,
-    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard",
+    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain",
     check=check_flush,
 )
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
@@ -279,7 +279,7 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     "FLUSHDB",
     -1,
     Route.WRITE,
-    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard",
+    "write @keyspace @dangerous +deletes +heavy +audited +on_every_shard +plain",
     check=check_flush,
 )
 def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
@@ -303,7 +303,7 @@ def parse_swapdb(args: Args) -> tuple[int, int]:
     "SWAPDB",
     3,
     Route.WRITE,
-    "write fast @keyspace @dangerous +heavy +audited +audits_arguments",
+    "write fast @keyspace @dangerous +heavy +audited +audits_arguments +plain",
     check=parse_swapdb,
     fills=fills.swapped,
     shard_refusal=_never_on_shard,

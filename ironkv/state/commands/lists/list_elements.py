@@ -213,7 +213,7 @@ def parse_ltrim(args: Args) -> tuple[int, int]:
     "LTRIM",
     4,
     Route.WRITE,
-    "write @list +deletes +heavy +counts_changes",
+    "write @list +deletes +heavy +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_ltrim,

@@ -33,7 +33,7 @@ def list_at(db: Database, key: bytes) -> List | None:
     "LPUSH",
     -3,
     Route.WRITE,
-    "write denyoom fast @list",
+    "write denyoom fast @list +plain",
     keys=ONE_KEY,
     key_flags="RW insert",
     fills=fills.pushed,
@@ -48,7 +48,7 @@ def lpush(db: Database, args: Args, now_ms: int) -> Reply:
     "RPUSH",
     -3,
     Route.WRITE,
-    "write denyoom fast @list",
+    "write denyoom fast @list +plain",
     keys=ONE_KEY,
     key_flags="RW insert",
     fills=fills.pushed,
@@ -60,7 +60,12 @@ def rpush(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "LPUSHX", -3, Route.WRITE, "write denyoom fast @list +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+    "LPUSHX",
+    -3,
+    Route.WRITE,
+    "write denyoom fast @list +counts_changes +plain",
+    keys=ONE_KEY,
+    key_flags="RW insert",
 )
 def lpushx(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements at the head if the list exists: LPUSHX key element [element ...]."""
@@ -69,7 +74,12 @@ def lpushx(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "RPUSHX", -3, Route.WRITE, "write denyoom fast @list +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+    "RPUSHX",
+    -3,
+    Route.WRITE,
+    "write denyoom fast @list +counts_changes +plain",
+    keys=ONE_KEY,
+    key_flags="RW insert",
 )
 def rpushx(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements at the tail if the list exists: RPUSHX key element [element ...]."""
@@ -110,7 +120,7 @@ def parse_pop(args: Args) -> int | None:
     "LPOP",
     -2,
     Route.WRITE,
-    "write fast @list +deletes +heavy +counts_changes",
+    "write fast @list +deletes +heavy +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW access delete",
     check=parse_pop,
@@ -125,7 +135,7 @@ def lpop(db: Database, args: Args, now_ms: int) -> Reply:
     "RPOP",
     -2,
     Route.WRITE,
-    "write fast @list +deletes +heavy +counts_changes",
+    "write fast @list +deletes +heavy +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW access delete",
     check=parse_pop,
@@ -201,7 +211,7 @@ def parse_lmove(args: Args) -> tuple[bool, bool]:
     "LMOVE",
     5,
     Route.WRITE,
-    "write denyoom @list +counts_changes",
+    "write denyoom @list +counts_changes +plain",
     keys=FROM_TO,
     key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
     check=parse_lmove,
@@ -280,7 +290,7 @@ def lmovem(db: Database, args: Args, now_ms: int) -> Reply:
     "RPOPLPUSH",
     3,
     Route.WRITE,
-    "write denyoom @list +counts_changes",
+    "write denyoom @list +counts_changes +plain",
     keys=FROM_TO,
     key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
     fills=fills.second_key,

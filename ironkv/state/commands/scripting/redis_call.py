@@ -22,8 +22,9 @@ from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 from ironkv.state.commands.acl.permissions import Permissions
 from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.costs.feed_estimates import costs_on_draft
-from ironkv.state.commands.costs.meter import HELD_FREE, TooCostly, WriteMeter, check_read
-from ironkv.state.commands.costs.model import Cost, Sizes, cost_of_state
+from ironkv.state.commands.costs.meter import HELD_FREE, check_read
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.routing import refusal_in_script
@@ -55,8 +56,6 @@ COMMAND_BYTES: Final = 16
 WORD_BYTES: Final = 2
 """Bytes that the log needs for an empty argument."""
 
-LONG_WRITE_NS: Final = 200_000_000
-"""Estimated work of a write above which it does not run on the event loop."""
 LONG_READ_NS: Final = 10_000_000
 """Estimated work of a read above which it runs where a signal can end it (`ScriptEnv.long_read`)."""
 SMALL_BYTES: Final = 4_096
@@ -176,10 +175,6 @@ class Context(Struct):
     """The first error that shards would cause, with a declared key and the keys of the command."""
     meter: WriteMeter | None = None
     """Costs of the writes so far. None if no limits apply."""
-    before_long_write: Callable[[], None] = lambda: None
-    """Called before a write that is estimated above `LONG_WRITE_NS`. It may raise `ScriptInterrupt`."""
-    is_script: bool = True
-    """Whether `EFFECTS_BYTES` applies. Other writes are bounded by the limits of requests."""
     env: ScriptEnv | None = None
     """Access to the node; None if the script runs without one, as in tests."""
     client: Any = None
@@ -236,7 +231,7 @@ class Context(Struct):
         return 0 if self.env is None else self.env.subscribers(sharded, args[1])
 
     def check_size(self) -> None:
-        """Raise Abandoned if the effects are too large.
+        """Raise Abandoned if the effects are too large, and what `WriteMeter.add` raises.
 
         This is called only once per `POLL_S`, because a script cannot produce much data in that time.
         """
@@ -247,25 +242,16 @@ class Context(Struct):
         self.size += WORD_BYTES * sum(map(len, commands))
         self._check_size(self.size)
         if self.meter is not None:
-            writes = [(find(each), each) for each in commands if each[0] in TABLE]
-            adding = [(command, args) for command, args in writes if command.adds_data]
-            size = sum(sum(map(length_hint, args)) for _, args in adding)
-            try:
-                self.meter.add_requests(adding, size)
-                if self.size > HELD_FREE:  # deletes count, too: without memory, the encoder crashes
-                    self.meter.add(Cost(0, 0, 2 * self.size))
-            except TooCostly as error:
-                raise Abandoned(error) from None
+            self.meter.add_requests([(find(each), each) for each in commands if each[0] in TABLE])
+            if self.size > HELD_FREE:  # deletes count, too: without memory, the encoder crashes
+                self.meter.add(Cost(0, 0, 2 * self.size))
 
     def charge_records(self, draft: Keyspace) -> None:
-        """Charge the records that change feeds will make of the effects. Raises Abandoned or LacksMemory."""
+        """Charge the records that change feeds will make of the effects. Raises Refused or LacksMemory."""
         if self.meter is None:
             return
         for cost in costs_on_draft(draft, self.effects):
-            try:
-                self.meter.add(cost)
-            except TooCostly as error:
-                raise Abandoned(error) from None
+            self.meter.add(cost)
             if (now_s := clock.stopwatch_s()) > self.polls_at_s:
                 self.polls_at_s = now_s + POLL_S
                 self.has_polled = True
@@ -281,7 +267,7 @@ class Context(Struct):
             return b""
         # A script that ends before its first poll cannot have produced large effects, so it gets a cheaper
         # check.
-        is_large = self.has_polled or not self.is_script or clock.stopwatch_s() > self.polls_at_s
+        is_large = self.has_polled or clock.stopwatch_s() > self.polls_at_s
         if is_large:
             self.check_size()
         item = bytearray(FIRST_BYTES)
@@ -289,7 +275,7 @@ class Context(Struct):
         meter = self.meter
         if meter is not None and not is_large:
             bound = Cost(0, meter.memory + MEMORY_PER_BYTE * len(item))
-            if len(item) <= SMALL_BYTES and meter.fits(bound, 0):
+            if len(item) <= SMALL_BYTES and meter.room.fits(bound):
                 meter.memory = bound.memory
             else:
                 self.check_size()
@@ -298,7 +284,7 @@ class Context(Struct):
         return bytes(item)
 
     def _check_size(self, size: int) -> None:
-        if size + COMMAND_BYTES * len(self.effects) > EFFECTS_BYTES and self.is_script:
+        if size + COMMAND_BYTES * len(self.effects) > EFFECTS_BYTES:
             text = f"ERR the effects of this script take more than {EFFECTS_BYTES >> 20} MB; nothing was done"
             raise Abandoned(CommandError(text))
 
@@ -563,9 +549,8 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     handler = command.handler
     before = draft.counters.changes
     meter = context.meter
-    draft.limits = None if meter is None else meter.limits.of_writes
-    if meter is not None and len(args) >= command.estimated_from and command.has_estimate(args):
-        handler = partial(_metered, context, meter, command)
+    if meter is not None and len(args) >= command.tried_from and command.needs_trial(args):
+        handler = partial(meter.run, command)
         meter = None
     context.has_written = True
     draft.applying = True
@@ -578,38 +563,12 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
         raise
     finally:
         draft.applying = False
-        draft.limits = None
     if meter is not None and meter.stored:
         meter.release(command, db, args)
     if draft.packing_due:
         draft.pack_oldest()
     if draft.counters.changes != before or not command.counts_changes:
         context.changed(db.index, draft.logged_form or args)
-    return reply
-
-
-def _metered(
-    context: Context, meter: WriteMeter, command: Command, db: Database, args: Args, now_ms: int
-) -> Reply:
-    """Run a write that has an estimate. Raises Abandoned or LacksMemory first if it exceeds a limit."""
-    cost = cost_of_state(command, Sizes(db, meter.limits.write_ns), args)
-    try:
-        meter.check_time()
-        if command.deletes:
-            meter.add_delete(cost)
-        else:
-            meter.add(cost)
-    except TooCostly as error:
-        raise Abandoned(error) from None
-    if cost.work > LONG_WRITE_NS:
-        context.before_long_write()
-    began = clock.stopwatch_s()
-    if cost.memory:
-        reply = meter.store(command, db, args, now_ms, cost.memory)
-    else:
-        reply = command.handler(db, args, now_ms)
-        meter.release(command, db, args)
-    meter.took_ns += int(1e9 * (clock.stopwatch_s() - began))
     return reply
 
 

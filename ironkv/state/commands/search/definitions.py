@@ -17,11 +17,11 @@ from ironkv.errors import CommandError
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
-from ironkv.state.commands.costs.model import Cost, Sizes
+from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.search.schema import ELEMENT_BYTES, checked_word, parse_alter, parse_create
 from ironkv.state.commands.search.views import catalog_of, definition_of, no_such_index
-from ironkv.state.commands.table import WRITE, Args, command, cost_of, cost_of_arguments, prefixes_of
+from ironkv.state.commands.table import WRITE, Args, allocation_of, command, cost_of_arguments, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.search.indexer import document_at
 from ironkv.state.tables import users
@@ -35,10 +35,6 @@ DOCUMENT_BYTES: Final = 250
 """Memory of a document in an index, without its fields."""
 FIELD_BYTES: Final = 50
 """Memory of one field of a document, without its text or vector."""
-SLOTS_NS: Final = 8_000_000
-"""Work for a pass over all slots of a draft."""
-INDEX_NS: Final = 10_000
-"""Work for each existing index, when the catalog is copied and measured."""
 
 _WRITE: Final = "write noscript @search +uses_index"
 
@@ -103,7 +99,7 @@ def _deletes_documents(args: Args) -> bool:
     "FT.DROPINDEX",
     -2,
     WRITE,
-    f"{_WRITE} @write @slow @dangerous +deletes",
+    f"{_WRITE} @write @slow @dangerous +deletes +plain",
     check=_deletes_documents,
     level=SEARCH,
 )
@@ -191,35 +187,18 @@ def _prefixes_of_names(catalog: IndexCatalog, names: Sequence[bytes]) -> list[by
 cost_of_arguments(5_000, "FT.CREATE", "FT.ALTER")
 
 
-@cost_of("FT.ALIASADD", "FT.ALIASUPDATE", "FT.ALIASDEL")
-def _cost_of_change(sizes: Sizes, args: Args) -> Cost:
-    definitions = sizes.db.keyspace.tables.indexes.definitions
-    fields = sum(len(each.fields) + len(each.prefixes) for each in definitions.values())
-    return Cost(INDEX_NS * (len(definitions) + 5) + 2_000 * fields, 0, 2_000 + 500 * fields)
-
-
-@cost_of("FT.CREATE")
-def _cost_of_create(sizes: Sizes, args: Args) -> Cost:
+@allocation_of("FT.CREATE")
+def _cost_of_create(db: Database, args: Args) -> Cost:
     definition = parse_create(args)
-    if sizes.db.keyspace.tables.indexes.get(definition.name) is not None:
+    if db.keyspace.tables.indexes.get(definition.name) is not None:
         return Cost()
-    return _cost_of_change(sizes, args) + _cost_of_contents(sizes.db, definition, definition.fields)
+    return _cost_of_contents(db, definition, definition.fields)
 
 
-@cost_of("FT.ALTER")
-def _cost_of_alter(sizes: Sizes, args: Args) -> Cost:
-    definition = definition_of(sizes.db, args[1])
-    added = parse_alter(args, definition.on, ())
-    return _cost_of_change(sizes, args) + _cost_of_contents(sizes.db, definition, added)
-
-
-@cost_of("FT.DROPINDEX")
-def _cost_of_drop(sizes: Sizes, args: Args) -> Cost:
-    cost = _cost_of_change(sizes, args)
-    if _deletes_documents(args):
-        keys = len(sizes.db.keyspace.database(INDEXED_DATABASE))
-        cost += Cost(SLOTS_NS + 2_000 * keys, 0, 8 * keys)
-    return cost
+@allocation_of("FT.ALTER")
+def _cost_of_alter(db: Database, args: Args) -> Cost:
+    definition = definition_of(db, args[1])
+    return _cost_of_contents(db, definition, parse_alter(args, definition.on, ()))
 
 
 def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequence[IndexField]) -> Cost:
@@ -244,4 +223,4 @@ def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequenc
             value_bytes = footprint(slots[number][key], SAMPLES)
             memory += DOCUMENT_BYTES + FIELD_BYTES * len(fields)
             memory += min(vector_bytes, 4 * value_bytes) + has_text * value_bytes
-    return Cost(SLOTS_NS, memory * stride, 100 * len(slots))
+    return Cost(0, memory * stride)

@@ -30,7 +30,12 @@ def find_set(db: Database, key: bytes) -> Set | None:
 
 
 @command(
-    "SADD", -3, Route.WRITE, "write denyoom fast @set +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+    "SADD",
+    -3,
+    Route.WRITE,
+    "write denyoom fast @set +counts_changes +plain",
+    keys=ONE_KEY,
+    key_flags="RW insert",
 )
 def sadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add members and return how many are new: SADD key member [member ...]."""
@@ -72,7 +77,7 @@ def adding_members(db: Database, requests: Sequence[Args]) -> int:
     "SREM",
     -3,
     Route.WRITE,
-    "write fast @set +deletes +heavy +counts_changes",
+    "write fast @set +deletes +heavy +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW delete",
 )
@@ -92,7 +97,7 @@ def srem(db: Database, args: Args, now_ms: int) -> Reply:
     "SMOVE",
     4,
     Route.WRITE,
-    "write fast @set +counts_changes",
+    "write fast @set +counts_changes +plain",
     keys=(1, 2, 1),
     key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
 )
@@ -131,7 +136,7 @@ def parse_spop(args: Args) -> int | None:
     "SPOP",
     -2,
     Route.WRITE,
-    "write fast @set +deletes +heavy +counts_changes",
+    "write fast @set +deletes +heavy +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW access delete",
     check=parse_spop,

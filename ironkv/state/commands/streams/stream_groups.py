@@ -197,7 +197,7 @@ def xgroup_delconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     "XACK",
     -4,
     Route.WRITE,
-    "write fast @stream +deletes",
+    "write fast @stream +deletes +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=lambda args: parse_ids(args[3:]),

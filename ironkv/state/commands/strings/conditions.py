@@ -114,7 +114,7 @@ def deleting_nothing(db: Database, requests: Sequence[Args]) -> int:
     "DELIFEQ",
     3,
     Route.WRITE,
-    "write fast @string +deletes +counts_changes",
+    "write fast @string +deletes +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RM access delete",
 )

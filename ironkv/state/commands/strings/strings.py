@@ -185,7 +185,7 @@ def _key_flags_of_set(args: Args) -> str:
     "SET",
     -3,
     Route.WRITE,
-    "write denyoom @string +counts_changes +checks_first",
+    "write denyoom @string +counts_changes +checks_first +plain",
     keys=ONE_KEY,
     key_flags="RW access update variable_flags",
     key_flags_of=_key_flags_of_set,
@@ -306,7 +306,7 @@ def _let_die(db: Database, key: bytes, deadline_ms: int) -> None:
     db.publish_event(b"expire", key)
 
 
-@command("GETSET", 3, Route.WRITE, "write denyoom fast @string", keys=ONE_KEY)
+@command("GETSET", 3, Route.WRITE, "write denyoom fast @string +plain", keys=ONE_KEY)
 def getset(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string and return the old one: GETSET key value."""
     old = db.string(args[1])
@@ -319,7 +319,7 @@ def getset(db: Database, args: Args, now_ms: int) -> Reply:
     "GETDEL",
     2,
     Route.WRITE,
-    "write fast @string +deletes +counts_changes",
+    "write fast @string +deletes +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW access delete",
 )
@@ -332,7 +332,9 @@ def getdel(db: Database, args: Args, now_ms: int) -> Reply:
     return value
 
 
-@command("GETEX", -2, Route.WRITE, "write fast @string +counts_changes", keys=ONE_KEY, check=parse_getex)
+@command(
+    "GETEX", -2, Route.WRITE, "write fast @string +counts_changes +plain", keys=ONE_KEY, check=parse_getex
+)
 def getex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a string and change its deadline: GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     persist, expiry = parse_getex(args)
@@ -360,7 +362,7 @@ def mget(db: Database, args: Args, now_ms: int) -> Reply:
     "MSET",
     -3,
     Route.WRITE,
-    "write denyoom @string +heavy +splits",
+    "write denyoom @string +heavy +splits +plain",
     keys=EVERY_OTHER,
     key_flags="OW update",
     check=check_pairs,
@@ -403,7 +405,7 @@ def set_pairs(db: Database, pairs: Args) -> None:
     "MSETNX",
     -3,
     Route.WRITE,
-    "write denyoom @string +heavy +counts_changes",
+    "write denyoom @string +heavy +counts_changes +plain",
     keys=EVERY_OTHER,
     key_flags="OW insert",
     check=check_pairs,
@@ -443,7 +445,7 @@ def _may_set_all(db: Database, args: Args, now_ms: int) -> bool:
     "MSETEX",
     -4,
     Route.WRITE,
-    "write denyoom movablekeys @string +heavy +counts_changes",
+    "write denyoom movablekeys @string +heavy +counts_changes +plain",
     key_specs="1 keynum 0 1 2: OW update",
     check=parse_msetex,
     find_keys=lambda args: args[2 : _end_of_values(args) : 2],
@@ -475,7 +477,12 @@ def setting_nothing(db: Database, requests: Sequence[Args]) -> int:
 
 
 @command(
-    "SETNX", 3, Route.WRITE, "write denyoom fast @string +counts_changes", keys=ONE_KEY, key_flags="OW insert"
+    "SETNX",
+    3,
+    Route.WRITE,
+    "write denyoom fast @string +counts_changes +plain",
+    keys=ONE_KEY,
+    key_flags="OW insert",
 )
 def setnx(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string unless the key exists: SETNX key value."""
@@ -494,7 +501,13 @@ def finding_keys_taken(db: Database, requests: Sequence[Args]) -> int:
 
 
 @command(
-    "SETEX", 4, Route.WRITE, "write denyoom @string", keys=ONE_KEY, key_flags="OW update", check=parse_setex
+    "SETEX",
+    4,
+    Route.WRITE,
+    "write denyoom @string +plain",
+    keys=ONE_KEY,
+    key_flags="OW update",
+    check=parse_setex,
 )
 def setex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string with a time to live: SETEX key seconds value."""
@@ -503,7 +516,13 @@ def setex(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "PSETEX", 4, Route.WRITE, "write denyoom @string", keys=ONE_KEY, key_flags="OW update", check=parse_psetex
+    "PSETEX",
+    4,
+    Route.WRITE,
+    "write denyoom @string +plain",
+    keys=ONE_KEY,
+    key_flags="OW update",
+    check=parse_psetex,
 )
 def psetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string with a time to live: PSETEX key milliseconds value."""

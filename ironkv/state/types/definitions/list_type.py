@@ -139,8 +139,6 @@ class ListType(CollectionType):
     event_class = "l"
     events = "lpush rpush lpop rpop lset linsert lrem ltrim sortstore"
     packed_encodings = (b"listpack", b"quicklist")
-    copy_element_ns = 250
-    copy_element_bytes = 60
     add_command = b"RPUSH"
     rdb_decoders = {
         numbers.LIST: RdbDecoder(_read_strings, elements_in_header(1)),

@@ -128,9 +128,6 @@ class ValueType(ABC):
 
     key_bytes: int = 900
     """Memory of a new key with a minimal value, which admission charges for each write of the category."""
-    copy_element_ns: int = 1_500
-    copy_element_bytes: int = 260
-    """Upper bounds of the work and the memory that COPY needs for an element, without its own bytes."""
 
     # -- change feeds
 

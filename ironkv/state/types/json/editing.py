@@ -16,8 +16,6 @@ from ironkv.state.types.json.text import Decoded, encode, trimmed
 DOCUMENT_BYTES_MAX: Final = 512 << 20
 """Maximum bytes of a document, as of a string."""
 
-BRANCH_BYTES: Final = 350
-"""Memory that `edited` needs for each value at a location, and for each container on the way there."""
 
 NodeChange: TypeAlias = Callable[[int, Node | None], Node | None]
 """(position among the locations, present value) -> new value. None is a missing or a removed value."""
@@ -82,20 +80,6 @@ def _visit(
     if branch.below and node is not None and outer_first:
         node = with_members(node, branch.below, visit_below, effort)
     return node
-
-
-def count_branches(locations: Iterable[Location]) -> int:
-    """Return an upper bound of the values that are at these locations or on the way to them."""
-    count = 0
-    previous: Location = ()
-    for location in locations:
-        count += len(location)
-        for member, earlier in zip(location, previous, strict=False):
-            if member != earlier:
-                break
-            count -= 1
-        previous = location
-    return count
 
 
 def outermost(locations: Iterable[Location]) -> list[Location]:

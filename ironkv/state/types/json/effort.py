@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import CommandError
+from ironkv.errors import LimitExceeded
 
 NO_LIMIT: Final = 1 << 62
 WORK_FLOOR_NS: Final = 500_000_000
@@ -34,7 +34,7 @@ DECODE_BYTE_NS: Final = 15
 """Work to decode a byte of a value."""
 
 
-class TooMuchEffort(CommandError):
+class TooMuchEffort(LimitExceeded):
     """A path was ended before it had found all its matches."""
 
     def __init__(self, resource: str, limit: str) -> None:

@@ -60,8 +60,6 @@ _LONG_INTEGER: Final = b"0" * 19
 _AS_EXPONENTS: Final = _translation({b"0123456789": b"0", b"eE": b"e", b",]} \t\r\n": b","})
 _find_large_exponent: Final = re.compile(rb"e000+,").search
 """Finds an exponent of three or more digits, after `_AS_EXPONENTS`. A comma stands for the number's end."""
-_EXPONENT_BYTES: Final = 14
-"""Maximum bytes by which a number with an exponent grows. `1e15` becomes `1000000000000000.0`."""
 _MANY_DIGITS: Final = b"0" * 16
 _remove_strings: Final = re.compile(rb'"[^"]*+"?').sub
 _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
@@ -97,11 +95,6 @@ _decode_with_python_floats: Final = msgspec.json.Decoder(float_hook=_finite_floa
 def count_values(text: bytes) -> int:
     """Return an upper bound of the values and names in a text. This takes about a nanosecond a byte."""
     return 1 + len(text.translate(None, _NO_SEPARATORS))
-
-
-def canonical_size(text: bytes) -> int:
-    """Return about the most bytes that the canonical form of a client's text can have, without parsing it."""
-    return len(text) + _EXPONENT_BYTES * text.translate(_AS_EXPONENTS).count(b"0e")
 
 
 def count_slow_numbers(text: bytes) -> int:

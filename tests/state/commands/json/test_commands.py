@@ -15,8 +15,9 @@ import pytest
 
 from ironkv.errors import CommandError, Fault
 from ironkv.resp.replies import OK
-from ironkv.state.commands.costs.model import UNKNOWN, Growths, Sizes, cost_of_state
+from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import find
+from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.writer import string
@@ -229,17 +230,6 @@ def test_a_malformed_path_is_an_error(path: bytes) -> None:
     assert holding("{}").ask([b"JSON.GET", b"k", path]).startswith(b"-ERR ")
 
 
-def test_a_path_has_no_estimate_while_a_write_to_its_document_is_in_flight() -> None:
-    """The present document would show only one match. In a cluster, that mistake lets a node hang."""
-    db = holding("[1]").keyspace.database(0)
-    earlier = [b"JSON.SET", b"k", b"$", b"[[[[1,2],[3,4]]]]"]
-    in_flight = Growths()
-    in_flight.add(find(earlier), earlier)
-    args = b"JSON.DEL k $..*..*".split()
-    assert cost_of_state(find(args), Sizes(db, 10**9), args).work < UNKNOWN
-    assert cost_of_state(find(args), Sizes(db, 10**9, [in_flight]), args).work >= UNKNOWN
-
-
 def test_a_regular_expression_takes_linear_time_and_has_a_size_limit() -> None:
     local = holding('["' + "a" * 5_000 + '!"]')
     assert local.do('JSON.DEL k $[?(@=~"(a+)+$")]') == 0
@@ -289,7 +279,9 @@ def test_a_program_too_large_for_re2_is_an_error_and_no_replica_meets_that_limit
         read = local.do(f"JSON.STRLEN k {path}")
         assert read == [len(letters.encode())] or "too much memory" in str(read)
         args = f"JSON.CLEAR k {path}".encode().split()
-        is_logged = cost_of_state(find(args), Sizes(local.db, UNKNOWN), args).work <= UNKNOWN
+        local.keyspace.limits = WriteLimits()
+        is_logged = local.reply(args) == 0
+        local.keyspace.limits = None
         outcomes.append((is_logged, local.reply(args) == 0))
     # Between the writes that are logged and those that would fail in apply, there is a margin.
     assert [*dict.fromkeys(outcomes)] == [(True, True), (False, True), (False, False)]
@@ -299,7 +291,7 @@ def test_a_regular_expression_is_charged_with_the_size_of_its_program() -> None:
     db = holding('["a"]').keyspace.database(0)
 
     def work(letters: str) -> int:
-        args = [b"JSON.DEL", b"k", f'$[?(@=~"[{letters}]{{50}}")]'.encode()]
+        args = [b"JSON.GET", b"k", f'$[?(@=~"[{letters}]{{50}}")]'.encode()]
         return cost_of_state(find(args), Sizes(db, 10**10), args).work
 
     different = "".join(chr(0x10000 + 1_031 * number) for number in range(400))
@@ -338,7 +330,7 @@ def estimated_ns(local: Local, line: str) -> int:
 @pytest.mark.parametrize(("slow", "fast"), [("1e23", "1.25"), ("9007199254740993.0", "900719925,474099.0")])
 def test_numbers_that_may_lie_between_two_floats_are_charged_more(slow: str, fast: str) -> None:
     slow_ns, fast_ns = (
-        estimated_ns(Local(1_000), f"JSON.SET k $ [{f'{each},' * 3_000}1]") for each in (slow, fast)
+        estimated_ns(Local(1_000), f"JSON.ARRINDEX k $ [{f'{each},' * 3_000}1]") for each in (slow, fast)
     )
     assert slow_ns > 2 * fast_ns
 

@@ -25,7 +25,7 @@ from tests.state.commands.local import Local
 DEEP = "[" * 60 + "]" * 60
 DOUBLING = "$" + "[0,0]" * 60
 """A path that has 2 ** 59 candidates in `DEEP`, and no match."""
-REFUSED = "-ERR this write would take"
+REFUSED = "-ERR this JSON request needs too much"
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +38,7 @@ def _little_effort(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_hostile_path_is_refused_on_every_way(leader: VirtualNode, path: str, limit_ms: int) -> None:
     client = leader.client()
     client.ask(f"CONFIG SET limits.max_write_work_ms {limit_ms} limits.max_read_work_ms {limit_ms}")
-    # In the pipeline and in the transaction, the document does not exist yet when the path is estimated.
+    # In the pipeline and in the transaction, the document does not exist yet when the request is admitted.
     assert client.ask(f"JSON.SET k $ {DEEP}", f"JSON.DEL k {path}")[1].startswith(REFUSED)
     assert client.ask("MULTI", f"JSON.SET new $ {DEEP}", f"JSON.DEL new {path}", "EXEC")[3].startswith("-")
     assert client.ask(f"JSON.CLEAR k {path}")[0].startswith(REFUSED)
@@ -47,7 +47,7 @@ def test_a_hostile_path_is_refused_on_every_way(leader: VirtualNode, path: str, 
     assert client.ask("JSON.GET k", "EXISTS new") == [DEEP.encode(), 0]
 
 
-def test_a_new_leader_estimates_a_path_on_the_documents_that_it_has_not_applied_yet(cluster: Cluster) -> None:
+def test_a_new_leader_tries_a_path_on_the_documents_that_it_has_not_applied_yet(cluster: Cluster) -> None:
     old = cluster.leader()
     cluster.cut |= {(each.id, old.id) for each in cluster.followers()}  # so it commits nothing
     old.client().ask(f"JSON.SET k $ {'[' * 16}{']' * 16}")
@@ -141,44 +141,6 @@ def test_an_append_only_file_may_have_json_commands(tmp_path: Path) -> None:
     path.write_bytes(b"".join(encode(line.split()) for line in lines))
     (key,) = AppendOnlyReading(path, None, lambda *_: None)
     assert key.value.text() == b'{"a":[2,3]}'
-
-
-# -- work that an estimate could overlook
-
-
-def test_a_value_that_matches_again_is_estimated_with_what_it_has_gained(leader: VirtualNode) -> None:
-    client = leader.client()
-    client.ask('JSON.SET k $ [[],""]', "CONFIG SET limits.max_write_work_ms 50")
-    assert client.ask(f"JSON.ARRAPPEND k $[{'0,' * 1500}0] 1")[0].startswith(REFUSED)
-    assert client.ask(f'JSON.STRAPPEND k $[{"1," * 500}1] "{"x" * 1000}"')[0].startswith(REFUSED)
-    assert client.ask("JSON.ARRAPPEND k $[0,0] 1") == [[1, 2]]
-
-
-def test_a_write_is_charged_with_its_work_before_an_error(leader: VirtualNode) -> None:
-    client = leader.client()
-    client.ask(f'JSON.SET k $ [{"0," * 30}"a"]', "CONFIG SET limits.max_write_work_ms 20")
-    dense = b"[%b[]]" % (b"[]," * 100_000)
-    assert client.call(b"JSON.SET", b"k", b'$[?(@=~"a{3000}")]', dense).startswith(REFUSED)
-    wide = b'"%b"' % (b"x" * 200_000)  # too long for the check of the paths
-    assert client.call(b"JSON.MSET", b"k", b"$[*]", wide, b"k", b"$[", b"1").startswith(REFUSED)
-
-
-def test_numbers_for_many_matches_need_room_for_their_canonical_form(leader: VirtualNode) -> None:
-    client = leader.client()
-    used = int(client.ask("INFO memory")[0].partition(b"used_memory:")[2].split()[0])
-    client.ask(f"JSON.SET k $ [{'0,' * 999}0]", f"CONFIG SET maxmemory {used + 50_000_000}")
-    assert client.ask(f"JSON.SET k $[*] [{'1e15,' * 10_000}0]")[0].startswith("-OOM")
-
-
-@pytest.mark.parametrize("requests", ["{}", "MULTI;{};EXEC"])
-def test_a_pipeline_of_refused_paths_gives_other_clients_a_turn(leader: VirtualNode, requests: str) -> None:
-    client = leader.client()
-    client.ask(f"JSON.SET k $ {DEEP}")
-    one = requests.format(f"JSON.DEL k {DOUBLING}").split(";")
-    assert len(client.ask(*one * 3)) == len(one)
-    assert leader.client().ask("INCR other") == [1]
-    leader.cluster.advance(300)
-    assert len(client.take()) == 2 * len(one)
 
 
 FILTERED_WRITE = [b"JSON.DEL", b"k", b'$[?(@=~"a")]']

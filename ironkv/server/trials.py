@@ -1,0 +1,297 @@
+"""Trials: the leader runs a write on a draft, and logs it only if it has stayed within the limits.
+
+The cost of most commands depends on the data, and no estimate of it has held against every request. A wrong
+estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md). So only `+plain` writes are
+logged unseen. A batch with any other write waits until the whole log is applied. Its writes then run on a
+draft, in order and by the same code as on the replicas, and a `WriteMeter` measures those that are not plain.
+
+The trial of a batch stops at the first request that does not simply pass. The batch ends there:
+
+    it exceeds a limit, or raises an exception   It is replaced by its refusal.
+    it lacks room below `maxmemory`              It becomes a `WaitsForRoom`, and is tried again in the next
+                                                 entry. An eviction can go ahead of it there.
+    the entry has enough work already            It begins the next entry.
+
+A request that passes is logged as it was sent, so followers and older versions notice nothing of all this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from ironkv.errors import CommandError, Fault, LimitExceeded, ReplyError, internal_error
+from ironkv.replication.batch import Batch, ReplyReceiver
+from ironkv.replication.group import Group
+from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.server import admission
+from ironkv.server.admission import Admission, Shortage
+from ironkv.server.budget import Budget
+from ironkv.state.commands.costs.feed_estimates import costs_on_draft
+from ironkv.state.commands.costs.meter import HELD_FREE
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter
+from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.registry import WRITE_HANDLERS
+from ironkv.state.commands.table import NEVER, TABLE, Args, Command, Handler, find
+from ironkv.state.commands.transactions import EXEC, Unlogged, execute
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.machine.application import Application
+from ironkv.state.machine.items import (
+    BatchItem,
+    Item,
+    Later,
+    NeedsState,
+    Outcome,
+    RefusedWrite,
+    Transaction,
+    commands_of,
+)
+from ironkv.system import clock
+
+ENTRY_GROWTH: Final = 4 << 20
+"""Bytes by which the process may grow in the trial of a batch before the batch ends.
+
+The replies of an entry are in memory together, on every node. A limit below `HELD_FREE` also ensures that a
+small request is never refused for the memory of those in front of it.
+"""
+
+
+class _EntryIsFull(BaseException):
+    """Ends the trial of a batch before a request has begun."""
+
+
+class MeteredRequest(NeedsState):
+    """Request that has a meter of its own on a draft, and begins again if the leader must first make room."""
+
+    __slots__ = ("feed_ids", "shortage")
+
+    def __init__(self, original: Args | Transaction) -> None:
+        self.original = original
+        self.shortage: Shortage | None = None
+        self.feed_ids: list[int] | None = None
+        """Last ids of the change feeds whose streams a transaction has watched, at its first attempt."""
+
+    @property
+    def promised(self) -> int:
+        """Bytes for which the leader has made room."""
+        return 0 if self.shortage is None else self.shortage.promised
+
+    def lacks(self, cost: Cost) -> None:
+        """Note that the last attempt has lacked room for a cost."""
+        self.shortage = Shortage(cost, self.promised)
+
+    def hindrance(self, admission: Admission, draft: Draft) -> RefusedWrite | Later | None:
+        """Return the outcome of the request if it cannot run on this draft, or None if it can."""
+        original = self.original
+        watched = original.watched if isinstance(original, Transaction) else ()
+        if watched:
+            # The watch has ended. An eviction that makes room spares the watched keys, but its records still
+            # change the stream of a change feed.
+            ids = draft.tables.change_feeds.last_ids(watched)
+            if self.feed_ids not in (None, ids):
+                return RefusedWrite(original, NULL_ARRAY)
+            self.feed_ids = ids
+        if self.shortage is None:
+            admission.before_run()
+            return None
+        spared = {*named_keys(self.commands()), *watched}
+        may_need_more = isinstance(original, Transaction) or find(original).runs_lua
+        verdict = admission.before_rerun(self.shortage, spared, may_need_more=may_need_more)
+        if isinstance(verdict, ReplyError):
+            return RefusedWrite(original, verdict)
+        return None if verdict else Later.NEXT_ENTRY
+
+
+class WaitsForRoom(MeteredRequest):
+    """Write or transaction that may not fit into the memory. It is tried alone, even if it is plain."""
+
+    __slots__ = ("_trials", "client")
+
+    def __init__(self, trials: Trials, client: ReplyReceiver, original: Args | Transaction) -> None:
+        super().__init__(original)
+        self._trials = trials
+        self.client = client
+
+    def may_run(self) -> bool:
+        return self._trials.is_free
+
+    def prepare(self, draft: Draft, database: int) -> Outcome:
+        return self._trials.run_alone(self, draft, database)
+
+    def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
+        raise AssertionError("a trial never asks for a thread")
+
+
+class Trials:
+    """Trials of this node while it leads. Implements `replication.preparation.WriteTrials`."""
+
+    def __init__(self, group: Group, admission: Admission) -> None:
+        self._admission = admission
+        self._budget = Budget(group)
+        """Time budget of trials. A refused request has no entry, so nothing else lets the event loop run."""
+        self._handlers = {name: self._handler_for(name, handler) for name, handler in WRITE_HANDLERS.items()}
+        self._handlers |= {name: self._try_subcommand for name, row in TABLE.items() if row.subcommands}
+        self._handlers[EXEC] = self._try_transaction
+        self._meter = admission.new_meter()
+        self._replies: Sequence[Reply] = ()
+        """Replies of the running trial so far, one for each request that has passed."""
+        group.proposals.use_trials(self)
+
+    def _handler_for(self, name: bytes, handler: Handler) -> Handler:
+        row = TABLE.get(name)
+        return handler if row is None or row.tried_from == NEVER else partial(self._try_write, row)
+
+    @property
+    def is_free(self) -> bool:
+        """Whether a trial may begin now. If not, the group is woken once it may."""
+        return not self._budget.is_spent
+
+    def begin(self, batch: Batch) -> None:
+        if self._admission.cooldown.is_active:
+            self._admission.cooldown.refuse_repetitions(batch)
+
+    def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
+        items = batch.items[positions.start : positions.stop]
+        if batch.needs_trial:
+            self._admission.before_run()
+        meter = self._admission.new_meter()
+        try:
+            is_exact = self._apply(meter, draft, database, _writes(items) if batch.typed else items)
+        except (_EntryIsFull, LacksMemory, Refused) as end:
+            logged = (position for position in positions if _is_logged(batch.items[position]))
+            position = next(islice(logged, len(self._replies), None))
+            return self._stop(batch, position, end, meter)
+        finally:
+            self._admission.note_trial((meter.earlier_work + meter.work) // meter.requests)
+            self._replies = ()
+            self._admission.after_run(max(meter.memory, meter.process_growth))
+        return None if is_exact else positions.stop
+
+    def _stop(self, batch: Batch, position: int, end: BaseException, meter: WriteMeter) -> int:
+        """Handle the request at which the trial of a batch has stopped. Return the end of the batch."""
+        request: Any = batch.items[position]
+        client = batch.owner_at(position).origin
+        if isinstance(end, Refused):
+            batch.replace(position, self._refusal(client, request, end.reply, meter))
+            return position + 1
+        if isinstance(end, LacksMemory):
+            batch.replace(position, WaitsForRoom(self, client, request))
+        return position
+
+    def run_alone(self, item: WaitsForRoom, draft: Draft, database: int) -> Outcome:
+        """Try a request with a meter of its own, which also counts its arguments and its records."""
+        if (hindrance := item.hindrance(self._admission, draft)) is not None:
+            return hindrance
+        request = item.original
+        commands = commands_of(request)
+        meter = self._admission.new_meter(item.promised)
+        try:
+            meter.add_requests([(find(args), args) for args in commands if not isinstance(args, int)])
+            if item.size > HELD_FREE:  # without memory for its buffer, the encoder of the entry crashes
+                meter.add(Cost(0, 0, 2 * item.size))
+            self._apply(meter, draft, database, _writes([request]))
+            if draft.tables.change_feeds.by_stream:
+                for cost in costs_on_draft(draft, [database, *commands]):
+                    meter.add(cost)
+        except LacksMemory as lack:
+            item.lacks(lack.cost)
+            return Later.NEXT_ENTRY
+        except Refused as refused:
+            return self._refusal(item.client, request, refused.reply, meter)
+        finally:
+            self._replies = ()
+        self._admission.after_run(max(meter.memory, meter.process_growth))
+        return request
+
+    def _refusal(
+        self, client: ReplyReceiver, request: Any, error: ReplyError, meter: WriteMeter
+    ) -> RefusedWrite:
+        refusal = RefusedWrite(request, error.as_reply())
+        if isinstance(request, list | Transaction):  # else it is an item of the leader itself
+            find(refusal.request).usage.rejected += 1
+            self._admission.cooldown.note_refusal(client, request, meter.work)
+        return refusal
+
+    def _apply(self, meter: WriteMeter, draft: Draft, database: int, writes: Sequence[object]) -> bool:
+        """Apply writes to a draft. Return whether all replicas will certainly get the same result.
+
+        Raises Refused, LacksMemory and `_EntryIsFull`. `_replies` then shows which write it was.
+        """
+        application = Application(draft, self._handlers, draft.now_ms)
+        self._meter = meter
+        self._replies = application.replies
+        began_ns = clock.stopwatch_ns()
+        draft.repeats_choices = True
+        try:
+            application.apply([database, *writes])
+        except Fault as fault:  # only the draft is in doubt
+            raise Refused(internal_error("of a trial", fault.__cause__ or fault)) from None
+        finally:
+            draft.repeats_choices = False
+            self._budget.spend(clock.stopwatch_ns() - began_ns)
+        return not application.failed_effects
+
+    # -- the handlers on the draft
+
+    def _try_write(self, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
+        if not command.needs_trial(args):
+            return command.handler(db, args, now_ms)
+        self._begin_request()
+        try:
+            return self._meter.run(command, db, args, now_ms)
+        except LimitExceeded as error:
+            raise Refused(error) from None
+
+    def _try_subcommand(self, db: Database, args: Args, now_ms: int) -> Reply:
+        return self._try_write(find(args), db, args, now_ms)
+
+    def _try_transaction(self, db: Database, item: list[Any], now_ms: int) -> Reply:
+        _, expires_at_ms, parts = item
+        self._begin_request()
+        return execute(db, now_ms, expires_at_ms, parts, self._try_part)
+
+    def _try_part(self, db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
+        """Run one command of a transaction. Its reply stays in memory until the trial ends, as in apply."""
+        reply = part.kept_values(db) if isinstance(part, Unlogged) else self._run_part(db, part, now_ms)
+        if type(reply) is not int:
+            self._meter.hold(reply)
+        return reply
+
+    def _run_part(self, db: Database, args: Args, now_ms: int) -> Reply:
+        command = find(args)
+        meter = self._meter
+        try:
+            if command.needs_trial(args):
+                return meter.run(command, db, args, now_ms)
+            reply = command.handler(db, args, now_ms)
+        except LimitExceeded as error:
+            raise Refused(error) from None
+        except CommandError:
+            return None
+        if meter.stored:
+            meter.release(command, db, args)
+        return reply
+
+    def _begin_request(self) -> None:
+        """Raise `_EntryIsFull` if the earlier requests of the trial are enough for one entry."""
+        meter = self._meter
+        if self._replies:
+            meter.begin_request()
+            # A byte of the copies counts as a nanosecond.
+            is_long = meter.earlier_work + meter.copied >= admission.ENTRY_WORK_NS
+            if is_long or meter.process_growth >= ENTRY_GROWTH:
+                raise _EntryIsFull
+
+
+def _is_logged(item: BatchItem) -> bool:
+    return type(item) is list or (isinstance(item, Item) and item.is_logged)
+
+
+def _writes(items: Sequence[BatchItem]) -> list[object]:
+    """Return items in the form that followers apply, except that a transaction keeps its reads."""
+    forms = [item.write if isinstance(item, Item) else item for item in items]
+    return [form for form in forms if form is not None]

@@ -1,0 +1,133 @@
+"""Allocations: the memory of a write that measuring would show too late, or not at all.
+
+The leader measures a write on a draft (`write_meter`). That needs help in three cases:
+
+    one huge allocation   No signal can end a single call into C, and `SETRANGE k 500000000 x` is one.
+    growth in place       The meter does not measure a structure that a write has only changed.
+    indexes               No draft indexes.
+
+Only memory is estimated here, never time. A missing or low estimate can stop at most the leader, or let the
+data exceed the margin of `maxmemory` until the next measurement.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ironkv.state.commands.admin.memory import SAMPLES, footprint
+from ironkv.state.commands.arguments import FLOAT_TEXT_MAX, STRING_MAX
+from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost
+from ironkv.state.commands.streams.stream_reads import parse_read
+from ironkv.state.commands.strings.bitfields import parse_bitfield
+from ironkv.state.commands.strings.bitmaps import parse_setbit
+from ironkv.state.commands.strings.strings import parse_setrange
+from ironkv.state.commands.table import Args, allocation_of
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.rdb.extent import extent
+from ironkv.state.slots import slot_of
+from ironkv.state.types.field_expiry import ExpiringHash
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.packing import ELEMENTS_MAX, readable
+from ironkv.state.types.stream_blocks import ID_MAX
+from ironkv.state.types.stream_groups import GROUP_BYTES, PENDING_BYTES
+from ironkv.state.types.streams import Stream
+from ironkv.state.types.values import Value
+
+_has_few_digits: Final = re.compile(rb"[-+.0-9]{0,40}(?:[eE][-+]?[0-9]{1,2})?").fullmatch
+
+
+def _stored(db: Database, key: bytes) -> Value | None:
+    """Return the value of a key as it is stored, also an expired one."""
+    return db.values[slot_of(key)].get(key)
+
+
+def _length(db: Database, key: bytes) -> int:
+    value = _stored(db, key)
+    return len(value) if type(value) is bytes else 0
+
+
+# -- one huge allocation
+
+
+def _end_of_range(args: Args) -> int:
+    end = parse_setrange(args) + len(args[3])
+    return end if args[3] and end <= STRING_MAX else 0
+
+
+def _end_of_fields(args: Args) -> int:
+    return max((step.field.end for step in parse_bitfield(args) if step.name != b"GET"), default=0)
+
+
+def _padding(end_of: Callable[[Args], int], db: Database, args: Args) -> Cost:
+    """Return the memory of a write that changes a string up to some byte. The whole string is copied."""
+    end = end_of(args)
+    if not end:
+        return FREE
+    length = _length(db, args[1])
+    return Cost(0, end - length, 2 * end) if end > length else Cost(0, 0, 2 * length)
+
+
+allocation_of("SETRANGE")(partial(_padding, _end_of_range))
+allocation_of("SETBIT")(partial(_padding, lambda args: (parse_setbit(args)[0] >> 3) + 1))
+allocation_of("BITFIELD")(partial(_padding, _end_of_fields))
+allocation_of("APPEND")(lambda db, args: Cost(0, 0, _length(db, args[1])))
+
+
+@allocation_of("BITOP")
+def _bitop(db: Database, args: Args) -> Cost:
+    return Cost(0, 0, 2 * max(_length(db, key) for key in {*args[3:]}))
+
+
+@allocation_of("COPY")
+def _copy(db: Database, args: Args) -> Cost:
+    """Count the copy and its encoded form. The sample may be wrong, but the meter measures the result."""
+    value = _stored(db, args[1])
+    return FREE if value is None else Cost(0, 0, 2 * footprint(value, SAMPLES))
+
+
+@allocation_of("RESTORE")
+def _restore(db: Database, args: Args) -> Cost:
+    size, elements, _ = extent(args[3])
+    memory = size + WORD_BYTES * elements
+    return Cost(0, memory, memory + size)
+
+
+# -- growth in place
+
+
+@allocation_of("HEXPIRE", "HEXPIREAT", "HPEXPIRE", "HPEXPIREAT", "HSETEX", "HGETEX")
+def _field_deadlines(db: Database, args: Args) -> Cost:
+    """Count the deadlines, and the structure of a small hash, which is no longer packed once it has one."""
+    value = _stored(db, args[1])
+    length = 0 if value is None or type(value) in (bytes, ExpiringHash) else len(value)
+    return Cost(0, WORD_BYTES * (len(args) + (length if length <= ELEMENTS_MAX else 0)))
+
+
+@allocation_of("HINCRBYFLOAT")
+def _long_number(db: Database, args: Args) -> Cost:
+    """Count a sum with thousands of digits. A short increment can stand for that many: `1e4900`."""
+    value = readable(_stored(db, args[1]))
+    texts = args[3], (isinstance(value, Hash) and value.get(args[2])) or b""
+    return FREE if all(map(_has_few_digits, texts)) else Cost(0, FLOAT_TEXT_MAX)
+
+
+@allocation_of("XREADGROUP")
+def _pending_entries(db: Database, args: Args) -> Cost:
+    """Count the entries that become pending, and new consumers."""
+    request = parse_read(args)
+    memory = 0
+    for key, times in Counter(request.keys).items():
+        stream = _stored(db, key)
+        if type(stream) is Stream and (group := stream.groups.get(request.group or b"")) is not None:
+            if request.consumer not in group.consumers:
+                memory += GROUP_BYTES + len(request.consumer)
+            if not request.noack:
+                new = min(len(stream), times * (request.maximum or len(stream)))
+                if new > ELEMENTS_MAX:
+                    new = min(new, stream.entries.count_near(group.last_id, ID_MAX))
+                memory += PENDING_BYTES * new
+    return Cost(0, memory)

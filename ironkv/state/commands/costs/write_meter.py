@@ -1,0 +1,383 @@
+"""Write meter: measures the writes that the leader runs on a draft, and ends those that exceed a limit.
+
+A write that is not `+plain` runs through `WriteMeter.run`, in a trial and in a script alike:
+
+    time      The meter reads the thread's processor time before and after the handler.
+    machine   It compares the size of the process with the size before the first write, once a millisecond.
+    data      With `maxmemory`, it adds up the values that the write has stored. The size of the process would
+              not do: a full cache reuses the pages of evicted keys, and so the process hardly grows.
+
+A handler that never returns is ended by a signal (`check_running`), or from the event loop if it runs in the
+thread of a long script (`watch_thread`). Unlike a read, such a handler may be ended at any point, because no
+step of it changes the keyspace below its draft (D1 in `state.keyspace.draft`). The draft is then discarded.
+
+A plain write is not measured. Its cost follows from its request (`add_requests`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from operator import length_hint
+from types import FrameType
+from typing import Final, Protocol
+
+from msgspec import Struct, field
+
+from ironkv.errors import MACHINE_IS_FULL, CommandError, NoRoom, ReplyError, internal_error
+from ironkv.interruption import interrupt_thread, take_interruption
+from ironkv.resp.replies import SHORT, Reply, size_of
+from ironkv.state.commands.admin.memory import footprint
+from ironkv.state.commands.costs.meter import HELD_FREE, Limits, TooCostly
+from ironkv.state.commands.costs.model import BYTE_NS, FREE, WORD_BYTES, Cost
+from ironkv.state.commands.named_keys import keys_of
+from ironkv.state.commands.table import WRITE, Args, Command, Handler
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.slots import slot_of
+from ironkv.state.types.packing import IMMUTABLE, PackedValue
+from ironkv.state.types.values import Value
+from ironkv.system import clock
+
+POLL_S: Final = 0.001
+"""Seconds of processor time from one reading of the process's size to the next."""
+DELETING_NS: Final = 10_000_000_000
+"""Work that the arguments of plain deletes may always take, so that no setting refuses a DEL."""
+
+_SPLIT: Final = "split it, or raise the setting"
+_IN_STEPS: Final = (
+    "delete in steps, with fewer ids, a smaller count or a smaller range in each request, "
+    "or remove the whole key with UNLINK"
+)
+_WITHOUT_DOCUMENTS: Final = "drop the index without DD, and delete its keys in steps with SCAN and UNLINK"
+
+
+class Refused(BaseException):
+    """Ends a request on a draft for good. It is a BaseException, so that no handler or script catches it."""
+
+    def __init__(self, reply: ReplyError) -> None:
+        super().__init__(str(reply))
+        self.reply = reply
+
+
+class LacksMemory(BaseException):
+    """Ends a request on a draft that needs more room. The leader may evict keys, and then run it again."""
+
+    def __init__(self, cost: Cost) -> None:
+        super().__init__()
+        self.cost = cost
+
+
+class _Interrupted(BaseException):
+    """Ends a write in another thread. Python can raise only a class there, so the meter holds the reason."""
+
+
+class WriteRoom(Protocol):
+    """What a meter needs to know of the leader's memory (`server.admission`)."""
+
+    @property
+    def limits_data(self) -> bool:
+        """Whether `maxmemory` is set."""
+
+    def fits(self, cost: Cost, promised: int = 0) -> bool:
+        """Return whether there is room for a cost. `promised` bytes of data always fit."""
+
+    def process_bytes(self) -> int:
+        """Return the present size of the process. Any thread and a signal handler may call this."""
+
+
+def refusal_for_length(requests: Iterable[tuple[Command, Args]], limit_ns: int) -> TooCostly | None:
+    """Return the error if the number of their arguments alone makes writes too costly, or None."""
+    work = 0
+    deleting = 0
+    for command, args in requests:
+        if command.deletes and not command.needs_trial(args):
+            deleting += command.word_ns * len(args)
+        elif command.route is WRITE and not command.runs_lua:
+            work += command.word_ns * len(args)
+    if work > limit_ns:
+        return TooCostly("write", work, limit_ns)
+    if deleting > max(limit_ns, DELETING_NS):
+        return TooCostly("write", deleting, max(limit_ns, DELETING_NS))
+    return None
+
+
+class WriteMeter(Struct):
+    """Sum of the writes on one draft: those of a script, of a transaction, or of the requests of a batch."""
+
+    limits: Limits
+    room: WriteRoom
+    promised: int = 0
+    """Bytes for which the leader has made room."""
+    work: int = 0
+    """Nanoseconds of the present request: measured for tried writes, estimated for arguments and records."""
+    deleting: int = 0
+    """Estimated nanoseconds of its plain deletes, which have the limit `DELETING_NS`."""
+    earlier_work: int = 0
+    """Nanoseconds of the earlier requests on the draft."""
+    requests: int = 1
+    """Number of the requests that have begun on the draft, without plain writes."""
+    copied: int = 0
+    """Bytes of strings that the writes have copied. A reply may hold each copy until its entry is applied."""
+    memory: int = 0
+    """Bytes that the data has grown by at its peak."""
+    freed: int = 0
+    """Bytes of `memory` that the writes have freed again, and that later writes use first."""
+    stored: dict[tuple[int, bytes], int] | None = None
+    """Bytes in `memory` for the present values of keys, by database and key."""
+    keys: set[bytes] | None = None
+    """Keys whose creation is already counted."""
+    held: dict[int, bytes] = field(default_factory=dict)
+    held_bytes: int = 0
+    """Long strings in the replies of a transaction by identity, and their bytes."""
+    process_growth: int = 0
+    """Bytes that the process has grown by since the first tried write, as of the last reading."""
+    _first_size: int | None = None
+    _polls_at_s: float = 0.0
+    _command: Command | None = None
+    """The tried write that is running or has run last."""
+    _began_s: float = 0.0
+    """Processor time of its thread when that write began."""
+    _watched_s: float = 0.0
+    """Seconds for which `watch_thread` has seen that write running."""
+    _end: BaseException | None = None
+    """Reason for `_Interrupted`."""
+
+    # -- tried writes
+
+    def begin_request(self) -> None:
+        """Begin the next request on the same draft. It has the whole limit of time for itself."""
+        self.requests += 1
+        self.earlier_work += self.work
+        self.work = 0
+        self.stored = None
+        if self._first_size is not None and clock.cpu_s() >= self._polls_at_s:
+            self.process_growth = self.room.process_bytes() - self._first_size
+
+    def run(
+        self, command: Command, db: Database, args: Args, now_ms: int, handler: Handler | None = None
+    ) -> Reply:
+        """Run a write on a draft within the limits, and return its reply. `handler` replaces that of the row.
+
+        Raises the handler's CommandError. After Refused or LacksMemory, the draft must be discarded.
+        """
+        self._command = command
+        self._watched_s = 0.0
+        self._began_s = clock.cpu_s()
+        if self._first_size is None:
+            self._first_size = self.room.process_bytes()
+            self._polls_at_s = self._began_s + POLL_S
+        draft = db.keyspace
+        draft.limits = self.limits.of_writes
+        try:
+            try:
+                return self._run_interruptibly(command, handler or command.handler, db, args, now_ms)
+            finally:
+                take_interruption()
+        except _Interrupted:
+            raise self._take_end() from None
+        except CommandError:
+            raise
+        except Exception as error:  # in the log, this write would fail on every replica, or stop all of them
+            raise Refused(internal_error(command.lower_name, error)) from None
+        finally:
+            draft.limits = None
+            self._count_time()
+
+    def _run_interruptibly(
+        self, command: Command, handler: Handler, db: Database, args: Args, now_ms: int
+    ) -> Reply:
+        """Run a write. A signal may end this function and all that it calls, but no other (`meter_of`)."""
+        expected = FREE
+        if command.allocates is not None:
+            with suppress(CommandError):  # the handler fails in the same way
+                expected = command.allocates(db, args)
+            self.copied += expected.scratch
+            self._check_room(expected)
+        if self.room.limits_data:
+            keys = {*keys_of(command, args)}
+            before = _values_at(command, db, keys)
+            reply = handler(db, args, now_ms)
+            has_stored = self._count_new_values(db, before, _values_at(command, db, keys))
+        else:
+            reply = handler(db, args, now_ms)
+            has_stored = False
+        if expected.memory and not has_stored:
+            self._add_data(expected.memory)
+        # A reply may refer to one large value a million times, which takes no memory until it is encoded.
+        if type(reply) is list and (size := size_of(reply)) > HELD_FREE:
+            self.copied += size
+            self._check_room(Cost(0, 0, size))
+        return reply
+
+    def _count_time(self) -> None:
+        now_s = clock.cpu_s()
+        self.work += int(1e9 * (now_s - self._began_s))
+        if now_s >= self._polls_at_s or self.work > self.limits.write_ns:
+            self._polls_at_s = now_s + POLL_S
+            if (end := self._overrun(0.0)) is not None:
+                raise Refused(end)
+
+    def _overrun(self, running_s: float) -> ReplyError | None:
+        """Return the error if the request exceeds a limit, with a write that has run for so long so far."""
+        command = self._command
+        assert command is not None
+        assert self._first_size is not None
+        remedy = _SPLIT
+        if command.deletes:
+            remedy = _WITHOUT_DOCUMENTS if command.uses_index else _IN_STEPS
+        if self.work + 1e9 * running_s > self.limits.write_ns:
+            return CommandError(
+                f"ERR this write was ended after the {self.limits.write_ns // 1_000_000} ms that "
+                f"limits.max_write_work_ms allows, and nothing was done: {remedy}"
+            )
+        growth = self.process_growth = self.room.process_bytes() - self._first_size
+        # A full machine must still take small pops and trims.
+        if growth > HELD_FREE and not self.room.fits(Cost(0, 0, growth)):
+            return NoRoom(f"{MACHINE_IS_FULL}: {remedy}") if command.deletes else MACHINE_IS_FULL
+        return None
+
+    def check_running(self) -> None:
+        """Raise Refused if the write that a signal has interrupted exceeds a limit."""
+        if (end := self._overrun(clock.cpu_s() - self._began_s)) is not None:
+            raise Refused(end)
+
+    def watch_thread(self, thread: int, elapsed_s: float, end: BaseException | None) -> None:
+        """End the write in another thread if it exceeds a limit, or with the exception `end` if there is one.
+
+        The event loop calls this regularly. It cannot read the processor time of that thread, so `elapsed_s`
+        since the last call counts instead.
+        """
+
+        def must_end(frame: FrameType) -> bool:
+            if meter_of(frame) is not self:
+                return False
+            error = self._overrun(self._watched_s)
+            self._watched_s += elapsed_s
+            self._end = end if error is None else Refused(error)
+            return self._end is not None
+
+        interrupt_thread(thread, must_end, _Interrupted)
+
+    def _take_end(self) -> BaseException:
+        """Return `_end`, and forget it. Its traceback will refer to this meter: a cycle."""
+        end = self._end
+        assert end is not None
+        self._end = None
+        return end
+
+    # -- the memory of the data
+
+    def _count_new_values(
+        self, db: Database, before: dict[tuple[int, bytes], Value], after: dict[tuple[int, bytes], Value]
+    ) -> bool:
+        """Count the values that a write has stored in place of others. Return whether there were any.
+
+        A fork does not count. Measuring it would take as long as the whole structure is, for each small
+        change. So a write that enlarges a structure by more than its arguments has `Command.allocates`.
+        """
+        draft = db.keyspace
+        assert isinstance(draft, Draft)
+        has_stored = False
+        for place, value in after.items():
+            old = before.get(place)
+            if value is old or id(value) in draft.forked:
+                continue
+            has_stored = True
+            stored = self.stored = self.stored or {}
+            size = 0 if value is None else footprint(value, 0)
+            if type(value) not in IMMUTABLE:
+                size += size // 2  # the footprint of a structure is a mean, and its tables may be half empty
+            counted = stored.get(place, 0)
+            is_whole = type(old) in IMMUTABLE and type(old) is not PackedValue
+            growth = size - (footprint(old, 0) if is_whole else counted)
+            stored[place] = max(counted + growth, 0)
+            self._add_data(stored[place] - counted)
+        return has_stored
+
+    def release(self, command: Command, db: Database, args: Args) -> None:
+        """Give credit for the keys in `stored` that a plain write has deleted."""
+        assert self.stored is not None
+        keys = keys_of(command, args)
+        if not keys:  # SWAPDB moves values, and FLUSHDB frees them later
+            self.stored.clear()
+        for key in keys:
+            if not command.deletes:  # RENAME or LMOVE, for example: the data may live on under another key
+                self.stored.pop((db.index, key), None)
+            elif key not in db.values[slot_of(key)]:
+                self.freed += self.stored.pop((db.index, key), 0)
+
+    def _check_room(self, cost: Cost) -> int:
+        """Return what `memory` would be with a cost. Raises LacksMemory."""
+        scratch = cost.scratch + max(0, self.held_bytes - HELD_FREE)
+        memory = self.memory + max(0, cost.memory - self.freed)
+        if (cost.memory or cost.scratch) and not self.room.fits(Cost(0, memory, scratch), self.promised):
+            raise LacksMemory(Cost(0, memory, scratch))
+        return memory
+
+    def _add_data(self, size: int) -> None:
+        """Add bytes of data, or give credit if `size` is negative. Raises LacksMemory."""
+        if size > 0:
+            self.memory = self._check_room(Cost(0, size))
+        self.freed = max(0, self.freed - size)
+
+    # -- what follows from the requests
+
+    def add(self, cost: Cost) -> None:
+        """Add an estimated cost. Raises Refused or LacksMemory."""
+        self.work += cost.work
+        if self.work > self.limits.write_ns:
+            raise Refused(TooCostly("write", self.work, self.limits.write_ns))
+        self.memory = self._check_room(cost)
+        self.freed = max(0, self.freed - cost.memory)
+
+    def add_requests(self, requests: Sequence[tuple[Command, Args]]) -> None:
+        """Add what follows from the arguments of writes. Raises Refused or LacksMemory."""
+        keys = self.keys = self.keys or set()
+        work = 0
+        memory = 0
+        size = 0
+        for command, args in requests:
+            if command.deletes:
+                self.deleting += command.word_ns * len(args)
+                continue
+            work += command.word_ns * len(args)
+            if command.adds_data:
+                size += sum(map(length_hint, args))  # the effects of a script also hold numbers
+                memory += WORD_BYTES * (len(args) - 2)
+                if args[1] not in keys:
+                    keys.add(args[1])
+                    memory += command.key_bytes + WORD_BYTES
+        if self.deleting > (limit_ns := max(self.limits.write_ns, DELETING_NS)):
+            raise Refused(TooCostly("write", self.deleting, limit_ns))
+        self.add(Cost(work + BYTE_NS * size, memory + size, size))
+
+    def hold(self, reply: Reply) -> None:
+        """Add a reply, whose strings stay in memory until the transaction ends. Raises LacksMemory."""
+        before = self.held_bytes
+        for each in reply if type(reply) is list else (reply,):
+            if type(each) is bytes and len(each) >= SHORT and id(each) not in self.held:
+                self.held[id(each)] = each
+                self.held_bytes += len(each)
+            elif type(each) not in (bytes, int):
+                self.held_bytes += size_of(each)
+        if self.held_bytes > max(before, HELD_FREE):
+            total = Cost(0, self.memory, self.held_bytes - HELD_FREE)
+            if not self.room.fits(total, self.promised):
+                raise LacksMemory(total)
+
+
+def meter_of(frame: FrameType | None) -> WriteMeter | None:
+    """Return the meter of the write that a stack is running on a draft, or None if it runs none."""
+    while frame is not None and frame.f_code is not WriteMeter._run_interruptibly.__code__:
+        frame = frame.f_back
+    return None if frame is None else frame.f_locals["self"]
+
+
+def _values_at(command: Command, db: Database, keys: Iterable[bytes]) -> dict[tuple[int, bytes], Value]:
+    """Return the stored values of a write's keys, or None, by database and key."""
+    # Only commands of this category write to another database, as COPY does.
+    databases = [db]
+    if "keyspace" in command.acl_categories:
+        databases = [each for each in db.keyspace.databases if each is not None]
+    return {(each.index, key): each.values[slot_of(key)].get(key) for each in databases for key in keys}

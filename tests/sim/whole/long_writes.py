@@ -1,0 +1,62 @@
+"""Long writes: the signal ends a write on a draft, before or after one of its changes.
+
+All clients must then see nothing of that request, and the replicas must stay equal. Only the serial oracle
+and the runs with scenes expect such refusals.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+from unittest import mock
+
+from msgspec.structs import replace
+
+from ironkv.state.commands.costs.write_meter import meter_of
+from ironkv.state.keyspace.draft import DraftDatabase
+from tests.sim.whole import seeds
+
+if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
+
+
+class LongWrites:
+    """Signals of the leaders of one run."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._chance = cluster.knobs.chance("long writes")
+        is_expected = (cluster.is_serial or cluster.has_scenes) and cluster.seed not in seeds.UNMARKED
+        self._share = self._chance.choice((0.0, 0.01, 0.05)) if is_expected else 0.0
+        """Share of the lookups and events of tried writes that get a signal."""
+
+    def _signalled(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        def signalled(*args: Any, **named: Any) -> Any:
+            cluster = self._cluster
+            process = cluster.world.turn_of and cluster.world.turn_of.process
+            frame = sys._getframe()
+            meter = meter_of(frame) if cluster.stormy and process else None
+            if meter is not None and self._chance.random() < self._share:
+                assert process
+                # A lower limit ends the write as well as more time would, and the cooldown stays short.
+                cluster.world.stopwatch.advance(self._chance.choice((0.001, 0.15)))
+                limits = meter.limits
+                meter.limits = replace(limits, write_ns=1)
+                try:
+                    process.busy_signal.handle(frame)
+                finally:
+                    meter.limits = limits
+            return method(*args, **named)
+
+        return signalled
+
+    @contextlib.contextmanager
+    def applied(self) -> Iterator[None]:
+        """Deliver signals during the block."""
+        with contextlib.ExitStack() as stack:
+            for name in ("find", "notify") if self._share else ():
+                signalled = self._signalled(getattr(DraftDatabase, name))
+                stack.enter_context(mock.patch.object(DraftDatabase, name, signalled))
+            yield
