@@ -114,11 +114,16 @@ def wait_until_indexed(cluster: ClusterClient, meanwhile: Callable[[], None] = l
     """Wait until the indexes are built and nearly up to date, and call `meanwhile` often. Raises Refused.
 
     After an earlier switch, the application's queries and its writes of indexed keys would have to wait. The
-    source serves them during this wait, so it has no time limit.
+    source serves them during this wait, so it has no time limit. Waiting would not repair a broken index.
     """
     next_line = 0.0
     while True:
         fields = info(_run(cluster, b"INFO", b"search"))
+        if broken := fields.get("search_first_broken_index"):
+            raise Refused(
+                f"the search index {broken} is broken on the leader, so its queries would fail after the "
+                f"switch. `FT.INFO {broken}` there names the key: change or delete that key at the source"
+            )
         building = int(fields.get("search_indexes_building", 0))
         dirty = int(fields.get("search_dirty_keys", 0))
         if not building and dirty <= NEAR_KEYS:

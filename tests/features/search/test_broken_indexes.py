@@ -5,11 +5,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from ironkv.admin.diagnosis import search_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.cli.failure import Refused
+from ironkv.cli.online import index_copy
 from ironkv.errors import CommandError
 from ironkv.state.commands.search.views import view_of
 from ironkv.state.commands.table import find
@@ -136,3 +139,26 @@ def test_a_query_fails_if_a_document_of_its_draft_overruns(
     with pytest.raises(CommandError, match="indexing the key d:bad for this query took more than 3 s"):
         view_of(draft.database(0), b"i")
     assert node.client().ask(COUNT) == [[0]]
+
+
+@pytest.mark.parametrize("read", [COUNT, "FT.INFO i"])
+def test_a_read_that_indexes_leaves_the_thread_of_scripts(node: VirtualNode, read: str) -> None:
+    """Only the event loop gets the signal that ends an extraction."""
+    client = node.client()
+    client.ask(CREATE)
+    scheduler = node.group.scheduler
+    with mock.patch.object(scheduler, "run_on_loop", wraps=scheduler.run_on_loop) as run_on_loop:
+        slow_script = b"for i = 1, 3e6 do end"
+        client.ask("MULTI", POISON)
+        client.call(b"EVAL", slow_script, b"0")
+        client.send(read, "EXEC")
+        node.cluster.advance(200)
+    assert run_on_loop.called
+
+
+def test_a_migration_does_not_switch_to_a_broken_index(client: Client) -> None:
+    with (
+        mock.patch.object(index_copy, "_run", return_value=client.ask("INFO search")[0]),
+        pytest.raises(Refused, match="the search index i is broken"),
+    ):
+        index_copy.wait_until_indexed(mock.Mock())
