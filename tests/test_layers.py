@@ -85,7 +85,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     "admin.archive": {
         *STATE, "__version__", "admin.client", "config.archive_url", "config.settings", "errors",
         "exit_status", "message_pack", "raft.log", "raft.messages", "state.machine", "storage.flush",
-        "storage.archive_evidence", "storage.origins", "storage.snapshots", "system.log_format",
+        "storage.archive_evidence", "storage.origins", "storage.skips", "storage.snapshots",
+        "system.log_format",
     },
     "proxy": {
         "errors", "message_pack", "refusals", "repetition", "resp", "state.commands", "state.slots",

@@ -9,7 +9,7 @@ archive repeats them (`after_skips`).
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -78,17 +78,26 @@ def after_skips(entry: Entry, skips: Collection[Skip]) -> Entry:
     return entry
 
 
+def lines_of(skips: Iterable[Skip]) -> bytes:
+    """Return the name of each skip on a line."""
+    return "".join(f"{skip.name}\n" for skip in skips).encode()
+
+
+def skips_in(lines: bytes) -> list[Skip]:
+    """Return the skips that `lines_of` has written."""
+    return [skip for skip in map(Skip.named, lines.decode("latin-1").split()) if skip is not None]
+
+
 def read_skips(directory: Path) -> list[Skip]:
     """Return the skips that a data directory has recorded. Raises OSError."""
     try:
-        names = (directory / FILE).read_text(errors="replace").split()
+        return skips_in((directory / FILE).read_bytes())
     except FileNotFoundError:
         return []
-    return [skip for skip in map(Skip.named, names) if skip is not None]
 
 
 def record_skip(directory: Path, skip: Skip) -> None:
     """Record a skip durably, in place of any other for the same form of its entry. Raises OSError."""
     others = [each for each in read_skips(directory) if each._replace(item=skip.item) != skip]
     with replacing(directory / FILE) as out:
-        out.write("".join(f"{each.name}\n" for each in [*others, skip]).encode())
+        out.write(lines_of([*others, skip]))

@@ -2676,6 +2676,13 @@ PLANTS: Final = (
         ("tests/state/test_hash_keys.py",),
     ),
     Plant(
+        "a restore brings a skipped item back",
+        "admin/archive/objects.py",
+        "yield after_skips(entry, catalog.skips)",
+        "yield entry",
+        ("tests/admin/archive/test_skips.py",),
+    ),
+    Plant(
         "a resolved future keeps its callbacks, and so its client",
         "state/commands/reply_future.py",
         "        self.interrupt = None\n",

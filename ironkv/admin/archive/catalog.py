@@ -3,6 +3,7 @@
     archive.json                                          the cluster, and an entry that is known to be here
     log/FIRST-LAST-TERM-TIME                              a segment: the entries from FIRST to LAST
     snapshots/INDEX-TERM-TIME-KIND-TOKEN/NUMBER-of-COUNT  a part of a backup file with the state at INDEX
+    skips/INDEX-TERM-CHECKSUM-ITEM                        an empty object for each use of `ironkv skip`
     claim-CLUSTER-TOKEN                                   an empty object, while a cluster takes the folder
 
 TERM and TIME are those of the last entry. KIND is `start` if the archive began or began again there, and else
@@ -22,6 +23,7 @@ from typing import Final, NamedTuple
 
 from ironkv.config.archive_url import SHARDS
 from ironkv.errors import Fault
+from ironkv.storage.skips import Skip
 
 DESCRIPTION: Final = "archive.json"
 HISTORIES: Final = "histories/"
@@ -29,6 +31,7 @@ HISTORIES: Final = "histories/"
 BRANCHES: Final = "branches/"
 """Folder with the histories of the same cluster id that could not continue this one."""
 CLAIM: Final = "claim-"
+SKIPS: Final = "skips/"
 UNLIMITED: Final = 1 << 62
 
 _SEGMENT: Final = re.compile(r"log/(\d{16})-(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)", re.ASCII)
@@ -166,6 +169,8 @@ class Catalog:
         self.segments: list[Segment] = []
         self.snapshots: list[Snapshot] = []
         """All snapshots, including those that lack parts."""
+        self.skips: list[Skip] = []
+        """What the cluster has removed from its log. The segments may still have it."""
         self.foreign: list[str] = []
         """Names that no uploader writes."""
         self._read(sizes)
@@ -190,6 +195,8 @@ class Catalog:
                 point = Point(*map(int, found.groups()[:3]))
                 snapshot = Snapshot(point, found[4] == "start", found[5], int(found[7]))
                 snapshots.setdefault(snapshot, snapshot).sizes[int(found[6])] = size
+            elif name.startswith(SKIPS) and (skip := Skip.named(name.removeprefix(SKIPS))):
+                self.skips.append(skip)
             elif name != DESCRIPTION and size:  # some stores show folders as empty objects
                 self.foreign.append(name)
         self.snapshots = sorted(snapshots)

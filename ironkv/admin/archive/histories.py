@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from ironkv.admin.archive import mixtures
 from ironkv.admin.archive.bucket import Bucket, Unavailable
-from ironkv.admin.archive.catalog import DESCRIPTION, HISTORIES, UNLIMITED, Catalog, OutOfReach, Point
+from ironkv.admin.archive.catalog import DESCRIPTION, HISTORIES, SKIPS, UNLIMITED, Catalog, OutOfReach, Point
 from ironkv.admin.archive.encryption import Keys
 from ironkv.admin.archive.objects import Archive
 from ironkv.admin.archive.source import WrongCluster
@@ -223,10 +223,12 @@ def deletions(histories: Sequence[History], doomed: Archive) -> Iterator[tuple[A
     folders = {each.bucket.url: each for each in [*shards, doomed] if each not in needed}
     for url, archive in folders.items():
         other_sides = [each.side for each in needed if each.side is not None and each.bucket.url == url]
-        for name in Catalog(archive.bucket.sizes()).names:
+        catalog = Catalog(archive.bucket.sizes())
+        for name in catalog.names:
             if not any(name in side for side in other_sides):
                 yield archive, name
         if not other_sides:
+            yield from ((archive, SKIPS + skip.name) for skip in catalog.skips)
             yield archive, DESCRIPTION
 
 

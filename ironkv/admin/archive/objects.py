@@ -23,13 +23,23 @@ from isal.isal_zlib import crc32
 
 from ironkv.admin.archive import backup_file, encryption
 from ironkv.admin.archive.bucket import Bucket, BucketError, Missing, Unavailable
-from ironkv.admin.archive.catalog import BRANCHES, CLAIM, DESCRIPTION, Catalog, Point, Segment, Snapshot
+from ironkv.admin.archive.catalog import (
+    BRANCHES,
+    CLAIM,
+    DESCRIPTION,
+    SKIPS,
+    Catalog,
+    Point,
+    Segment,
+    Snapshot,
+)
 from ironkv.admin.archive.encryption import Joined, Keys
 from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.machine import entry_codec
 from ironkv.storage.origins import Ancestry, Origin
+from ironkv.storage.skips import Skip, after_skips
 
 FORMAT: Final = 1
 MAGIC: Final = b"IRONKV ARCHIVE %d\n" % FORMAT
@@ -154,7 +164,10 @@ class Archive:
         if description is not None and description.origins:
             self.origins = description.origins
         if self.side is not None:
-            return Catalog({name: size for name, size in self.bucket.sizes().items() if name in self.side})
+            sizes = self.bucket.sizes()
+            return Catalog(
+                {name: sizes[name] for name in sizes if name in self.side or name.startswith(SKIPS)}
+            )
         known = description.has_entry if description else 0
         catalog = Catalog(self.bucket.sizes(), known)
         # A listing is not atomic: it may miss both some segments and the one that replaces them meanwhile.
@@ -235,6 +248,13 @@ class Archive:
         data = zstandard.compress(pack_fast(entries), level=1)
         self._put(segment.name, [self._frame((segment.first, segment.end.entry), after_ms, data)])
         return segment.end
+
+    def put_skips(self, skips: Sequence[Skip]) -> None:
+        """Note the skips of the cluster that the folder lacks, so that `entries` repeats them."""
+        known = self.catalog().skips if skips else []
+        for skip in skips:
+            if skip not in known:
+                self.bucket.put(SKIPS + skip.name, b"")
 
     def put_joined(self, run: Sequence[Segment], frames: Sequence[Frame]) -> None:
         """Write the frames of adjacent segments as one."""
@@ -326,7 +346,7 @@ class Archive:
         return backup_file.Reader(Joined(parts), self.bucket.where(snapshot.name))
 
     def entries(self, catalog: Catalog, after: int, last: int) -> Iterator[Entry]:
-        """Yield the entries after the index `after`, up to `last`."""
+        """Yield the entries after the index `after`, up to `last`, without what the cluster has skipped."""
         previous: Entry | None = None
         relisted_at = -1
         while after < last:
@@ -334,7 +354,7 @@ class Archive:
                 for segment in catalog.chain(after):
                     for frame in self.segment_frames(segment):
                         for entry in self._entries_of(frame, segment, after, previous):
-                            yield entry
+                            yield after_skips(entry, catalog.skips)
                             previous = entry
                             after = entry.index
                             if after == last:

@@ -33,6 +33,7 @@ from ironkv.raft.messages import Entry
 from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.storage.archive_evidence import Evidence
 from ironkv.storage.origins import Ancestry, Origin
+from ironkv.storage.skips import Skip, skips_in
 
 ANSWER_S: Final = 5.0
 """Seconds after which a request fails, even if no other node answers."""
@@ -145,8 +146,8 @@ def _first_to_answer(
             greeting.add_done_callback(_hang_up)
 
 
-def _keeps_no_evidence(error: Exception) -> bool:
-    """Return whether an error is the reply of version 0.4.0 to the option EVIDENCE."""
+def _lacks_option(error: Exception) -> bool:
+    """Return whether an error is the reply of version 0.4.0 to the option EVIDENCE or SKIPS."""
     return isinstance(error, ErrorReply) and any(
         text in str(error) for text in ("syntax error", "not an integer")
     )
@@ -256,7 +257,7 @@ class Source:
                     return msgspec.json.decode(packed, type=Evidence)
             return None
         except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
-            if _keeps_no_evidence(error):
+            if _lacks_option(error):
                 return None
             raise self._failed(error) from None
 
@@ -265,10 +266,22 @@ class Source:
         try:
             self._connected().call("IRONKV", "ARCHIVED", archive, "EVIDENCE", msgspec.json.encode(evidence))
         except (OSError, ErrorReply, ProtocolFault) as error:
-            if _keeps_no_evidence(error):
+            if _lacks_option(error):
                 return False
             raise self._failed(error) from None
         return True
+
+    def skips(self, archive: str) -> list[Skip]:
+        """Return what `ironkv skip` has removed from the node's log."""
+        try:
+            match self._connected().call("IRONKV", "ARCHIVED", archive, "SKIPS"):
+                case bytes(names):
+                    return skips_in(names)
+            raise ProtocolFault("not a reply to IRONKV ARCHIVED")
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            if _lacks_option(error):
+                return []
+            raise self._failed(error) from None
 
     def tell(self, archive: str, what: str, reason: str) -> None:
         """Tell the nodes that an archive has FAILED or LOST objects, if they can be reached and know that."""

@@ -266,6 +266,8 @@ class Uploader:
             if not is_ours:
                 return self._leave(position)
             self._note(position)
+            # A node records a skip only while it is stopped, so it is enough to ask each new connection.
+            self.archive.put_skips(source.skips(self._name))
             self._proven = position
             self._checked = source.connections
             self._stamp_ms = next(map(stamp_of, source.read(position.entry).entries), 0)

@@ -23,6 +23,7 @@ from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
 from ironkv.storage.archive_evidence import Evidence
+from ironkv.storage.skips import lines_of, read_skips
 
 _NAME: Final = re.compile(rb"[!-+\--~]{1,1024}")
 REASON_MAX: Final = 500
@@ -50,6 +51,7 @@ class Archives(Feature):
         self._url = archive_url.normalized(url) if url else ""
         self.marks = ArchiveMarks(server.group, self.configured_name)
         self._evidence = EvidenceKeeper(server.group, lineage)
+        self._skips = read_skips(server.group.persistence.directory.path)
 
     @property
     def further_shard(self) -> str:
@@ -99,10 +101,11 @@ class Archives(Feature):
     def archived(self, client: Client, args: Args) -> Reply:
         """Set the mark of an archive on all reachable nodes, or return it.
 
-        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason | EVIDENCE [json]]
+        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason | EVIDENCE [json] | SKIPS]
 
         With the name alone, the reply is [newest uploaded entry or 0, the cluster's ancestry as JSON]. With
-        EVIDENCE alone, the reply is the archive's `Evidence` as JSON, or nil.
+        EVIDENCE alone, the reply is the archive's `Evidence` as JSON, or nil. With SKIPS, the reply has a
+        line for each use of `ironkv skip` on this node.
         """
         name = _name(args[2])
         marks = self.marks
@@ -112,6 +115,8 @@ class Archives(Feature):
         if len(args) == 4 and what == b"EVIDENCE":
             evidence = self._evidence.get(name)
             return None if evidence is None else msgspec.json.encode(evidence)
+        if len(args) == 4 and what == b"SKIPS":
+            return lines_of(self._skips)
         if len(args) != 5:
             raise SyntaxFault
         if what == b"FAILED" and isinstance(client, OwnConnection):
