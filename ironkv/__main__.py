@@ -54,8 +54,6 @@ def serve(arguments: Sequence[str], program: str) -> int:
         _begin_log(settings)
     except ConfigError as error:
         return error.report(program)
-    for warning in settings.warnings:
-        logging.warning("%s", warning)
     if settings.ignored:
         logging.warning("these directives have no effect in IronKV: %s", " ".join(settings.ignored))
     _fit_maxclients(settings)

@@ -11,7 +11,7 @@ import pytest
 
 from ironkv import __version__
 from ironkv.__main__ import serve
-from ironkv.config.settings import LIVE, RENAMED, ConfigError, NodeSection, Settings, validate
+from ironkv.config.settings import LIVE, ConfigError, NodeSection, Settings, validate
 from ironkv.config.sources import load
 from ironkv.config.validation import keys
 
@@ -513,37 +513,3 @@ def test_other_settings_cannot_be_changed() -> None:
     for key in set(keys(Settings)) - LIVE:
         with pytest.raises(ConfigError, match=f"{key}: cannot be changed while the node runs"):
             settings.change({key: settings.value(key)})
-
-
-def test_names_of_the_last_release_work_with_a_warning(tmp_path: Path) -> None:
-    file = tmp_path / "node.toml"
-    old = [
-        "[journal]",
-        'sync = "always"',
-        "[raft]",
-        'reads = "quorum"',
-        "[snapshot]",
-        "keep = 3",
-        "entries = 5000",
-    ]
-    file.write_text("\n".join(old))
-    settings = load(["--config", str(file)], {"IRONKV_SNAPSHOT_ENTRIES": "7000"})
-    assert (settings.snapshot.retain, settings.snapshot.after_entries) == (3, 7000)
-    assert settings.raft.reads == "read_index"
-    assert list(settings.warnings) == [
-        "snapshot.entries (IRONKV_SNAPSHOT_ENTRIES) is outdated: use snapshot.after_entries",
-        f"snapshot.entries ({file}) is outdated: use snapshot.after_entries",
-        f"snapshot.keep ({file}) is outdated: use snapshot.retain",
-        f'raft.reads ({file}) is outdated: use "read_index" instead of "quorum"',
-        f"journal.sync ({file}) is outdated: remove it",
-    ]
-    file.write_text("[snapshot]\nkeep = 3\nretain = 2\n")
-    with pytest.raises(ConfigError, match=r"snapshot.keep and snapshot.retain are the same setting"):
-        load(["--config", str(file)], {})
-    file.write_text("[snapshot]\nkeep = 0\n")
-    with pytest.raises(ConfigError, match=r"snapshot.retain = 0 \(.*node.toml\)"):
-        load(["--config", str(file)], {})
-
-
-def test_every_old_name_maps_to_a_current_setting() -> None:
-    assert all(Settings().value(new) is not None for new in RENAMED.values())

@@ -54,11 +54,15 @@ MAY_IMPORT: dict[str, set[str]] = {
     "state.machine": {
         *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "resp", "state.commands",
     },
-    "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages", "system.clock"},
+    "storage": {
+        "errors", "histogram", "message_pack", "raft.configuration", "raft.messages",
+        "state.tables.feature_level", "system.clock",
+    },
     "storage.snapshots": {*STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "storage"},
     "storage.skips": {"raft.messages", "state.machine", "storage"},
     "replication.peers": {
-        "errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls",
+        "errors", "message_pack", "raft.messages", "state.tables.feature_level", "system.clock",
+        "system.open_files", "system.tls",
     },
     "replication": {
         "__version__", "errors", "histogram", "message_pack", "raft", "resp", "state", "storage",

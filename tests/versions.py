@@ -1,4 +1,4 @@
-"""Two versions of IronKV in one process: the next one has one more command, `MARK`, at feature level 2.
+"""Two versions of IronKV in one process: the next one has one more command, `MARK`, at the next level.
 
 Each node runs `as_version` of its own level. Outside of that, the process runs the present version.
 """

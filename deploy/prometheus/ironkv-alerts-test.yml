@@ -57,4 +57,4 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: no node reports the health of the cluster
-              description: All nodes are down or older than version 0.4.0, or Prometheus cannot reach them.
+              description: All nodes are down, or Prometheus cannot reach them.

@@ -34,4 +34,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "no node reports the health of the cluster"
-          description: "All nodes are down or older than version 0.4.0, or Prometheus cannot reach them."
+          description: "All nodes are down, or Prometheus cannot reach them."

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import sys
 import textwrap
 from collections.abc import Sequence
 
@@ -67,12 +66,10 @@ def _print(words: Sequence[str], *, as_json: bool) -> int:
     values |= {key: "***" for key in SECRETS if values[key]}
     found = {key: {"value": values[key], "source": settings.sources.get(key, DEFAULT)} for key in values}
     if as_json:
-        output.as_json({"settings": found, "ignored": settings.ignored, "warnings": settings.warnings})
+        output.as_json({"settings": found, "ignored": settings.ignored})
         return 0
     for key, each in found.items():
         print(f"{f'{key} = {json.dumps(values[key])}':<59} # {each['source']}")
-    for warning in settings.warnings:
-        print(f"warning: {warning}", file=sys.stderr)
     print(_ignored(settings), end="")
     return 0
 

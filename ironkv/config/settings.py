@@ -363,22 +363,6 @@ LIVE: Final = frozenset(
 """Settings that CONFIG SET may change. `LiveSettings.on_change` registers what applies a change."""
 
 
-RENAMED: Final = {
-    "snapshot.journal_bytes": "snapshot.after_journal_bytes",
-    "snapshot.entries": "snapshot.after_entries",
-    "snapshot.every_s": "snapshot.interval_s",
-    "snapshot.keep": "snapshot.retain",
-    "snapshot.keep_bytes": "snapshot.trailing_log_bytes",
-    "snapshot.keep_entries": "snapshot.trailing_log_entries",
-    "snapshot.recover": "snapshot.load_index",
-}
-"""Names in version 0.1 -> current names. Old names still work, with a warning."""
-RENAMED_VALUES: Final = {"raft.reads": {"quorum": "read_index", "local": "stale"}}
-"""Values in version 0.1 -> current values, by setting. Old values still work, with a warning."""
-IGNORED: Final = {"journal.sync": "always"}
-"""Removed settings, which had one legal value. They are still accepted with that value, with a warning."""
-
-
 class Settings(Struct, dict=True):
     """All settings of one node."""
 
@@ -406,8 +390,6 @@ class Settings(Struct, dict=True):
     """Directives of Redis that were given and have no effect."""
     redis_files = tuple[str, ...]()
     """Names under which Redis would keep its data in node.data_dir. It would load the first that exists."""
-    warnings = tuple[str, ...]()
-    """One message per outdated name or value."""
 
     @property
     def redirects(self) -> bool:

@@ -20,9 +20,6 @@ from ironkv.config.command_line import parse_arguments
 from ironkv.config.directives import Translation
 from ironkv.config.redis_conf import Directive
 from ironkv.config.settings import (
-    IGNORED,
-    RENAMED,
-    RENAMED_VALUES,
     ClusterSection,
     ConfigError,
     ServerSection,
@@ -57,9 +54,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     directives, of_file = _file(file)
     translation = Translation([*directives, *flags])
     wrong = [*translation.problems]
-    warnings = list[str]()
-    given = translation.layer(flags), _environment(environ), translation.layer(directives), of_file
-    layers = [_updated(layer, warnings, wrong) for layer in given]
+    layers = [translation.layer(flags), _environment(environ), translation.layer(directives), of_file]
     tree: Tree = {}
     for layer in reversed(layers):
         merge(tree, layer.tree)
@@ -73,7 +68,6 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     sources = {key: source_of(tuple(key.split(".")), layers) for key in keys(Settings)}
     settings.sources = {key: source for key, source in sources.items() if source != DEFAULT}
     settings.config_file = "" if file == "-" else file
-    settings.warnings = tuple(warnings)
     settings.ignored, settings.redis_files = tuple(translation.ignored), translation.data_files()
     return settings
 
@@ -130,43 +124,6 @@ def _json(text: str) -> object:
         return json.loads(text)
     except ValueError:
         return text
-
-
-def _updated(layer: Layer, warnings: list[str], wrong: list[str]) -> Layer:
-    """Return a layer with outdated names and values replaced by current ones.
-
-    Messages about these go to `warnings`, and those that refuse the settings to `wrong`.
-    """
-    tree = dict(layer.tree)
-    sources = dict(layer.sources)
-
-    def warn(key: str, instead: str) -> None:
-        warnings.append(f"{key} ({layer.sources.get(key, layer.otherwise)}) is outdated: {instead}")
-
-    for key in (*RENAMED, *RENAMED_VALUES, *IGNORED):
-        section, _, name = key.partition(".")
-        values = tree.get(section)
-        if not isinstance(values, dict) or name not in values:
-            continue
-        values = tree[section] = dict(values)
-        value = values[name]
-        if key in RENAMED:
-            new = RENAMED[key]
-            if new.partition(".")[2] in values:
-                wrong.append(f"{key} and {new} are the same setting: remove {key}, the outdated name")
-                del values[name]
-                continue
-            warn(key, f"use {new}")
-            values[new.partition(".")[2]] = values.pop(name)
-            if key in sources:
-                sources[new] = sources[key]
-        elif key in IGNORED and value == IGNORED[key]:
-            warn(key, "remove it")
-            del values[name]
-        elif isinstance(value, str) and value in RENAMED_VALUES.get(key, {}):
-            values[name] = RENAMED_VALUES[key][value]
-            warn(key, f'use "{values[name]}" instead of "{value}"')
-    return Layer(tree, sources, layer.otherwise)
 
 
 def well_known_nodes() -> list[Tree]:

@@ -8,9 +8,7 @@ the keys are unchanged up to that entry, and none expires before that time (0: n
 proxy repeats the WATCH and passes these words to IRONKV WATCHED-SINCE, which searches the later entries for
 the keys. `log` is the cluster id, because a restored cluster has other entries with the same term and index.
 
-A proxy sends these commands within IRONKV RESTORE (`restoration`). One of version 0.3 sends them in a plain
-pipeline, with MULTI and the queued commands at its end. The node closes such a connection when it refuses the
-ATTACH or a MULTI, because the queued commands would run.
+A proxy sends these commands within IRONKV RESTORE (`restoration`).
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from typing import Final
 from ironkv.errors import CommandError, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.subscriptions import RequestLinkState, Subscriptions
-from ironkv.features.restoration import Restoring
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watch, Watching
 from ironkv.raft.log import size_of
@@ -35,8 +32,7 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import State
 from ironkv.state.commands.arguments import integer
-from ironkv.state.commands.table import Args, Command
-from ironkv.state.tables.feature_level import WATCHED_LOGS
+from ironkv.state.commands.table import Args
 
 FIRST_ID: Final = 1 << 52
 """Lowest id of an attached client.
@@ -55,28 +51,20 @@ LABEL_MAX: Final = 64
 class Attached(State):
     """State of a client of the proxy."""
 
-    __slots__ = ("digest", "map_label", "takes_notices", "written_index")
+    __slots__ = ("digest", "map_label", "written_index")
     survives_reset = True
     is_proxy = True
 
-    def __init__(self, digest: bytes, written_index: int, map_label: bytes, *, takes_notices: bool) -> None:
+    def __init__(self, digest: bytes, written_index: int, map_label: bytes) -> None:
         self.digest = digest
         self.written_index = written_index
         """Index of an entry that is not before any of the client's writes on earlier connections."""
         self.map_label = map_label
         """`ShardMap.label` of the map that the proxy had when it opened the link; empty without one."""
-        self.takes_notices = takes_notices
-        """Whether the proxy gets the notices of `ironkv.repetition`. One before 0.4 would pass them on."""
 
     def before_error(self, client: Client, error: ReplyError) -> None:
-        if self.takes_notices and isinstance(error, CommandError) and error.wire.startswith(_RETRIED):
+        if isinstance(error, CommandError) and error.wire.startswith(_RETRIED):
             client.out.append(FINAL_NOTICE)
-
-
-class _ResumedByPipeline(State):
-    """State of a connection that a proxy of version 0.3 has restored."""
-
-    __slots__ = ()
 
 
 class Attachment(Feature):
@@ -91,17 +79,16 @@ class Attachment(Feature):
         self._transactions = transactions
         transactions.reply_to_watch.provide(self._position)
         server.clients.blocked.subscribe(_tell_blocked)
-        server.clients.refused.subscribe(self._on_refusal)
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
-        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [MAP label]: reply with the client's id.
+        """IRONKV ATTACH token NOTICES [RESUMED] [WATCHING] [MAP label]: reply with the client's id.
 
         The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
-        NOTICES asks for the messages of `ironkv.repetition`, for example when a command blocks. MAP names the
-        version of the map that the proxy has.
+        NOTICES says that the proxy understands the messages of `ironkv.repetition`. MAP names the version
+        of the map that the proxy has.
         """
         words = args[3:]
         map_label = b""
@@ -112,6 +99,9 @@ class Attachment(Feature):
         by_id = self.server.clients.by_id
         if not options <= {b"RESUMED", b"WATCHING", b"NOTICES"}:
             raise SyntaxFault
+        if b"NOTICES" not in options:
+            client.close_after_replies()  # the client's requests follow in the same pipeline
+            raise CommandError("ERR this node needs a proxy of version 0.4.0 or later: upgrade the proxy")
         if client.state(Attached) or client.state(Subscriptions) or by_id.get(client.id) is not client:
             raise CommandError("ERR this connection cannot be attached")
         digest = hashlib.sha256(args[2]).digest()
@@ -124,30 +114,21 @@ class Attachment(Feature):
             client.id = id_
             by_id[id_] = client
         written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
-        client.enter(Attached(digest, written_index, map_label, takes_notices=b"NOTICES" in options))
+        client.enter(Attached(digest, written_index, map_label))
         client.enter(RequestLinkState())
-        if b"RESUMED" in options and client.state(Restoring) is None:
-            client.enter(_ResumedByPipeline())
         if b"WATCHING" in options:
             self._transactions.fail_watch(client)
         return [client.id, int(self._accounts.open)]
-
-    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        if command is None:
-            return
-        is_attach = command.name == "IRONKV|ATTACH" and b"RESUMED" in args[3:]
-        if is_attach or (command.name == "MULTI" and client.state(_ResumedByPipeline) is not None):
-            client.close_after_replies()
 
     def _position(self, client: Client, watch: Watch) -> Reply:
         if client.state(Attached) is None or watch.dirty or len(watch.keys) > WATCHED_MAX:
             return OK
         group = self.group
         expires_at_ms = self._transactions.watches.expires_at_ms(watch)
-        text = b"OK %d %d %d" % (group.driver.applied_term, group.machine.applied, expires_at_ms)
-        if self.keyspace.feature_level >= WATCHED_LOGS:
-            text += b" " + self._lineage.cluster_id.encode()
-        return Status(text)
+        log = self._lineage.cluster_id.encode()
+        return Status(
+            b"OK %d %d %d %b" % (group.driver.applied_term, group.machine.applied, expires_at_ms, log)
+        )
 
     @serves("IRONKV|WATCHED-SINCE")
     def watched_since(self, client: Client, args: Args) -> Reply:
@@ -186,8 +167,7 @@ class Attachment(Feature):
 
 def is_routed(client: Client) -> bool:
     """Return whether a client is the request link of a proxy that routes requests to shards."""
-    attached = client.state(Attached)
-    return attached is not None and attached.takes_notices
+    return client.state(Attached) is not None
 
 
 def _tell_blocked(client: Client) -> None:
@@ -196,8 +176,7 @@ def _tell_blocked(client: Client) -> None:
     A command that only waits cannot be what crashes a leader. So if this leader is lost, the proxy does not
     count that against the request (`ironkv.repetition`).
     """
-    attached = client.state(Attached)
-    if attached is not None and attached.takes_notices:
+    if client.state(Attached) is not None:
         client.push(BLOCKED_NOTICE)
         # Send the notice now. If it came after the reply, the proxy would attribute it to the next request.
         client.push_own()

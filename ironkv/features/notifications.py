@@ -77,7 +77,7 @@ class Notifications(Feature, Observer):
 
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         if event == UNANNOUNCED:
-            return  # it must not take a position either: nodes of version 0.3 have no such events
+            return  # it takes no position either
         index = database.keyspace.applied_index
         # Events are counted before they are selected, so that positions do not depend on this node's setting.
         self._part = self._part + 2 if index == self._index else 0

@@ -117,7 +117,7 @@ WRAPPERS: Final = (
     ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
     Shards,  # a change of users, functions or encoding limits goes to the first shard
     SessionManager,  # a message that is part of a request group is logged
-    ConfigCommands,  # CONFIG SET waits for the feature level of a new cluster, and for changes of users
+    ConfigCommands,  # CONFIG SET waits for changes of users
 )
 """Features that wrap the steps of some commands, outermost first. A request meets them after the gates."""
 

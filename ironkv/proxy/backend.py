@@ -201,8 +201,6 @@ class Backend(LinkOwner):
     def reason_for_timeout(self) -> bytes:
         """Return the CLUSTERDOWN error that tells best why no leader has served the client."""
         tracker = self.shard.tracker
-        if tracker.has_old_leader:
-            return replies.OLD_LEADER
         if tracker.leader is not None and self.refusal:
             return replies.refused_by_leader(self.refusal)
         return replies.NO_LEADER

@@ -850,8 +850,6 @@ class ProxyClient:
         if self._stuck_at is None and (self._requests or (self.socket.has_input and not self._id)):
             self._stuck_at = proxy.now
         if not self._id:
-            if shard.tracker.has_old_leader:  # waiting would not help
-                return True
             waited_s = proxy.now - self._opened_at
         elif self._requests and self._stuck_at is not None:  # with nothing to fail, `advance` would not end
             waited_s = proxy.now - self._stuck_at

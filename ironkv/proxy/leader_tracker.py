@@ -19,9 +19,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ironkv.errors import NO_PROXY
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
-from ironkv.proxy.replies import NEEDS_UPGRADE, decode, text_of
+from ironkv.proxy.replies import decode, text_of
 
 POLL_EVERY_S: Final = 0.1
 """Seconds between two polls while the leader is known. Without a leader, each tick polls."""
@@ -67,40 +66,28 @@ class _PollAnswer(NamedTuple):
     """Id of the node that leads in the opinion of this one; empty if it knows none."""
     node: str
     """Id of the node that has answered."""
-    level: int
-    """Feature level of the cluster."""
     members: list[NodeAddress]
     cluster: int
     """Id of the node's cluster; 0 while the node is loading or new."""
     transferred: list[int]
     """Recent terms that ended with a leadership transfer."""
-    is_old: bool
-    """Whether the node runs a version before 0.4.0, which lacks IRONKV RESTORE."""
     map_report: MapReport
 
 
 def _parse(wire: bytes) -> _PollAnswer | None:
     """Return the answer in a reply; None if the reply is an error, or comes from another kind of server."""
     try:
-        term, leader, node, level, members, cluster, *newer_fields = decode(wire)
+        term, leader, node, _, members, cluster, transferred, of_shards, *_ = decode(wire)
         addresses = [NodeAddress(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
-        transferred = []
-        if newer_fields:
-            transferred = [int(each) for each in newer_fields[0]]
-        map_report = MapReport(int(cluster, 16))
-        if len(newer_fields) > 1:
-            applied, shard, encoded_map, is_first, *_ = newer_fields[1]
-            map_report = MapReport(map_report.cluster, int(applied), shard, encoded_map, bool(is_first))
+        applied, shard, encoded_map, is_first, *_ = of_shards
         return _PollAnswer(
             int(term),
             leader.decode(),
             node.decode(),
-            int(level),
             addresses,
             int(cluster, 16),
-            transferred,
-            is_old=not newer_fields,
-            map_report=map_report,
+            [int(each) for each in transferred],
+            MapReport(int(cluster, 16), int(applied), shard, encoded_map, bool(is_first)),
         )
     except (TypeError, ValueError, AttributeError):
         return None
@@ -118,8 +105,6 @@ class _PolledNode(LinkOwner):
         """Number of the last poll that has got a valid answer; 0 if none ever has."""
         self.problem = ""
         """Why the last poll has failed; empty if it has not."""
-        self._is_shard = bool(tracker.shard_key)
-        """Whether the node is known to belong to a shard, and so answers only polls that ask for the map."""
         self._cluster = 0
         """Id of the cluster that must answer at this address; 0 if that is not known."""
         self._link: NodeLink | None = None
@@ -150,25 +135,15 @@ class _PolledNode(LinkOwner):
             self._link = NodeLink(self._tracker.network, self.address, self)
         self._awaits_answer = True
         self._polled_at = now
-        request = [b"IRONKV", b"LEADER"]
-        is_new = self.answer is not None and not self.answer.is_old
-        if is_new or self._is_shard:  # an old node would refuse the further arguments
-            request += [session, report, map_label]
-        elif session:
-            request.append(session)
+        request = [b"IRONKV", b"LEADER", session, report, map_label]
         self._link.ask(request, lambda wire: self._on_reply_to_poll(number, wire))
 
     def _on_reply_to_poll(self, number: int, wire: bytes) -> None:
         self._awaits_answer = False
-        if wire == NO_PROXY.wire:
-            self._is_shard = True
-            return
         answer = _parse(wire)
         if answer is None:
             # An error, such as a rate limit, says nothing about the node's role. Keep the last answer.
             self.problem = text_of(wire)
-            if self._is_shard and wire.startswith(b"-ERR syntax"):
-                self.problem = NEEDS_UPGRADE
             self._tracker.note_alive(self.address)
             return
         if self._is_stranger(answer):
@@ -214,8 +189,6 @@ class _PolledNode(LinkOwner):
             return self.problem
         if self.answer is None:
             return "no answer"
-        if self.answer.is_old:
-            return NEEDS_UPGRADE
         return "does not lead"
 
     def on_lost(self, error: Exception | None) -> None:
@@ -253,10 +226,6 @@ class LeaderTracker:
         self.now = 0.0
         """Time of the last tick."""
         self.leader: KnownLeader | None = None
-        self.has_old_leader = False
-        """Whether the cluster has a leader whose version is too old for this proxy. `leader` is then None."""
-        self.level = 0
-        """Highest feature level that a leader has reported."""
         self.heard_at = 0.0
         """Time at which any leader last replied."""
         self.confirmed_poll = 0
@@ -284,12 +253,12 @@ class LeaderTracker:
         return self._requested_poll
 
     def nodes(self) -> dict[str, NodeAddress]:
-        """Return the address of each member that answers and is new enough, by the member's id."""
+        """Return the address of each member that answers, by the member's id."""
         addresses = {}
         # Seeds come first, so that a member's own address replaces that of a seed.
         for polled in sorted(self._polled.values(), key=lambda each: not each.is_seed):
             answer = polled.answer
-            if answer is not None and not answer.is_old and not self.is_removed(answer.node):
+            if answer is not None and not self.is_removed(answer.node):
                 addresses[answer.node] = polled.address
         return addresses
 
@@ -352,13 +321,9 @@ class LeaderTracker:
         found = self._find_leader(term)
         if found is None:
             self.leader = None
-            self.has_old_leader = False
             return
         polled, answer = found
-        self.has_old_leader = answer.is_old
-        if answer.is_old:
-            self.leader = None
-        elif self.leader is None or (self.leader.address, self.leader.term) != (polled.address, term):
+        if self.leader is None or (self.leader.address, self.leader.term) != (polled.address, term):
             self.leader = KnownLeader(polled.address, answer.node, term)
             self._confirm(polled, answer)
         elif changed is polled:  # only the leader's own answer shows that it is still alive
@@ -386,7 +351,6 @@ class LeaderTracker:
 
     def _confirm(self, leader: _PolledNode, answer: _PollAnswer) -> None:
         """Adopt the leader's answer, and stop polling the nodes that it no longer lists as members."""
-        self.level = max(self.level, answer.level)
         self.heard_at = self.now
         self.confirmed_poll = leader.answered_poll
         self._member_ids = {answer.node, *(address.node for address in answer.members)}

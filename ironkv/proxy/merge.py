@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
-from ironkv.resp.positions import EVENTS, LOG, UNNUMBERED
+from ironkv.resp.positions import EVENTS, LOG
 
 Name: TypeAlias = tuple[bytes, bytes]
 """One subscription: (prefix of its command, which is empty, `p` or `s`; channel or pattern)."""
@@ -101,8 +101,6 @@ class MessageMerge:
         since = self.since.get(name)
         if since is None:
             return False
-        if origin == UNNUMBERED:  # from an old node; the proxy then has only one link, and so no duplicates
-            return True
         # Keyspace notifications are numbered by the log's entries, and have no progress of their own.
         numbered_by = LOG if origin == EVENTS else origin
         if position[0] <= since.get(numbered_by, 0):

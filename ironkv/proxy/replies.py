@@ -26,8 +26,6 @@ OK: Final = b"+OK\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 UNKNOWN: Final = errors.OutcomeUnknown(errors.UNKNOWN).wire
 NO_LEADER: Final = b"-CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable\r\n"
-NEEDS_UPGRADE: Final = "runs a version before 0.4.0: upgrade the nodes before the proxies"
-OLD_LEADER: Final = b"-CLUSTERDOWN the leader %b\r\n" % NEEDS_UPGRADE.encode()
 NOT_INSIDE: Final = b"-ERR Command not allowed inside a transaction\r\n"
 DENIED: Final = (
     b"-DENIED The proxy is running in protected mode, and no password is set for the default user. In this "

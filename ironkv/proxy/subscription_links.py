@@ -31,7 +31,6 @@ from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.subscription_link import SubscriptionLink
 from ironkv.resp.positions import EVENTS, LOG
 from ironkv.state.commands.table import Args
-from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
 
 CHECK_S: Final = 0.5
 """Seconds between two checks of a client's links. This is long, because a proxy may have thousands."""
@@ -376,11 +375,7 @@ class SubscriptionLinks:
             node: self._pauses.get(node, _NO_PAUSE).ends_at for node in addresses if node not in self._links
         }
         for node in sorted(due_at, key=lambda node: (node != leader, due_at[node], node)):
-            if tracker.level < SUBSCRIBER_COUNTS:
-                # The messages of older nodes have no positions, so a second link would double each of them.
-                is_wanted = not self._links
-            else:
-                is_wanted = len(self._links) < 2 or node == leader
+            is_wanted = len(self._links) < 2 or node == leader
             if is_wanted and due_at[node] <= self._proxy.now:
                 self._links[node] = SubscriptionLink(
                     self._proxy, node, addresses[node], self, self._state, self._requests_for_new_link()

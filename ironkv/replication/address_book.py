@@ -104,7 +104,7 @@ class AddressBook:
         tls = told  # an announced port may lead to either kind
         if told == listens:
             tls = listens_tls or told
-        elif told == listens_tls:  # before 0.4.0, announcing that port was the only way to serve TLS clients
+        elif told == listens_tls:  # the node announces its TLS port
             plain = listens
         return ClientPorts(plain, self._announced_tls.get(node, tls))
 

@@ -25,7 +25,6 @@ from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication import messages
 from ironkv.replication.group import Group
 from ironkv.state.machine import entry_codec
-from ironkv.state.tables import feature_level
 from ironkv.storage.directory import replacing
 from ironkv.storage.snapshots.transfer import LATEST
 
@@ -126,12 +125,12 @@ class ArchiveMarks:
     def report(self, name: str, *progress: int) -> None:
         """Set a mark on all reachable nodes. `progress` is (uploaded, needed), or empty to remove it."""
         self._set(name, *progress)
-        self._tell_peers(feature_level.ARCHIVE_MARKS, [messages.ARCHIVED, name, *progress])
+        self._tell_peers([messages.ARCHIVED, name, *progress])
 
     def report_trouble(self, name: str, reason: str, *, is_loss: bool) -> None:
         """Record on all reachable nodes that an archive has lost objects, or else why its uploader fails."""
         self._set_trouble(name, is_loss, reason)
-        self._tell_peers(feature_level.ARCHIVE_HISTORIES, [messages.ARCHIVE_TROUBLE, name, is_loss, reason])
+        self._tell_peers([messages.ARCHIVE_TROUBLE, name, is_loss, reason])
 
     def note_own_failure(self, reason: str, *, is_lasting: bool = False) -> None:
         """Record why this node's own uploader fails. Unless it `is_lasting`, the next progress ends that.
@@ -141,11 +140,10 @@ class ArchiveMarks:
         self._own_failure = reason
         self._is_own_failure_lasting = is_lasting
 
-    def _tell_peers(self, level: int, message: messages.Message) -> None:
+    def _tell_peers(self, message: messages.Message) -> None:
         group = self._group
         for peer in group.reachable():
-            if group.links.feature_levels.get(peer, 0) >= level:
-                group.channel.send(peer, message)
+            group.channel.send(peer, message)
 
     def _set_trouble(self, name: str, is_loss: bool, reason: str) -> None:
         """Note a loss or a failure. Raises TypeError if a peer's message is malformed."""

@@ -24,9 +24,6 @@ FRAME_BYTES: Final = 256 << 10
 class FrameTransport(Protocol):
     """What the channel needs of the connections between nodes."""
 
-    feature_levels: dict[str, int]
-    """Highest feature level that each peer supports."""
-
     def forward(self, peer: str, frame: bytes) -> bool:
         """Send a frame. False if the peer is not connected, or if much waits to be sent to it."""
 
@@ -48,7 +45,7 @@ class Channel:
         """Frames that the links have not taken yet, by node."""
         self._pieces: dict[str, list[bytes] | None] = {}
         """Fragments of the current message of each node; None if one of them was dropped."""
-        self._expected: dict[str, tuple[int, ...]] = {}
+        self._expected: dict[str, tuple[int, int]] = {}
         """Position of the fragment that continues the current message of each node."""
         self._numbers = count()
 
@@ -81,8 +78,7 @@ class Channel:
             return
         # Cut the message now, not in `flush`. The pieces are another copy of it, and if the memory does not
         # suffice for them, the exception must reach the sender.
-        has_positions = self._transport.feature_levels.get(peer, 0) >= wire.POSITION_LEVEL
-        pieces = _pieces(data, next(self._numbers) if has_positions else None)
+        pieces = _pieces(data, next(self._numbers))
         self._close_frames(peer)
         self.frames[peer] += pieces
 
@@ -114,8 +110,7 @@ class Channel:
         if isinstance(frame, wire.Forwarded):
             messages = frame.messages
         else:
-            if frame.position:
-                self._check_position(peer, frame)
+            self._check_position(peer, frame)
             pieces = self._pieces.setdefault(peer, [])
             if pieces is not None and is_wanted:
                 pieces.append(frame.data)
@@ -191,13 +186,9 @@ def _frames(messages: deque[bytes]) -> list[bytes]:
     return frames
 
 
-def _pieces(message: bytes, number: int | None) -> list[bytes]:
-    """Return the fragments of a large message. Without a `number`, they have no position."""
+def _pieces(message: bytes, number: int) -> list[bytes]:
+    """Return the fragments of a large message."""
     return [
-        wire.fragment(
-            low + FRAME_BYTES >= len(message),
-            message[low : low + FRAME_BYTES],
-            () if number is None else (number, low),
-        )
+        wire.fragment(low + FRAME_BYTES >= len(message), message[low : low + FRAME_BYTES], (number, low))
         for low in range(0, len(message), FRAME_BYTES)
     ]

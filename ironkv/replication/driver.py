@@ -23,7 +23,6 @@ from ironkv.replication.proposals import Proposals
 from ironkv.replication.read_index import ReadIndexQueue
 from ironkv.replication.transfer import RequestedTransfer
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.feature_level import SLOW_CLOCK
 from ironkv.system.clock import SLOW_RATE, ClusterClock, seconds_to_lose
 
 log = logging.getLogger(__name__)
@@ -265,7 +264,7 @@ class Driver:
 
     def _pace_clock(self, now: float) -> None:
         """Let a leader's clock run slowly while it is ahead of most voters."""
-        if not self.leading or self.machine.keyspace.feature_level < SLOW_CLOCK:
+        if not self.leading:
             return
         clock = self.clock
         before = clock.rate

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ironkv.raft.messages import BATCH
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.events import Event
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
@@ -34,6 +35,10 @@ class FeatureLevel(ReplyReceiver):
 
     def _on_role_change(self) -> None:
         self._has_checked = False
+        if self._group.leading and self._group.keyspace.feature_level < feature_level.OLDEST:
+            # This subscriber comes before all that log anything. So the level is the leader's first item, and
+            # no write is applied below `OLDEST`.
+            self._raise()
         self.changed()
 
     def _on_applied(self, size: int) -> None:
@@ -44,24 +49,37 @@ class FeatureLevel(ReplyReceiver):
             self.changed()
 
     def check(self) -> None:
-        """Log a higher level if this node leads and all members support it.
+        """Log a higher level if this node leads and all members support it."""
+        group = self._group
+        if group.leading and group.keyspace.feature_level < feature_level.LEVEL and not self.pending:
+            self._raise()
+            self.changed()
+
+    def _raise(self) -> None:
+        """Log the highest level that all members support, unless the cluster has it.
 
         A new cluster does not wait for members that are away: they have no data that an older version could
         misread.
         """
         group = self._group
-        keyspace = self._group.keyspace
+        keyspace = group.keyspace
         wanted = feature_level.LEVEL
-        if keyspace.feature_level >= wanted or self.pending or not group.leading:
-            return
         known = group.links.feature_levels
         members = group.driver.core.configuration.everybody - {group.settings.node.id}
-        if not keyspace.stamp_ms and group.driver.settled:  # no batch was ever logged
+        if self._is_new_cluster():
             members &= known.keys()
-        levels = {member: known.get(member, feature_level.LOWEST) for member in sorted(members)}
+        levels = {member: known.get(member, feature_level.OLDEST) for member in sorted(members)}
         keyspace.note_outdated_members(member for member, level in levels.items() if level < wanted)
         common = min([wanted, *levels.values()])
         if common > keyspace.feature_level:
             group.submit_item(self, Effects([[FEATURE_LEVEL, common]]), FREE)
         self._has_checked = True
-        self.changed()
+
+    def _is_new_cluster(self) -> bool:
+        """Return whether no batch was ever logged."""
+        group = self._group
+        if group.keyspace.stamp_ms:
+            return False
+        log = group.driver.core.log
+        unapplied = range(group.machine.applied + 1, log.last_index + 1)
+        return all(log.slice(index, index, 0)[0].kind is not BATCH for index in unapplied)

@@ -128,7 +128,6 @@ class Group:
             previous_secret=settings.cluster.previous_secret.strip().encode("utf-8", "surrogateescape"),
             allow_insecure=settings.cluster.allow_insecure,
             feature_level=feature_level.LEVEL,
-            level_in_use=lambda: self.keyspace.feature_level,
         )
         self.links.hosts[settings.node.id] = self.address_book.own_host
         self.channel = Channel(self.links, self.wake, settings.node.id)

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from ironkv.replication import messages
 from ironkv.replication.group import Group
-from ironkv.state.tables import feature_level
 from ironkv.storage.origins import Ancestry, Origin, read_origins, shown_id, write_origins
 
 log = logging.getLogger(__name__)
@@ -55,8 +54,7 @@ class Lineage:
         self._save()
         group = self._group
         for peer in group.reachable():
-            if group.links.feature_levels.get(peer, 0) >= feature_level.ARCHIVE_HISTORIES:
-                group.channel.send(peer, [messages.ORIGINS, self.packed()])
+            group.channel.send(peer, [messages.ORIGINS, self.packed()])
 
     def _on_message(self, peer: str, message: messages.Message) -> None:
         try:

@@ -24,7 +24,6 @@ from ironkv.replication.peers import wire
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.cluster.raft import check_request
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.tables import feature_level
 
 if TYPE_CHECKING:
     from ironkv.replication.driver import Driver
@@ -190,9 +189,6 @@ class Membership:
     def _request(self, arguments: list[bytes], respond: Callable[[str], None]) -> None:
         if arguments[0] == b"TRANSFER":
             self._transfer(arguments, respond)
-            return
-        if _wants_standby(arguments) and self._driver.machine.keyspace.feature_level < feature_level.STANDBYS:
-            respond(f"ERR a standby needs feature level {feature_level.STANDBYS}: upgrade all members first")
             return
         self._requests.append(_PendingChange(arguments, respond, self._env.steady_ms() + TIMEOUT_MS))
         self.poll()

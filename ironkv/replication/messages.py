@@ -3,15 +3,15 @@
 A message is a list that begins with its kind. `remote` is a random number from the sender of the requests.
 It names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
 and RESUMEs of that connection. A `ticket` is [session, lane, number] and names a request group
-(`state.tables.sessions`). What is marked with * is sent only from feature level 3 on.
+(`state.tables.sessions`).
 docs/internals/forwarding.md shows the messages of one request.
 
     to the leader
-        RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record*
+        RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record
                  Asks the leader to run a request group. The list with the user is empty, except with NEW and
                  after a change of the user. A request is a list of arguments. With TRANSACTION, the requests
-                 are those that EXEC runs, and there is one reply. From feature level 4 on, a list of requests
-                 may stand in place of a request. It is a transaction, too, and has one reply. `record` is
+                 are those that EXEC runs, and there is one reply. A list of requests may stand in place of a
+                 request. It is a transaction, too, and has one reply. `record` is
                  [ticket, term, number of replies to keep], or missing. WANTS_READS asks for KEYS_READ.
         ACK      remote, bytes          The client's node has passed on so many bytes of PARTs.
         UNWATCH  remote
@@ -20,8 +20,8 @@ docs/internals/forwarding.md shows the messages of one request.
         CLOSE    remote                 The client has disconnected, or its node has left this leader.
         LEFT     0                      Reply to LEAVING: no more requests follow.
         TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
-        OPEN*    0                      Asks for a session.
-        RESUME*  remote, serial, ticket, user   Asks which requests of a group have happened.
+        OPEN     0                      Asks for a session.
+        RESUME   remote, serial, ticket, user   Asks which requests of a group have happened.
         OFFER    priority, applied      The sender would lead; with priority 0, it would not (`priority`).
         CHOSEN   term                   An operator has named the leader of this term (`priority`).
     between any two nodes (`barriers`)
@@ -34,36 +34,36 @@ docs/internals/forwarding.md shows the messages of one request.
     between any two nodes (`transferred_terms`)
         TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
-        ARCHIVED* name, uploaded, needed   An uploader has reported. The name alone removes the mark.
-        ARCHIVE_TROUBLE* name, is_loss, reason   An uploader has failed, or has found objects to be lost.
+        ARCHIVED  name, uploaded, needed   An uploader has reported. The name alone removes the mark.
+        ARCHIVE_TROUBLE  name, is_loss, reason   An uploader has failed, or has found objects to be lost.
     between any two nodes (`archive_evidence`)
         ARCHIVE_EVIDENCE  evidence    The sender's evidence for each archive, as JSON.
     between any two nodes (`lineage`)
-        ORIGINS* ancestry             The cluster's id and its origins, as JSON.
-    between any two nodes that support feature level 4 (`features.health.exchange`)
+        ORIGINS  ancestry             The cluster's id and its origins, as JSON.
+    between any two nodes (`features.health.exchange`)
         ASK_FACTS  number
         FACTS    number, facts        Reply: the sender's INFO fields, settings and members, as JSON.
-    between any two nodes of feature level 4 (`presence`, `features.cluster.topology`)
+    between any two nodes (`presence`, `features.cluster.topology`)
         PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
         TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
-    between any two nodes that support feature level 4 (`features.shards.growth_check`)
+    between any two nodes (`features.shards.growth_check`)
         REQUEST_COUNTS  round, bytes  All rows that the sender has of the check before growing.
     from the leader; `index` is its applied index, and only present for a RUN with a record
-        PART     remote, serial, bytes, index*   Part of large replies.
-        DONE     remote, serial, refused, bytes, index*
+        PART     remote, serial, bytes, index   Part of large replies.
+        DONE     remote, serial, refused, bytes, index
                  The rest of the replies. The last `refused` replies say that nothing was done, so that the
                  next leader may be asked.
         KEYS_READ  remote, serial, [key, …]   Directly before DONE: the keys that the scripts of a RUN with
-                 WANTS_READS have read; missing if they are too many. Both need feature level 4.
+                 WANTS_READS have read; missing if they are too many.
         REFUSED  remote, serial, ended  The RUN has not begun; `ended` says whether its session has ended.
-                 Without `ended`, it answers a RESUME, or comes from an older version.
-        BLOCKED  remote, serial         The command has run, and waits now. Versions before 0.4 omit this.
+                 Without `ended`, it answers a RESUME.
+        BLOCKED  remote, serial         The command has run, and waits now.
         CLOSED   remote                 The leader has closed the connection.
         LEAVING  0                      The node is about to stop: ask another one.
-        OPENED*  0, session             Empty if the leader cannot log one, and nil if the node does not lead.
-        RESUMED* remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
-        INTERRUPTED* remote             The connection has ended, and its request group must be resumed.
-        AUDIT*   0, user, address, command, [argument, …], result
+        OPENED   0, session             Empty if the leader cannot log one, and nil if the node does not lead.
+        RESUMED  remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
+        INTERRUPTED  remote             The connection has ended, and its request group must be resumed.
+        AUDIT    0, user, address, command, [argument, …], result
                  A script of the receiver's client has called an audited command (`features.audit`).
 """
 

@@ -32,6 +32,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
@@ -165,6 +166,8 @@ class Persistence:
 
     def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
         """Return the fault with advice for the operator about the entry."""
+        if isinstance(fault, TooOld):  # skipping the entry would lose acknowledged writes
+            return Fault(f"entry {entry.index} cannot be applied: {fault}")
         where = shlex.quote(str(self.directory.path.absolute()))
         return Fault(
             f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help and the entry "

@@ -21,7 +21,6 @@ from ironkv.replication import messages
 from ironkv.replication.catch_up import CatchUp
 from ironkv.replication.group import Group
 from ironkv.replication.messages import Message
-from ironkv.state.tables.feature_level import PRESENCE
 
 BEAT_S: Final = 1.0
 SILENT_BEATS: Final = 4
@@ -80,8 +79,8 @@ class Presence:
             return Health.ONLINE if self.is_ready else Health.LOADING
         if group.loading or not group.links.online(node):
             return Health.FAILED
-        # Raft replaces a leader that is silent for too long. An older version sends no beats.
-        if node == group.leader() or not self._sends_beats(node):
+        # Raft replaces a leader that is silent for too long.
+        if node == group.leader():
             return Health.ONLINE
         beat = self._beats.get(node)
         if beat is None:  # it has accepted the connection, and sends nothing until its state is loaded
@@ -97,9 +96,6 @@ class Presence:
         beat = self._beats.get(node)
         return 0 if beat is None else beat.applied
 
-    def _sends_beats(self, node: str) -> bool:
-        return self._group.links.feature_levels.get(node, 0) >= PRESENCE
-
     def _beat(self) -> None:
         for beat in self._beats.values():
             beat.age += 1
@@ -111,7 +107,7 @@ class Presence:
 
     def _send(self, peer: str) -> None:
         group = self._group
-        if self._sends_beats(peer) and group.links.online(peer):
+        if group.links.online(peer):
             beat = [messages.PRESENT, self.is_ready, group.machine.applied, group.settings.tls.port]
             group.channel.send(peer, beat)
 

@@ -9,8 +9,6 @@ from typing import Final, TypeAlias
 
 Position: TypeAlias = tuple[int, int, int]
 
-UNNUMBERED: Final = 0
-"""Origin of messages without an identity, from a node below feature level 3."""
 LOG: Final = 1
 """Origin of messages in the log. The number is the index of the entry, and the part counts within it."""
 EVENTS: Final = 2

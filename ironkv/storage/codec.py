@@ -20,6 +20,7 @@ from isal.isal_zlib import crc32
 
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind
+from ironkv.state.tables.feature_level import TooOld
 
 ENTRY_FORMAT: Final = 1
 HARD_FORMAT: Final = 2
@@ -28,11 +29,6 @@ HARD_WITH_WAL: Final = 4
 """Format of the hard state while the write-ahead log may hold newer records.
 
 Older versions cannot read that file. They refuse this format, so that they do not lose these records.
-"""
-HARD_WITH_UNSTAMPED_WAL: Final = 3
-"""Format of a journal whose write-ahead log has no stamps (`wal_format.read_unstamped`). It is only read.
-
-A node of commit 63d25b5 that was killed leaves this format, and its directory must still start.
 """
 WAL_FORMAT: Final = 1
 BASE_FORMAT: Final = 1
@@ -143,7 +139,9 @@ def decode_hard(record: bytes) -> Hard:
     body = record[_CRC.size :]
     if len(body) < _HARD.size or crc32(body) != int.from_bytes(record[: _CRC.size], "little"):
         raise Fault("the journal's record of term and vote is damaged: this node must not vote any more")
-    if body[0] not in (HARD_FORMAT, HARD_WITH_WAL, HARD_WITH_UNSTAMPED_WAL):
+    if HARD_FORMAT < body[0] < HARD_WITH_WAL:
+        raise TooOld(f"the journal has format {body[0]}")
+    if body[0] not in (HARD_FORMAT, HARD_WITH_WAL):
         raise Fault(f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}")
     _, term, commit, flags = _HARD.unpack_from(body)
     return Hard(term, _name(body[_HARD.size :]), commit, bool(flags & _RECOVERING))

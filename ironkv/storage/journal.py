@@ -161,9 +161,8 @@ class Journal:
                 raise Fault(f"journal {self.path} has lost its record of the write-ahead log: it is damaged")
             return
         self._wal = WriteAheadLog(self.path / WAL_FILE, *codec.decode_wal(wal))
-        is_unstamped = version == codec.HARD_WITH_UNSTAMPED_WAL
         try:
-            found = self._wal.recover(readonly=self._readonly, is_unstamped=is_unstamped)
+            found = self._wal.recover(readonly=self._readonly)
         except OSError as error:
             raise Fault(f"the write-ahead log of journal {self.path} cannot be read: {error}") from error
         if found.damage is not None and (needs_wal or found.is_ahead):

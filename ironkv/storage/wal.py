@@ -24,7 +24,6 @@ from ironkv.storage.wal_format import (
     Pages,
     WalContents,
     copy_bytes,
-    read_unstamped,
 )
 
 FIRST_BYTES: Final = 1 << 20
@@ -52,21 +51,18 @@ class WriteAheadLog:
         """Offset up to which blocks are written before the next checkpoint."""
         self._fd = -1
 
-    def recover(self, *, readonly: bool, is_unstamped: bool = False) -> WalContents:
+    def recover(self, *, readonly: bool) -> WalContents:
         """Read the records that LMDB does not contain, and continue after them.
 
-        A file that is damaged, or has the previous format (`is_unstamped`), stays as it is until `create`.
+        A file that is damaged stays as it is until `create`.
         """
         try:
             data = self._read()
         except FileNotFoundError:
             return WalContents(damage="is missing")
-        if is_unstamped:
-            found = read_unstamped(data, self.identity, self._checkpoint)
-        else:
-            found = self._pages.read(data, self._checkpoint)
+        found = self._pages.read(data, self._checkpoint)
         self.number += len(found.payloads)
-        if found.damage is None and not is_unstamped:
+        if found.damage is None:
             self.size = found.size
             if not readonly:
                 self._write_again(data, found.payloads)

@@ -145,30 +145,3 @@ class Pages:
         if crc32(content[_CRC.size :]) != _CRC.unpack_from(content)[0]:
             return None
         return number, content[_BEFORE_PAYLOAD:]
-
-
-_OLD_HEAD: Final = Struct("<4sIQQI")
-_OLD_BYTES_MIN: Final = 1 << 20
-
-
-def read_unstamped(data: bytes, identity: int, checkpoint: int) -> WalContents:
-    """Return what a file of the previous format holds beyond a checkpoint.
-
-    It has no header and no stamps. Its records are "KWAL" | crc u32 | id u64 | number u64 | length u32 |
-    payload, and begin on pages.
-    """
-    records: dict[int, bytes] = {}
-    for at in range(0, len(data) - PAGE + 1, PAGE):
-        magic, crc, owner, number, length = _OLD_HEAD.unpack_from(data, at)
-        if magic == b"KWAL" and owner == identity and number > checkpoint:
-            record = data[at : at + _OLD_HEAD.size + length]
-            if crc32(record[8:]) == crc:
-                records[number] = record[_OLD_HEAD.size :]
-    found = WalContents()
-    while (number := checkpoint + len(found.payloads) + 1) in records:
-        found.payloads.append(records.pop(number))
-    if records:
-        found.damage = f"has write {max(records)}, but write {number} before it is missing"
-    elif len(data) < _OLD_BYTES_MIN:
-        found.damage = f"is cut short, to {len(data)} bytes"
-    return found

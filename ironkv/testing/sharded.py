@@ -151,8 +151,6 @@ class ShardedCluster:
 
     def _start(self, cluster: Cluster) -> Cluster:
         cluster.__enter__()
-        with cluster.follow_leader() as leader:
-            shards.wait_for_level(leader)
         return cluster
 
     def _join(self, cluster: Cluster) -> str:

@@ -17,7 +17,7 @@ from ironkv.state.keyspace.observers import EVERY_KEY, Cause, Observer
 from ironkv.state.machine import change_recorder
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import CHANGE_FEEDS, LEVEL
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types.packing import PackedValue
 from tests.change_feeds.copies import EntryByEntry, records_after
 
@@ -120,14 +120,6 @@ def test_an_invalid_rule_is_refused_before_the_log(options: str, error: str) -> 
     args = words(f"CHANGEFEED CREATE feed {options}")
     with pytest.raises(CommandError, match=error):
         find(args).verify(args, Replica().keyspace)
-
-
-@pytest.mark.parametrize("line", [RULE, "CHANGEFEED DROP feed"])
-def test_rules_need_their_feature_level(line: str) -> None:
-    keyspace = Replica().keyspace
-    keyspace.feature_level = CHANGE_FEEDS - 1
-    with pytest.raises(CommandError, match="needs feature level"):
-        find(words(line)).verify(words(line), keyspace)
 
 
 def test_rules_are_created_listed_and_dropped() -> None:

@@ -47,15 +47,6 @@ def test_a_follower_whose_disk_hangs_is_found(make_cluster: Maker, monkeypatch: 
     assert f"{stuck.id} lacks the writes of the last 1" in errors(cluster, other)["followers"]
 
 
-def test_an_older_leader_is_not_asked_and_not_missed(make_cluster: Maker) -> None:
-    cluster = make_cluster(3).boot()
-    leader = cluster.elect()
-    asker = cluster.followers()[0]
-    asker.group.links.feature_levels[leader.id] = 3
-    assert errors(cluster, asker) == {}
-    assert f"an older version on {leader.id}" in str(verdict(cluster, asker).findings)
-
-
 def test_counts_cover_only_the_recent_past(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recent, "RECENT_S", 4)
     monkeypatch.setattr(recent, "SAMPLE_EVERY_S", 1)

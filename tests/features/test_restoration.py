@@ -1,4 +1,4 @@
-"""IRONKV RESTORE, as any client may send it, and the pipeline that older proxies send in its place."""
+"""IRONKV RESTORE, as any client may send it."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def test_a_stranger_cannot_have_the_log_searched(
 def test_a_large_watch_has_no_position(leader: VirtualNode) -> None:
     """A position needs a look at all keys, so a pipeline of WATCH would take quadratic time."""
     client = leader.client()
-    client.ask("IRONKV ATTACH token")
+    client.ask("IRONKV ATTACH token NOTICES")
     replies = client.ask(*[f"WATCH key{number}" for number in range(257)])
     assert replies[-2].startswith(b"OK ")
     assert replies[-1] == b"OK"
@@ -133,14 +133,12 @@ def test_guesses_of_passwords_are_limited(leader: VirtualNode) -> None:
     assert [restore(client, "AUTH ann guess")[:8] for _ in range(3)] == ["-WRONGPA", "-WRONGPA", "-LIMITED"]
 
 
-def test_the_pipeline_of_an_old_proxy_ends_at_a_refused_multi(leader: VirtualNode) -> None:
-    leader.client().ask("ACL SETUSER ann +incr -multi")
+def test_a_proxy_before_the_oldest_supported_version_is_refused(leader: VirtualNode) -> None:
     client = leader.client()
-    replies = client.ask("IRONKV ATTACH token RESUMED", "AUTH ann secret", "MULTI", "INCR a")
-    assert len(replies) == 3
+    (reply,) = client.ask("IRONKV ATTACH token RESUMED", "INCR a")
+    assert "upgrade the proxy" in reply
     assert client.transport.closed
-    direct = leader.client()
-    assert direct.ask("AUTH ann secret", "MULTI", "INCR a")[-1] == 1, "as in Redis"
+    assert leader.client().ask("GET a") == [None]
 
 
 @pytest.mark.parametrize("is_at_follower", [False, True])

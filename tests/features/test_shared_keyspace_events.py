@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ironkv.state.machine.shards.shared_state import SharedState
 from tests.node.virtual import Cluster, Maker
 
 SET = "CONFIG SET notify-keyspace-events"
@@ -44,23 +43,6 @@ def test_it_may_come_with_other_parameters(make_cluster: Maker) -> None:
     assert shown(cluster) == [b"AK"] * 3
     assert shown(cluster, "set-max-intset-entries") == [b"3"] * 3
     assert shown(cluster, "timeout") == [b"0", b"9", b"0"]
-
-
-def test_it_stays_with_its_node_during_an_upgrade(make_cluster: Maker) -> None:
-    cluster = make_cluster(3)
-    cluster.levels = {"node3": 3}
-    client = cluster.boot().elect("node1").client()
-    assert client.ask(f"{SET} KA") == [b"OK"]
-    assert shown(cluster) == [b"AK", b"", b""]
-
-
-def test_a_shard_of_the_previous_version_gets_no_image_with_it(make_cluster: Maker) -> None:
-    leader = make_cluster(1).boot().elect()
-    before = SharedState.of(leader.keyspace)
-    leader.client().ask(f"{SET} KA")
-    after = SharedState.of(leader.keyspace)
-    assert after.at_level(3).encode() == before.encode() != after.at_level(4).encode()
-    assert before.after(after.encode()).digest == after.digest
 
 
 def test_it_waits_for_the_first_entry_of_a_new_cluster(make_cluster: Maker) -> None:

@@ -11,7 +11,6 @@ from ironkv.state.commands.scripting import eval, function_libraries
 from ironkv.state.commands.scripting.effects import LIBRARIES, SCRIPT, apply_effects
 from ironkv.state.rdb.payload import dump_libraries
 from ironkv.state.tables import scripts
-from ironkv.state.tables.feature_level import SIZE_LIMITS
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 LIMIT = 10_000
@@ -59,18 +58,11 @@ def test_users_are_limited_also_in_pipelines_and_transactions(cluster: Cluster, 
     assert {len(node.keyspace.tables.users) for node in cluster.advance(100).nodes.values()} == {3}
 
 
-def test_older_level_applies_as_before_and_its_state_can_be_reduced(make_cluster: Maker) -> None:
-    cluster = make_cluster(1)
-    cluster.levels["node1"] = SIZE_LIMITS - 1
-    client = cluster.boot().elect().client()
-    assert client.ask(*map(user, "abcd")) == [b"OK"] * 4
-    for number in range(4):
-        assert client.call(b"EVAL", script(number), b"0") == number
-    cluster.crash("node1")
-    cluster.levels.clear()
-    cluster.boot().elect()
-    node = cluster.advance(2_000).leader()
-    assert (node.keyspace.feature_level, len(node.keyspace.tables.scripts.texts)) == (SIZE_LIMITS, 4)
+def test_users_above_the_limit_can_be_reduced(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = make_cluster(1).boot().elect()
+    with monkeypatch.context() as patch:
+        patch.setattr("ironkv.state.commands.acl.acl.USERS_BYTES", 1 << 30)
+        assert node.client().ask(*map(user, "abcd")) == [b"OK"] * 4
     replies = node.client().ask(user("e", 1), "ACL SETUSER a on", user("b", 3_000), "ACL DELUSER c")
     assert ABOVE in replies[0]
     assert replies[1:] == [b"OK", b"OK", 1]

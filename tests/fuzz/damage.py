@@ -37,7 +37,7 @@ def good() -> dict[str, list[bytes]]:
         wire.raft_messages(wire.plain(sent), 1.5, 2.5),
         wire.busy_heartbeat(3),
         wire.snapshot_part([0, 7, b"manifest"]),
-        wire.published([(True, b"channel", b"message")]),
+        wire.published([(True, b"channel", b"message")], 77, 0),
         wire.published([(False, b"channel", b"message")], 77, 5),
     ]
     record, _ = codec.encode_entry(entry, 1)

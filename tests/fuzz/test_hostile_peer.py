@@ -169,7 +169,7 @@ def test_unknown_nodes_can_neither_read_nor_write(cluster: Cluster) -> None:
     user = [b"default", b"", "10.9.9.9:1"]
     run = [messages.RUN, 5, 1, messages.NEW, 0, 2, user, [[b"GET", b"a"], [b"SET", b"a", b"2"]]]
     leader.peer_events.on_forwarded("stranger", wire.Forwarded([run]))
-    leader.peer_events.on_forwarded("stranger", wire.Fragment(last=False, data=b"endless"))
+    leader.peer_events.on_forwarded("stranger", wire.Fragment(last=False, data=b"endless", position=(0, 0)))
     assert not any(leader.group.channel._pieces.values())
     leader.peer_events.on_snapshot_part("stranger", [transfer.WANT, 1])
     asked = ReadIndex("stranger", leader.id, leader.core.term, 8)
@@ -258,7 +258,7 @@ def test_invalid_report_of_read_keys_only_ends_the_link(cluster: Cluster) -> Non
 def test_rest_of_a_dropped_message_is_not_decoded(cluster: Cluster) -> None:
     node = cluster.elect("node1")
     node.group.loading = True
-    node.peer_events.on_forwarded("node2", wire.Fragment(last=False, data=b"\x92"))
+    node.peer_events.on_forwarded("node2", wire.Fragment(last=False, data=b"\x92", position=(0, 0)))
     node.group.loading = False
-    node.peer_events.on_forwarded("node2", wire.Fragment(last=True, data=b"not a message"))
+    node.peer_events.on_forwarded("node2", wire.Fragment(last=True, data=b"not a message", position=(0, 1)))
     assert not node.group.channel._pieces

@@ -752,13 +752,6 @@ PLANTS: Final = (
         GROUPED,
     ),
     Plant(
-        "grouped transactions: a leader of an older version gets them",
-        "features/forwarding/grouping.py",
-        "feature_level < GROUPED_TRANSACTIONS:",
-        "feature_level < 0:",
-        GROUPED,
-    ),
-    Plant(
         "grouped transactions: kept replies lack those to MULTI",
         "features/forwarding/forwarder.py",
         "_pass_on(client, request_group, wire[request_group.passed_bytes :])",
@@ -894,9 +887,9 @@ PLANTS: Final = (
     ),
     Plant(
         "U5: the oldest kept replies are dropped, whoever holds most",
-        "state/machine/state_machine.py",
-        "trim(stamp_ms, is_fair=is_fair)",
-        "trim(stamp_ms, is_fair=False)",
+        "state/tables/sessions.py",
+        "if stamp_ms < group.stamp_ms + KEPT_MS:",
+        "if stamp_ms < group.stamp_ms + KEPT_MS and groups.bytes <= KEPT_BYTES:",
         SESSION_LIMITS,
     ),
     Plant(
@@ -1131,13 +1124,6 @@ PLANTS: Final = (
         "state/commands/local.py",
         '"+restores_connection +always_admitted"',
         '"+restores_connection"',
-        ("tests/features/test_restoration.py",),
-    ),
-    Plant(
-        "U3: the queued commands of an old proxy run behind a refused MULTI",
-        "features/attachment.py",
-        "client.enter(_ResumedByPipeline())",
-        "pass",
         ("tests/features/test_restoration.py",),
     ),
     Plant(
@@ -2163,10 +2149,24 @@ PLANTS: Final = (
         (SHARDS, *SIZE_LIMITS),
     ),
     Plant(
+        "an entry of feature level 1 is replayed with the present behaviour",
+        "state/machine/state_machine.py",
+        "if self.keyspace.feature_level < OLDEST:",
+        "if False:",
+        ("tests/upgrade/test_refusals.py",),
+    ),
+    Plant(
+        "a new leader logs writes before the feature level",
+        "replication/feature_level.py",
+        "self._group.keyspace.feature_level < feature_level.OLDEST:",
+        "False:",
+        ("tests/upgrade/test_refusals.py",),
+    ),
+    Plant(
         "V2: users have no limit in total",
         "state/commands/acl/acl.py",
-        "        _check_size(keyspace.tables.users, user)\n",
-        "        pass\n",
+        "    _check_size(keyspace.tables.users, user)\n",
+        "    pass\n",
         SIZE_LIMITS,
     ),
     Plant(
@@ -2193,8 +2193,8 @@ PLANTS: Final = (
     Plant(
         "V3: the first shard runs the commands of any node without restrictions",
         "features/shards/shared.py",
-        "        elif not (self._is_member(envelope) and self._has_current_users(envelope, request)):\n",
-        "        elif False:\n",
+        "self._is_member(envelope) and request.users == self._own.shared.users_digest",
+        "True",
         (SHARDS, *ACCESS),
         (("features/shards/shared.py", "        if client.acts_for is not None:\n", "        if False:\n"),),
     ),
@@ -2222,8 +2222,8 @@ PLANTS: Final = (
     Plant(
         "V3: a node with old users changes the shared state",
         "features/shards/shared.py",
-        "            return request.users == self._own.shared.users_digest\n",
-        "            return True\n",
+        " and request.users == self._own.shared.users_digest",
+        "",
         ACCESS,
     ),
     Plant(
@@ -2264,7 +2264,7 @@ PLANTS: Final = (
     Plant(
         "V5: a node that dials another shard checks no name in the certificate",
         "replication/peers/links.py",
-        "        if shards is not None and not self.dialled and proves_secret and self._binding:\n",
+        "        if shards is not None and not self.dialled and proves_secret:\n",
         "        if shards is not None:\n",
         STRANGERS,
     ),
@@ -2280,13 +2280,6 @@ PLANTS: Final = (
         "replication/peers/secret.py",
         "message + binding",
         "message",
-        STRANGERS,
-    ),
-    Plant(
-        "V5: unbound proofs are accepted after the upgrade",
-        "replication/peers/links.py",
-        "        if proves_secret and not self._binding and level >= BINDING_LEVEL:\n",
-        "        if False:\n",
         STRANGERS,
     ),
     Plant(

@@ -258,8 +258,7 @@ class VirtualNode(OpenNode):
     def publish(self, published: wire.Published) -> None:
         for peer in self.cluster.names:
             if peer != self.id:
-                is_old = self.links.feature_levels.get(peer, 0) < wire.NUMBERED_LEVEL
-                frame = wire.published(published.messages) if is_old else wire.published(*published)
+                frame = wire.published(*published)
                 self.cluster.post(self.id, peer, frame)
 
     def send_snapshot_part(self, peer: str, part: list[Any]) -> None:

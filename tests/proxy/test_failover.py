@@ -241,16 +241,6 @@ def test_a_session_with_an_unknown_outcome_is_opened_again(
     assert app.take() == [1, 2]
 
 
-def test_a_cluster_below_level_3_is_served(
-    cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ironkv.features.sessions.sessions.SESSIONS", 99)
-    assert app.ask("INCR n") == [], "the level may be raised in a moment"
-    cluster.leader().group.keyspace.outdated_members = ("node3",)
-    cluster.advance(100)
-    assert app.take() == [1]
-
-
 def test_queued_commands_do_not_run_if_the_next_leader_refuses_multi(
     cluster: Cluster, proxy: VirtualProxy, app: Application
 ) -> None:

@@ -141,7 +141,6 @@ def test_a_proxy_keeps_its_clients_when_its_cluster_gets_shards() -> None:
     ):
         wait_for(lambda: get(f"{http}/readyz"), "the proxy is ready")
         identity = client.client_id()
-        shards.wait_for_level(leader)
         shards.found(leader)
         assert client.mset({"a": 1, "b": 2})
         assert (client.dbsize(), client.client_id()) == (2, identity)

@@ -386,17 +386,3 @@ def test_subscriber_that_does_not_read_is_closed(
     app.end.pause_reading()
     proxy.cluster.leader().client().ask(*[f"PUBLISH a {'x' * 100_000}"] * 15)
     assert not proxy.proxy.clients
-
-
-def test_cluster_with_an_older_node_has_one_link(make_cluster: Maker) -> None:
-    cluster = make_cluster()
-    cluster.levels["node3"] = 2
-    cluster.boot().elect("node2")
-    proxy = VirtualProxy(cluster)
-    app = proxy.client()
-    app.ask("SUBSCRIBE a")
-    cluster.nodes["node3"].links.feature_levels.clear()  # so that it sends no numbers
-    cluster.nodes["node3"].client().ask("PUBLISH a x", "PUBLISH a x")
-    assert (texts(app), links_at(cluster)) == ([b"x", b"x"], ["node2"])
-    proxy.fail_over()
-    assert app.is_closed

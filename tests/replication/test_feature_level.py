@@ -7,7 +7,7 @@ import pytest
 from ironkv.errors import Fault
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.tables.feature_level import LOWEST
+from ironkv.state.tables.feature_level import INITIAL
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.versions import NEW, OLD, as_version
 
@@ -129,12 +129,12 @@ def test_snapshots_keep_the_feature_level() -> None:
     keyspace = Keyspace()
     keyspace.feature_level = NEW
     image = slot_codec.encode_globals(keyspace)
-    assert image != usual, "what older versions wrote stays the same"
+    assert image != usual
     with as_version(NEW):
         other = Keyspace()
         slot_codec.decode_globals(other, image)
         assert other.feature_level == NEW
         slot_codec.decode_globals(other, usual)
-        assert other.feature_level == LOWEST
+        assert other.feature_level == INITIAL
     with pytest.raises(Fault, match="upgrade this node"):
         slot_codec.decode_globals(Keyspace(), image)

@@ -76,11 +76,3 @@ def test_parts_of_two_messages_are_not_joined(cluster: Cluster) -> None:
     with pytest.raises(wire.FragmentsLost):
         _deliver(cluster, [one[0], other[1]])
     assert _values(cluster) == [None, None]
-
-
-def test_older_peer_gets_fragments_without_a_position(cluster: Cluster) -> None:
-    cluster.nodes[_sender(cluster)].links.feature_levels[cluster.leader().id] = wire.POSITION_LEVEL - 1
-    fragments = _fragments(cluster, _set(b"a", b"x" * SIZE))
-    assert [fragment.position for fragment in fragments] == [(), ()]
-    _deliver(cluster, fragments)
-    assert _values(cluster) == [b"x" * SIZE, None]

@@ -79,14 +79,6 @@ def test_slow_and_broken_link_delays_no_commit_and_shows_as_lag(make_cluster: Ma
     assert cluster.leader().core.term == term
 
 
-def test_standby_needs_members_that_know_it(make_cluster: Maker) -> None:
-    cluster = make_cluster()
-    cluster.levels["node3"] = 2
-    cluster.boot().elect("node1")
-    assert "feature level 3" in str(order(cluster, f"{ADD} STANDBY"))
-    assert order(cluster, f"{ADD} SOON") == "-ERR syntax error"
-
-
 def test_configuration_keeps_its_standbys() -> None:
     wanted = Configuration(frozenset("a")).with_learner("b").as_standby("b")
     assert Configuration.decode(wanted.encode()) == wanted

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.state.tables.feature_level import SLOW_CLOCK
 from ironkv.system.clock import SLOW_RATE
 from tests.node.virtual import STARTED_MS, WALL_MS, Cluster, Maker, VirtualNode
 
@@ -40,10 +39,8 @@ def test_new_leader_with_a_fast_clock_does_not_shift_cluster_time(make_cluster: 
     assert abs(leader.keyspace.stamp_ms - right_now(cluster)) < 10
 
 
-@pytest.mark.parametrize("level", [SLOW_CLOCK - 1, SLOW_CLOCK])
-def test_cluster_time_that_is_ahead_runs_slowly_across_elections(make_cluster: Maker, level: int) -> None:
+def test_cluster_time_that_is_ahead_runs_slowly_across_elections(make_cluster: Maker) -> None:
     cluster = make_cluster(walls=dict.fromkeys(["node1", "node2", "node3"], 2_000.0))
-    cluster.levels["node3"] = level
     cluster.boot().elect("node1").client().ask("SET a 1 PX 100000")
     for node in cluster.nodes.values():
         node.wall_off_ms = 0.0
@@ -55,7 +52,7 @@ def test_cluster_time_that_is_ahead_runs_slowly_across_elections(make_cluster: M
             before_ms = left_ms
             (left_ms,) = leader.client().ask("PTTL a")
             assert left_ms <= before_ms - 449
-    assert off_by(cluster.elect("node1")) == pytest.approx(500 if level == SLOW_CLOCK else 2_000, abs=100)
+    assert off_by(cluster.elect("node1")) == pytest.approx(500, abs=100)
 
 
 def test_ttl_never_rises_at_a_failover(make_cluster: Maker) -> None:

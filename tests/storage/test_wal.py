@@ -6,13 +6,10 @@ import errno
 import itertools
 import os
 import random
-import struct
-import zlib
 from collections.abc import Callable
 from pathlib import Path
 
 import lmdb
-import msgpack
 import pytest
 
 from ironkv.errors import Fault
@@ -345,39 +342,6 @@ def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -
     assert min(counts) * 2 * PAGE >= wal.FIRST_BYTES // 2
 
 
-@pytest.fixture
-def unstamped(tmp_path: Path) -> Path:
-    """Return a journal as the version before stamps left it when it was killed, with entries 1 to 3."""
-    path = tmp_path / "journal"
-    journal = Journal(path, MAP)
-    journal.write(written(batch(1)))
-    chain = journal._chain
-    journal.close()
-    with lmdb.open(str(path), max_dbs=2) as environment, environment.begin(write=True) as txn:
-        node = environment.open_db(b"node", txn)
-        txn.put(b"hard", codec.encode_hard(codec.Hard(1, "n1"), 3), db=node)
-        txn.put(b"wal", codec.encode_wal(7, 0), db=node)
-    file = b""
-    for number in (1, 2):
-        record, chain = codec.encode_entry(batch(number + 1), chain)
-        payload = msgpack.packb([codec.encode_hard(codec.Hard(number, "n2"), 3), number + 1, [record]])
-        body = struct.pack("<QQI", 7, number, len(payload)) + payload
-        file += (struct.pack("<II", 0x4C41574B, zlib.crc32(body)) + body).ljust(PAGE, b"\0") * 2
-    (path / "wal").write_bytes(file.ljust(1 << 20, b"\0"))
-    return path
-
-
-@pytest.mark.parametrize("writes", range(4))
-def test_log_of_the_format_before_is_read_and_replaced(unstamped: Path, writes: int) -> None:
-    journal = Journal(unstamped, MAP, write_ahead=True)
-    assert journal.hard == codec.Hard(2, "n2")
-    for index in range(4, 4 + writes):
-        journal.write(written(batch(index), term=3))
-    journal.close()
-    again = Journal(unstamped, MAP, write_ahead=True)
-    assert held(again) == [batch(index) for index in range(1, 4 + writes)]
-    again.close()
-    os.truncate(unstamped / "wal", PAGE)
-    if writes != 1:  # the first write moves all records to LMDB
-        with pytest.raises(Fault, match="cut short"):
-            Journal(unstamped, MAP, write_ahead=True)
+def test_a_journal_with_the_log_of_an_unsupported_version_is_refused() -> None:
+    with pytest.raises(Fault, match=r"has format 3.*Run version 0\.4\.0"):
+        codec.decode_hard(codec.encode_hard(codec.Hard(1, "n1"), 3))

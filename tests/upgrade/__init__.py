@@ -1,7 +1,9 @@
 """Upgrades from the previous minor version, with the real code of that version.
 
     test_data_directories   the present code reads directories that the previous version wrote
+    test_refusals           it refuses data that is older, or that it would replay with another result
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
+    test_remedy             data of version 0.3.0 loads once it has passed through 0.4.0 (nightly)
     record                  writes those directories; it runs with the previous version's package
 
 After a release, name it below, adapt the imports of `record`, and run `python -m tests.upgrade`. Never record
@@ -11,9 +13,25 @@ the directories again to make a test pass: users have such directories, too.
 from pathlib import Path
 from typing import Final
 
-PREVIOUS_VERSION: Final = "0.3.0"
-PREVIOUS_COMMIT: Final = "210437b29aadadab2c1866e61140d6fa184edac9"
-PREVIOUS_LEVEL: Final = 3
+import pytest
+
+from bench import history
+
+PREVIOUS_VERSION: Final = "0.4.0"
+PREVIOUS_COMMIT: Final = "d9c51fb9ec7a210aecf97f7fa6fb5d61969d1fc0"
+PREVIOUS_LEVEL: Final = 4
 """Highest feature level of the previous version."""
 RECORDING: Final = Path(__file__).with_name(f"written-by-{PREVIOUS_VERSION}.tar.xz")
 """Data directories, each with the file `NAME.digests` beside it: the digest after each entry, one a line."""
+OLDEST_COMMIT: Final = "d9c51fb9ec7a210aecf97f7fa6fb5d61969d1fc0"
+"""Version 0.4.0, the oldest one that is supported."""
+UNSUPPORTED_COMMIT: Final = "210437b29aadadab2c1866e61140d6fa184edac9"
+"""Version 0.3.0, whose data is refused until it has passed through version 0.4.0."""
+UNSUPPORTED_RECORDING: Final = Path(__file__).with_name("written-by-0.3.0.tar.xz")
+
+
+def environment_of(commit: str, parent: Path) -> dict[str, str]:
+    """Return the environment in which a node runs the code of a commit, or skip the test without it."""
+    if not history.extract(commit, parent / commit):
+        pytest.skip(f"this tree lacks the commit {commit} (git fetch --unshallow)")
+    return {"PYTHONPATH": str(parent / commit)}

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import shlex
 import shutil
+import subprocess
 import sys
 import time
 from pathlib import Path
 
-from ironkv.client.connection import Client, ErrorReply
-from ironkv.snapshots.slot_codec import digest_of_keyspace
-
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 
 FAR_MS = 4_000_000_000_000
@@ -91,6 +91,9 @@ LPUSH list queued
 EXEC
 EVAL "redis.call('SADD', KEYS[1], 1, 2, 3) return redis.call('SPOP', KEYS[1])" 1 drawn
 FCALL count 1 number
+JSON.SET document $ '{{"name":"ann","tags":["a",1.5],"visits":1}}'
+JSON.NUMINCRBY document $.visits 2
+JSON.ARRAPPEND document $.tags null
 """
 """Requests, one a line. They run before and after a snapshot, so the log also changes loaded values."""
 
@@ -103,7 +106,9 @@ ACL DELUSER gone
 CONFIG SET zset-max-listpack-entries 100
 IRONKV REFUSE-SCRIPT {"a" * 40} "a crash"
 """
-ALLOWED_SCRIPT = f"""
+ONCE = f"""
+FT.CREATE names ON HASH PREFIX 1 hash SCHEMA name TAG
+CONFIG SET notify-keyspace-events Kg
 IRONKV REFUSE-SCRIPT {"b" * 40} "another crash"
 IRONKV ALLOW-SCRIPT {"b" * 40}
 """
@@ -161,7 +166,7 @@ def record_cluster(directory: Path, redis_port: int, redis_password: str) -> Non
     with Cluster(settings={"cluster": {"name": "c"}, "raft": {"election_timeout_ms": 2_000}}) as cluster:
         migrate(cluster, redis_port, redis_password)
         with cluster.followers()[0].connect() as client:
-            run(client, TABLES + ALLOWED_SCRIPT + VALUES)
+            run(client, TABLES + ONCE + VALUES)
         cluster.wait_until_level()
         for node in cluster.nodes:
             take_snapshot(node)
@@ -172,6 +177,8 @@ def record_cluster(directory: Path, redis_port: int, redis_password: str) -> Non
             time.sleep(0.1)
             run(client, "SET last 1")  # its entry is later than the short deadlines
         cluster.wait_until_level()
+        command = [sys.executable, "-m", "ironkv.cli", "backup", "-p", str(cluster.nodes[0].port), "backup"]
+        subprocess.run(command, check=True, cwd=directory)  # `-m` would prefer a package in the directory
         cluster["node3"].kill()  # its newest entries are only in the write-ahead log
         cluster.stop()
         for node in cluster.nodes:
@@ -194,6 +201,19 @@ def record_shards(directory: Path) -> None:
             keep(shard.nodes[0], directory / name)
 
 
+def record_young_cluster(directory: Path) -> None:
+    """Stop a cluster before its first snapshot, so that only the log from entry 1 on has its state."""
+    with Cluster(settings={"cluster": {"name": "c"}, "raft": {"election_timeout_ms": 2_000}}) as cluster:
+        with cluster.connect_to_leader() as client:
+            run(client, TABLES + VALUES)
+        cluster.wait_until_level()
+        cluster.kill_all()
+        for node in cluster.nodes:
+            keep(node, directory / f"young-{node.id}")
+
+
 if __name__ == "__main__":
+    Path(sys.argv[1]).mkdir()
+    record_young_cluster(Path(sys.argv[1]))
     record_cluster(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3])
     record_shards(Path(sys.argv[1]))

@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.archive import backup_file
 from ironkv.cli.offline import verify
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.message_pack import unpack
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
 from ironkv.state.tables import feature_level
 from tests.node.virtual import Maker
@@ -38,7 +40,7 @@ def digests_of(recorded: Path, name: str) -> list[str]:
     return (recorded / f"{name}.digests").read_text().split()
 
 
-@pytest.mark.parametrize("name", ["node1", *SHARDS])
+@pytest.mark.parametrize("name", ["node1", "young-node1", *SHARDS])
 def test_each_entry_gives_the_same_digest(recorded: Path, name: str) -> None:
     with OfflineNode(recorded / name) as node:
         machine = node.state(0)
@@ -70,9 +72,7 @@ def test_recording_has_all_tables_of_the_previous_version(recorded: Path) -> Non
     }  # fmt: skip
 
 
-def test_cluster_starts_from_the_directories_and_raises_its_level(
-    recorded: Path, make_cluster: Maker
-) -> None:
+def test_cluster_starts_from_the_directories(recorded: Path, make_cluster: Maker) -> None:
     cluster = make_cluster()
     for name in MEMBERS:
         shutil.copytree(recorded / name, cluster.path / name)
@@ -88,3 +88,20 @@ def test_cluster_starts_from_the_directories_and_raises_its_level(
     assert client.ask("FCALL count 1 last", "AUTH reader secret") == [2, b"OK"]
     cluster.advance(500)
     assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
+
+
+def test_cluster_without_a_snapshot_starts(recorded: Path, make_cluster: Maker) -> None:
+    cluster = make_cluster()
+    for name in MEMBERS:
+        shutil.copytree(recorded / f"young-{name}", cluster.path / name)
+    assert not any(node.group.persistence.snapshots.manifests for node in cluster.boot().nodes.values())
+    assert cluster.elect().client().ask("GET number", "JSON.GET document visits") == [b"43", b"3"]
+
+
+def test_backup_gives_a_digest_of_the_previous_version(recorded: Path) -> None:
+    keyspace = Keyspace()
+    with (recorded / "backup").open("rb") as file:
+        reader = backup_file.Reader(file, "backup")
+        backup_file.load(reader, keyspace, lambda *_: None)
+    digests = digests_of(recorded, "node1")
+    assert digest_of_keyspace(keyspace).hex() == digests[reader.header.manifest.index - 1]

@@ -7,16 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from bench import history
-from ironkv import __version__
 from ironkv.admin.client.connection import Client
 from ironkv.state.tables import feature_level
-from ironkv.testing import TIMEOUT, Cluster, Node, surroundings, wait_for
+from ironkv.testing import TIMEOUT, Cluster, Node, ShardedCluster, surroundings, wait_for
+from ironkv.version import full_version
 from tests.cluster.conftest import CALM
-from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, PREVIOUS_VERSION
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, PREVIOUS_VERSION, environment_of
 from tests.write_load import WriteLoad
 
 pytestmark = pytest.mark.nightly
+
+SETTINGS = {**CALM, "server": {"enable_debug_command": "local"}}
 
 
 def field_of_all(cluster: Cluster, name: str) -> list[str]:
@@ -25,7 +26,8 @@ def field_of_all(cluster: Cluster, name: str) -> list[str]:
 
 
 def versions(cluster: Cluster) -> list[str]:
-    return [each.partition("+")[0] for each in field_of_all(cluster, "ironkv_version")]
+    """Return the version of each node. That of a checkout has a commit, and the previous one has none."""
+    return field_of_all(cluster, "ironkv_version")
 
 
 def levels(cluster: Cluster) -> set[str]:
@@ -63,11 +65,8 @@ def write_under_each_leader(cluster: Cluster, prefix: str) -> WriteLoad:
 
 
 def test_rolling_upgrade_loses_no_write_and_causes_no_error(tmp_path: Path) -> None:
-    code = tmp_path / "previous"
-    if not history.extract(PREVIOUS_COMMIT, code):
-        pytest.skip(f"this tree lacks the history of version {PREVIOUS_VERSION} (git fetch --unshallow)")
-    settings = {**CALM, "server": {"enable_debug_command": "local"}}
-    with Cluster(parent=tmp_path, settings=settings, environment={"PYTHONPATH": str(code)}) as cluster:
+    previous = environment_of(PREVIOUS_COMMIT, tmp_path)
+    with Cluster(parent=tmp_path, settings=SETTINGS, environment=previous) as cluster:
         to_proxy = partial(Client, "127.0.0.1", cluster.proxy().port, TIMEOUT)
         loads = []
         for node in cluster.nodes:
@@ -79,10 +78,36 @@ def test_rolling_upgrade_loses_no_write_and_causes_no_error(tmp_path: Path) -> N
                 proxied.wait_acknowledged(100)
             assert proxied.errors == []
             loads += [proxied, write_under_each_leader(cluster, f"after {node.id}:")]
-        assert versions(cluster) == [__version__] * 3
+        assert versions(cluster) == [full_version()] * 3
         wait_for(lambda: levels(cluster) == {str(feature_level.LEVEL)}, "the cluster has the new level")
         cluster.kill_all()
         cluster.start()
         for node in cluster.nodes:
             with node.connect() as client:
                 assert [complaint for load in loads for complaint in load.check(client)] == []
+
+
+def test_rolling_upgrade_of_shards_loses_no_write_and_causes_no_error(tmp_path: Path) -> None:
+    """After each node, slots move and the users change, so shards of two versions work together."""
+    previous = environment_of(PREVIOUS_COMMIT, tmp_path)
+    with ShardedCluster(2, parent=tmp_path, settings=SETTINGS, environment=previous) as cluster:
+        to_proxy = partial(Client, "127.0.0.1", cluster.proxy().port, TIMEOUT)
+        shards = [*cluster.shards.values()]
+        assert [versions(shard) for shard in shards] == [[PREVIOUS_VERSION] * 3] * 2
+        with WriteLoad([to_proxy] * 4) as load:
+            for step in range(6):
+                shard = shards[step % 2]
+                node = shard.nodes[step // 2]
+                load.wait_acknowledged(100)
+                upgrade(shard, node)
+                make_leader(shard, node)
+                cluster.move("0-999", "shard1" if step % 2 else "shard2")
+                cluster.first.write("ACL", "SETUSER", f"user{step}")
+            load.wait_acknowledged(100)
+        assert load.errors == []
+        assert [versions(shard) for shard in shards] == [[full_version()] * 3] * 2
+        for shard in shards:
+            wait_for(partial(has_one_digest, shard), "all nodes of a shard have the same digest")
+        wait_for(lambda: shards[1].write("ACL", "GETUSER", "user5"), "the second shard has the last user")
+        with to_proxy() as client:
+            assert load.check(client) == []

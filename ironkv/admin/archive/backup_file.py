@@ -2,7 +2,7 @@
 
 file    = "IRONKV BACKUP 1\\n" | frame …
 frame   = length u32 | crc32 u32 | body                    (big-endian; the crc covers the body)
-bodies  = msgpack {manifest, cluster, version, made_ms}    first body; from version 0.4 on also ancestry
+bodies  = msgpack {manifest, cluster, version, made_ms, ancestry}    first body
           msgpack [key, record, key, record, …]            any number, with the records of the images table
           msgpack {records, sha256}                        last body: record count, hash of all bodies before
 """
@@ -155,11 +155,11 @@ def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> tuple[Ma
     """Let a node take a snapshot, and write it as a backup. Raises ErrorReply, ProtocolFault, OSError."""
     report("waiting for the snapshot", None)
     begun = _begin(client)
-    if not isinstance(begun, list) or len(begun) not in (3, 4):
+    if not isinstance(begun, list) or len(begun) != 4:
         raise ProtocolFault(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
-    packed, cluster, version, *more = begun
+    packed, cluster, version, packed_ancestry = begun
     manifest = Manifest.unpacked(packed)
-    ancestry = msgspec.json.decode(more[0], type=Ancestry) if more else Ancestry()
+    ancestry = msgspec.json.decode(packed_ancestry, type=Ancestry)
     made_ms = time.time_ns() // 1_000_000
     writer = Writer(out, Header(manifest, cluster.decode(), version.decode(), made_ms, ancestry))
     after = b""
@@ -191,21 +191,12 @@ def read_sharding(reader: Reader) -> Sharding | None:
     return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
 
 
-def is_of_older_version(error: ErrorReply) -> bool:
-    """Return whether an error is that of a node of version 0.3, for a form of a command that it lacks."""
-    return "wrong number of arguments" in str(error)
-
-
 def _begin(client: Client) -> Any:
     deadline = time.monotonic() + TIMEOUT_S
-    options = ["WITHANCESTRY"]
     while True:
         try:
-            return client.call("IRONKV", "BACKUP", *options)
+            return client.call("IRONKV", "BACKUP", "WITHANCESTRY")
         except ErrorReply as error:
-            if options and is_of_older_version(error):
-                options = []
-                continue
             if "in progress" not in str(error) or time.monotonic() > deadline:
                 raise
         time.sleep(0.2)

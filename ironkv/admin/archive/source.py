@@ -245,8 +245,6 @@ class Source:
                     return uploaded, msgspec.json.decode(packed, type=Ancestry).origins
             raise ProtocolFault("not a reply to IRONKV ARCHIVED")
         except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
-            if isinstance(error, ErrorReply) and backup_file.is_of_older_version(error):
-                return 0, ()
             raise self._failed(error) from None
 
     def evidence(self, archive: str) -> Evidence | None:
@@ -284,7 +282,7 @@ class Source:
             raise self._failed(error) from None
 
     def tell(self, archive: str, what: str, reason: str) -> None:
-        """Tell the nodes that an archive has FAILED or LOST objects, if they can be reached and know that."""
+        """Tell the nodes that an archive has FAILED or LOST objects, if they can be reached."""
         with suppress(NodeError):
             self.call("IRONKV", "ARCHIVED", archive, what, reason)
 

@@ -19,6 +19,7 @@ from ironkv.admin.archive.objects import Archive
 from ironkv.errors import Fault
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.feature_level import TooOld
 
 
 @dataclass(slots=True)
@@ -50,7 +51,7 @@ def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool =
         for snapshot, following in zip(one.snapshots, [*one.snapshots[1:], None], strict=True):
             legs.append((snapshot, following, (following.point if following else one.end).entry))
     for snapshot, following, last in legs[-2 if latest else 0 : -1]:
-        with verdict.noting():
+        with verdict.noting(), suppress(TooOld):  # only version 0.4.0 can replay that part
             verdict.compared += _replay(archive, catalog, snapshot, following, last, report)
     # A replay stops at the first problem, and skips segments that others overlap.
     since = legs[-2:][0][0].point.entry if latest and legs else 0

@@ -17,7 +17,6 @@ from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import PATIENCE_S, PAUSE_S, ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, Reply, info, mapped, maps
 from ironkv.message_pack import unpacker_of
-from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges, ShardMap, parse_ranges
 
 WITHOUT_SHARDS: Final = ("ERR this cluster has no shards", "ERR unknown command")
@@ -136,8 +135,7 @@ def _shard(fields: dict[str, Any]) -> ShardInfo:
         for each in maps(fields["members"])
     )
     slots = _ranges(fields["slots"])
-    history = fields.get("history", "")  # nodes of 0.3 have none
-    return ShardInfo(fields["name"], slots, bool(fields["up"]), fields["version"], members, history)
+    return ShardInfo(fields["name"], slots, bool(fields["up"]), fields["version"], members, fields["history"])
 
 
 def _move(fields: dict[str, Any]) -> MoveInfo:
@@ -176,15 +174,6 @@ def first_leader(access: Access, patience_s: float = PATIENCE_S) -> ClusterClien
     if status is None or status.shard == status.shards[0].name:
         return ClusterClient(access, patience_s=patience_s)
     return leader_of(status.shards[0], access, patience_s)
-
-
-def wait_for_level(leader: ClusterClient) -> None:
-    """Wait until a cluster that has just started has the feature level of shards. Raises Unreachable."""
-    deadline = time.monotonic() + leader.patience_s
-    while mapped(leader.call("RAFT", "STATUS"))["feature_level"] < SHARDS:
-        if time.monotonic() > deadline:
-            raise NoLeader(f"{leader.name} has not reached feature level {SHARDS}")
-        time.sleep(PAUSE_S)
 
 
 def found(first: ClusterClient) -> ShardingStatus:

@@ -48,8 +48,7 @@ def advise(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         age_s = node.received_us / 1e6 - node.number("ironkv_last_backup_time")
         return "ironkv_archive0" in node.info or age_s < BACKUP_COUNTS_S
 
-    # A node of version 0.3 does not know whether it was backed up.
-    if nodes and all("ironkv_last_backup_time" in node.info and not knows_backup(node) for node in nodes):
+    if nodes and not any(map(knows_backup, nodes)):
         yield advice("backup", "no backup is known. Set archive.url on the nodes (docs/guides/archive.md)")
 
 

@@ -24,12 +24,10 @@ def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
     print("· dividing the slots", flush=True)
     ours, *others = directory.shards(cluster).values()
     with ours.follow_leader() as first:
-        shards.wait_for_level(first)
         shard_changes.check_not_lost(first, (node.access for node in cluster.nodes))
         status = shards.found(first)
         for shard in others:
             with shard.follow_leader() as new:
-                shards.wait_for_level(new)
                 shards.join(first, new)
 
         def settled() -> shards.ShardingStatus | None:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ironkv.admin.client.connection import ErrorReply, mapped
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.shards import current_status, first_leader, wait_until_known
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import new_history_id
@@ -24,7 +24,6 @@ from ironkv.message_pack import unpacker_of
 from ironkv.state.commands.cluster.shards import decode_map
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.change_feeds import ChangeFeeds
-from ironkv.state.tables.feature_level import SHARD_HISTORIES
 from ironkv.state.tables.shard_map import (
     ALL_SLOTS,
     ShardMap,
@@ -88,11 +87,6 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
             raise Refused(
                 "the connection options name a cluster without shards: name a node of another shard"
             )
-        if mapped(first.call("RAFT", "STATUS"))["feature_level"] < SHARD_HISTORIES:
-            raise Refused(
-                f"{first.name} cannot record a new history of {sharding.name} yet: upgrade all of its nodes "
-                "to version 0.4"
-            )
         packed = first.call("SHARDS", "MAP")
     assert isinstance(packed, bytes)
     if (running := status.named(sharding.name)) is not None and running.up:
@@ -120,7 +114,6 @@ def enter_history(keyspace: Keyspace, reply: Any) -> None:
     assert keyspace.sharding is not None
     packed_map, packed_histories = reply
     new = rejoined(keyspace.sharding, decode_map(packed_map))
-    keyspace.feature_level = max(keyspace.feature_level, SHARD_HISTORIES)
     keyspace.sharding = replace(new, histories=_decode_histories(packed_histories))
 
 

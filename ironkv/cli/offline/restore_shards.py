@@ -46,7 +46,6 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.shards import parts
 from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.feature_level import SHARD_HISTORIES
 from ironkv.state.tables.shard_map import Shard, ShardMap, ShardMember, format_ranges, format_slots, ranges_of
 from ironkv.state.tables.sharding import ShardHistory, Sharding
 
@@ -390,7 +389,6 @@ def _second_pass(
         end_migration(machine.keyspace, program)
         shared.install(machine.keyspace)
         sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
-        machine.keyspace.feature_level = max(machine.keyspace.feature_level, SHARD_HISTORIES)
         machine.keyspace.sharding = sharding
         return machine, term
 

@@ -17,7 +17,7 @@ from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.change_feeds import FeedInfo, list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
-from ironkv.admin.client.connection import Client, ErrorReply, info, mapped
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.admin.client.shards import ShardingStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
@@ -25,7 +25,6 @@ from ironkv.cli.online import shard_plan, shard_requirements
 from ironkv.cli.online.shard_plan import PlannedTransfer
 from ironkv.cli.online.shard_requirements import ShardContents
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import DISABLED_SHARDS
 from ironkv.state.tables.shard_map import bits_of, format_slots
 
 POLL_S: Final = 0.1
@@ -158,8 +157,6 @@ def check_alone(first: ClusterClient, status: ShardingStatus) -> None:
         raise Refused(
             f"only the last shard can be disabled: first remove {', '.join(others)} (`ironkv shards remove`)"
         )
-    if mapped(first.call("RAFT", "STATUS"))["feature_level"] < DISABLED_SHARDS:
-        raise Refused(f"{first.name} cannot give up its map yet: upgrade all of its nodes to version 0.4")
 
 
 # -- slots

@@ -72,7 +72,7 @@ class CheckReport:
         if self.not_counting and self.has_keys:  # an empty cluster is taken for a new one
             yield (
                 f"the requests at {', '.join(self.not_counting)} are not checked. Restart each node with "
-                'version 0.4 or later, cluster.sharded = true and server.on_follower_write = "redirect", '
+                'cluster.sharded = true and server.on_follower_write = "redirect", '
                 f"and let the applications run for a while ({GUIDE})"
             )
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections.abc import Iterator, Sequence
 from itertools import product
@@ -11,19 +10,15 @@ from typing import Any, Final, NamedTuple
 from ironkv.admin.client.change_feeds import list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, mapped
-from ironkv.admin.client.shards import wait_for_level
 from ironkv.admin.diagnosis.host_checks import FULL
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.cli import output
 from ironkv.cli.online.node_queries import read_status
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.change_feeds import is_within_slot
-from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import ranges_of, slots_in
 from ironkv.state.tables.sharding import import_limit
 
-LEVEL_S: Final = 5.0
-"""Seconds in which a cluster that has just started, or has just been upgraded, raises its feature level."""
 SIZED_SLOTS: Final = 128
 SIZED_KEYS: Final = 50_000
 """Maximum slots and keys whose sizes one request asks for. Other clients of the leader wait meanwhile."""
@@ -55,8 +50,6 @@ def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterat
             "`ironkv restore --joinable`, and start the new directory with cluster.enabled = true."
         )
     newest = leader_of(there)
-    if newest is not None and newest.number("raft_feature_level") < SHARDS and not _reaches_level(leader):
-        yield f"Upgrade all nodes, and wait until INFO shows raft_feature_level:{SHARDS}."
     if others := [str(index) for index in sorted(keys_by_database(newest) if newest else ()) if index]:
         yield f"Move the keys of database {', '.join(others)} to 0, or delete them: shards have no other."
     if newest is not None and newest.number("search_number_of_indexes") > 0:
@@ -166,13 +159,6 @@ def _secrets(node: NodeStatus) -> set[str]:
     return {node.info.get("host_cluster_secret", "none"), *{previous} - {"none"}}
 
 
-def _reaches_level(leader: ClusterClient) -> bool:
-    with ClusterClient(leader.access, patience_s=LEVEL_S) as impatient, contextlib.suppress(OSError):
-        wait_for_level(impatient)
-        return True
-    return False
-
-
 class FreeMemory(NamedTuple):
     """Bytes that a node can still take, and the limit behind this number."""
 
@@ -218,18 +204,13 @@ class ShardContents(NamedTuple):
 
 
 def _sizes(leader: ClusterClient, keys_by_slot: Sequence[int]) -> Sequence[int]:
-    """Return the estimated bytes of each slot. For a node of 0.3, all keys count as equally large."""
+    """Return the estimated bytes of each slot."""
     filled = [slot for slot in range(SLOTS) if keys_by_slot[slot]]
     step = max(1, min(SIZED_KEYS // max(*keys_by_slot, 1), SIZED_SLOTS))
     sizes = [0] * SLOTS
     for at in range(0, len(filled), step):
         slots = filled[at : at + step]
-        try:
-            found: Any = leader.call("SHARDS", "SIZES", ",".join(map(str, slots)))
-        except ErrorReply as error:
-            if "unknown subcommand" not in str(error):
-                raise
-            return keys_by_slot
+        found: Any = leader.call("SHARDS", "SIZES", ",".join(map(str, slots)))
         for slot, size in zip(slots, found, strict=True):
             sizes[slot] = size
     return sizes

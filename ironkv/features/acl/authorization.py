@@ -208,7 +208,6 @@ class Authorizer(Feature, Observer):
 
     def _users_changed(self) -> None:
         """Apply changed users to all clients, after a log entry or a snapshot."""
-        self.accounts.outdate_file()
         self.stale_logins.on_change()
         clients = self.server.clients
         for client in [*clients.all]:

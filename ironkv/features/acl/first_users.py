@@ -3,8 +3,7 @@
 Until that entry is applied, each node with a file checks its clients against the file (`Accounts.defined`).
 So no client is ever served with weaker rules. From then on the log decides, and a file that differs is only
 reported. A table that has had users is never empty again, because ACL DELUSER leaves the default user in it.
-So a deleted user cannot come back from a file. Below feature level `FIRST_USERS`, ACL DELUSER does not do
-that, so a leader with a file adds the default user beforehand. See docs/decisions/0016-users.md.
+So a deleted user cannot come back from a file. See docs/decisions/0016-users.md.
 """
 
 from __future__ import annotations
@@ -29,7 +28,6 @@ from ironkv.state.commands.scripting.effects import FIRST_USERS
 from ironkv.state.commands.table import WRITE, Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.machine.items import Effects
-from ironkv.state.tables import feature_level
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER
@@ -46,7 +44,6 @@ NO_FILE: Final = (
 NOT_LOADED: Final = (
     "ERR the ACL file gives only the first users of a cluster: change users with ACL SETUSER and ACL DELUSER"
 )
-NOT_YET: Final = "ERR the users of the ACL file can be changed only once all nodes run version 0.4 or newer"
 
 
 class AwaitingUsers(Gate):
@@ -56,15 +53,7 @@ class AwaitingUsers(Gate):
     would be dropped, and the default user would lose its restrictions.
     """
 
-    def __init__(self, server: Server) -> None:
-        self._keyspace = server.group.keyspace
-
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        keyspace = self._keyspace
-        if keyspace.feature_level < feature_level.FIRST_USERS and keyspace.outdated_members:
-            # An upgrade may take hours, so nothing waits for it.
-            sets_password = command.name == "CONFIG|SET" and b"requirepass" in map(bytes.lower, args[2::2])
-            return CommandError(NOT_YET) if command.changes_users or sets_password else command
         # EXEC counts as a write. It may bring a forwarded transaction, whose commands this gate has not seen.
         if command.route is WRITE or command.name == "CONFIG|SET":
             return None
@@ -79,7 +68,7 @@ class FirstUsers(Feature, Observer):
         self._of_file = dict(accounts.of_file)
         """Users that the file holds, as far as this node knows. ACL SAVE changes them."""
         self._accounts = accounts
-        self._gate = AwaitingUsers(server)
+        self._gate = AwaitingUsers()
         self._entry = ReplyReceiver()
         self._differing: list[str] = []
         """Names of the users in which the file and the cluster differ."""
@@ -100,13 +89,6 @@ class FirstUsers(Feature, Observer):
         """Return whether this node has to log its users."""
         return self._decides() and bool(self._accounts.of_file) and not self.keyspace.tables.users
 
-    def _lacks_default_user(self) -> bool:
-        """Return whether the table has had users, and may be left empty at the present feature level."""
-        keyspace = self.keyspace
-        if keyspace.feature_level >= feature_level.FIRST_USERS or DEFAULT_NAME in keyspace.tables.users:
-            return False
-        return self._accounts.first_users is not self._accounts.of_file
-
     def _follow(self) -> None:
         if self._is_due():
             self.server.clients.close_gate(self._gate)
@@ -115,19 +97,9 @@ class FirstUsers(Feature, Observer):
 
     def _poll(self) -> None:
         self._follow()
-        if self._entry.pending:
-            return
-        if self._decides() and self._lacks_default_user():
-            # Without rules, this changes no right. Version 0.3 applies it in the same way.
-            unchanged = [b"ACL", b"SETUSER", DEFAULT_NAME]
-            self.server.admission.submit(self._entry, Effects([unchanged]), need=Need.NOTHING)
-        if not self._is_due() or self._entry.pending:
-            return
-        if self.keyspace.feature_level >= feature_level.FIRST_USERS:
-            users = [user.plain() for user in self._accounts.first_users.values()]
+        if self._is_due() and not self._entry.pending:
+            users = [user.plain() for user in self._accounts.of_file.values()]
             self.server.admission.submit(self._entry, Effects([[FIRST_USERS, users]]), need=Need.NOTHING)
-        else:  # an outdated member may have become known since the clients began to wait
-            self.server.clients.release(self._gate)
 
     # -- a file that differs
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Final
 
 from ironkv.config.parameters import EventClasses, Parameter
 from ironkv.errors import CommandError, IronKVError
@@ -29,11 +28,7 @@ from ironkv.state.commands.admin.config import (
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, every, find
-from ironkv.state.tables.feature_level import KEYSPACE_EVENTS
 from ironkv.system.open_files import raise_open_files_limit
-
-LEVEL_WAIT_S: Final = 0.01
-"""Seconds after which a CONFIG SET that waits for the feature level is tried again."""
 
 
 class ConfigCommands(Feature):
@@ -52,18 +47,10 @@ class ConfigCommands(Feature):
     def _await_log(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Let a CONFIG SET that must be logged wait for the entries that concern it. This is a `Wrapper`.
 
-        The first entry of a new cluster sets the feature level. An application that starts together with the
-        cluster would otherwise be refused its notify-keyspace-events, and would not try again. And a user
-        whose deletion is in flight must not set the password of the default user (`UserChanges`).
+        A user whose deletion is in flight must not set the password of the default user (`UserChanges`).
         """
-        keyspace = self.keyspace
-        if not (self.group.leading and sets_shared(args, keyspace)):
+        if not (self.group.leading and sets_shared(args)):
             return here(client, command, args)
-        is_new = keyspace.feature_level < KEYSPACE_EVENTS and not keyspace.stamp_ms
-        if is_new and not keyspace.outdated_members:
-            client.suspend(self)
-            self.group.scheduler.call_later(LEVEL_WAIT_S, client.resume)
-            return False
         if client.pending or self.server.writes.user_changes.holds(client):
             return False
         return here(client, command, args)
@@ -105,7 +92,7 @@ class ConfigCommands(Feature):
     @serves("CONFIG|SET")
     def config_set(self, client: Client, args: Args) -> Reply:
         """Change all the given settings or none: CONFIG SET parameter value [parameter value ...]."""
-        own, shared = divided(parse_set(args), self.keyspace)
+        own, shared = divided(parse_set(args))
         changes = changes_of(self.settings, own)
         logged = logged_item(shared)
         if not logged:
@@ -126,7 +113,7 @@ class ConfigCommands(Feature):
         That request holds no password, because links between nodes may be unencrypted. Raises CommandError,
         and then changes nothing.
         """
-        own, shared = divided(parse_set(args), self.keyspace)
+        own, shared = divided(parse_set(args))
         changes = changes_of(self.settings, own)
         logged = logged_item(shared)
         self._change(changes)

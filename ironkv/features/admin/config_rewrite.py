@@ -19,7 +19,7 @@ from ironkv.config import redis_conf
 from ironkv.config.directives import PATHS, Translation, canonical
 from ironkv.config.parameters import PARAMETERS, OutputBufferLimits
 from ironkv.config.redis_conf import Directive
-from ironkv.config.settings import RENAMED, ConfigError, Settings
+from ironkv.config.settings import ConfigError, Settings
 from ironkv.errors import CommandError
 from ironkv.storage.directory import replacing
 
@@ -58,9 +58,6 @@ def rewritten(text: str, changes: Mapping[str, Any]) -> str:
         if section not in document:
             document[section] = tomlkit.table()
         table: Any = document[section]
-        for old, new in RENAMED.items():
-            if new == key:
-                table.pop(old.partition(".")[2], None)
         table[name] = value
     return tomlkit.dumps(document)
 

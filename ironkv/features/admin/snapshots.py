@@ -81,7 +81,7 @@ class Snapshots(Feature):
         """Take a snapshot of all applied entries: IRONKV BACKUP [WITHANCESTRY].
 
         Once it is on disk, the reply is [manifest, cluster, version]. The option adds the cluster's ancestry
-        as JSON, which the tools of version 0.3 would reject.
+        as JSON.
         """
         if len(args) == 2:
             return self.group.persistence.backup()

@@ -27,7 +27,6 @@ from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.state.commands.table import Args, Command, every
-from ironkv.state.tables.feature_level import AUDITED_DENIALS
 
 Record: TypeAlias = dict[str, object]
 
@@ -164,8 +163,6 @@ class Audit(Feature):
             return
         message = [messages.AUDIT, 0, client.user, client.address, name, words, result]
         if via != "script":
-            if self.keyspace.feature_level < AUDITED_DENIALS:
-                return  # a node of 0.3.0 would take the further field for a malformed message
             message.append(via)
         self.group.channel.send(client.origin_node, message)
 

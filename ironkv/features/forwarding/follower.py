@@ -138,7 +138,7 @@ class ReplicaForwarding(_SendsToLeader):
 
     def _run_config_set(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Forward a CONFIG SET that must be logged, unless the first shard gets it. This is a `Wrapper`."""
-        if self.group.leading or self.keyspace.sharding is not None or not sets_shared(args, self.keyspace):
+        if self.group.leading or self.keyspace.sharding is not None or not sets_shared(args):
             return here(client, command, args)
         return self._forward(client, command, args)
 
@@ -176,7 +176,7 @@ class Forwarding(_SendsToLeader):
 
     def _run_local(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Forward a LOCAL command if only the leader can answer it. This is a `Wrapper`."""
-        is_shared = command.name == CONFIG_SET and sets_shared(args, self.keyspace)
+        is_shared = command.name == CONFIG_SET and sets_shared(args)
         is_for_leader = not self.group.leading and (is_shared or self._needs_leader(command, args))
         if is_for_leader and client.state(TransactionQueue) is None:
             return self._forward(client, command, args)

@@ -11,9 +11,9 @@ What happens to a group depends on how far it has got:
                              leaders were lost while running them (`ironkv.repetition`), or the client of a
                              blocking command may have left (`ironkv.refusals`).
 
-Without a session, as before feature level 3, a write that was sent and not answered has an unknown outcome.
-Only reads are sent again then. A watch belongs to the remote connection on the leader. If that connection is
-lost, EXEC answers as if a watched key had changed.
+If the leader had no room for a session, a write that was sent and not answered has an unknown outcome. Only
+reads are sent again then. A watch belongs to the remote connection on the leader. If that connection is lost,
+EXEC answers as if a watched key had changed.
 
 docs/internals/forwarding.md shows these steps for a BLPOP.
 """
@@ -43,7 +43,6 @@ from ironkv.resp.spans import items_of
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.state.commands.blocking import with_less_time
-from ironkv.state.tables.feature_level import BLOCKED_NOTICES, SCRIPT_READS
 from ironkv.state.tables.sessions import Kept
 
 NUMBERS: Final = 1 << 62
@@ -164,7 +163,7 @@ class Forwarder:
             self._finish(forwarded, request_group, NULL_ARRAY)
             return
         self._begin_attempt(forwarded, request_group, leader)
-        request_group.is_running = self._can_tell_if_running(request_group, leader)
+        request_group.is_running = True
         message = self._run_message(forwarded, request_group, is_new=is_new)
         request_group.ticket = self._session.take_ticket() if recorded else None
         if request_group.ticket is not None:
@@ -194,15 +193,6 @@ class Forwarder:
         request_group.deposed_at_ms = None
         request_group.is_done = False
 
-    def _can_tell_if_running(self, request_group: RequestGroup, leader: str) -> bool:
-        """Return False for a blocking command if the leader is too old to send BLOCKED.
-
-        The command may only be waiting then, so the loss of that leader must not count against it.
-        """
-        if not request_group.blocks or leader == self._me:
-            return True
-        return self._group.links.feature_levels.get(leader, 0) >= BLOCKED_NOTICES
-
     def _run_message(
         self, forwarded: ForwardedClient, request_group: RequestGroup, *, is_new: bool
     ) -> Message:
@@ -213,8 +203,7 @@ class Forwarder:
             flags |= messages.NEW
         if request_group.cached_reads is not None and request_group.cached_reads.has_script:
             request_group.cached_reads.expect_report()
-            if self._group.keyspace.feature_level >= SCRIPT_READS:
-                flags |= messages.WANTS_READS
+            flags |= messages.WANTS_READS
         client_info: list[bytes | str] = []
         if is_new or forwarded.user != request_group.user:
             client_info = [request_group.user, client.name, client.address]
@@ -224,7 +213,7 @@ class Forwarder:
             command, args = request_group.commands[0]
             waited_ms = self._group.scheduler.steady_ms() - request_group.began_ms
             requests = [with_less_time(command, args, waited_ms)]
-        elif (transaction := request_group.lone_transaction) is not None:  # in the form of all versions
+        elif (transaction := request_group.lone_transaction) is not None:
             flags |= messages.TRANSACTION
             requests = transaction.sent
         else:

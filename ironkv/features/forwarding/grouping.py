@@ -23,7 +23,6 @@ from ironkv.server.client import Client, ReplyMode
 from ironkv.server.server import Server
 from ironkv.state.commands.table import LOCAL, TABLE, Args, Command
 from ironkv.state.commands.transactions import EXEC
-from ironkv.state.tables.feature_level import GROUPED_TRANSACTIONS
 from ironkv.state.tables.sessions import GROUP_MAX
 
 MULTI: Final = b"MULTI"
@@ -70,8 +69,6 @@ class Grouping:
 
     def _may_group_transactions(self, client: Client) -> bool:
         """Return whether a transaction of this client may share a group with other requests."""
-        if self._keyspace.feature_level < GROUPED_TRANSACTIONS:
-            return False
         # A transaction may turn out not to join after the gates have seen some of its commands. The loop then
         # shows them these commands again.
         if any(gate.remembers for gate in client.gates):

@@ -6,7 +6,6 @@ from typing import Final
 
 from ironkv.replication import messages
 from ironkv.replication.group import Group
-from ironkv.state.tables.feature_level import SESSIONS
 from ironkv.state.tables.sessions import Ticket
 
 WITHOUT_MS: Final = 1_000.0
@@ -35,9 +34,7 @@ class OwnSession:
     def is_ready(self, leader: str) -> bool:
         """Return whether a group that writes may be sent now. If not, ask the leader for a session."""
         group = self._group
-        if self._id or group.keyspace.feature_level < SESSIONS:
-            return True
-        if group.scheduler.steady_ms() < self._without_until_ms:
+        if self._id or group.scheduler.steady_ms() < self._without_until_ms:
             return True
         if self._asked != (leader, group.driver.core.term):
             self._asked = leader, group.driver.core.term

@@ -23,7 +23,6 @@ from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
-from ironkv.state.tables.feature_level import FACTS
 from ironkv.system import clock
 
 if TYPE_CHECKING:
@@ -49,8 +48,6 @@ class FactsOfNode:
     facts: bytes = b""
     """JSON with the keys `info`, `config` and `members`; empty without an answer."""
     why: str = ""
-    is_old: bool = False
-    """Whether the node is connected, but its version cannot answer."""
     asked_us: int = 0
     """Time of the question by this node's clock, in microseconds since the epoch."""
     answered_us: int = 0
@@ -165,8 +162,6 @@ class FactsExchange(Feature):
             gathering.gathered.peers.append(peer)
             if not member.online:
                 peer.why = f"{me} has no connection to it"
-            elif group.links.feature_levels.get(member.id, 0) < FACTS:
-                peer.is_old = True
             else:
                 group.channel.send(member.id, [messages.ASK_FACTS, self._expect(gathering, peer)])
 
@@ -175,12 +170,11 @@ class FactsExchange(Feature):
         gathered.sharding = self._shard_status.stats()
         sharding = node.own.sharding
         directory = node.directory
-        if self.keyspace.feature_level < FACTS or node.history_check.reason:  # a stopped node hears nothing
+        if node.history_check.reason:  # a stopped node hears nothing
             return
         for shard in sharding.map.shards:
             heard = directory.heard.get(shard.name)
-            # An older node closes the connection at a message that it does not know.
-            if shard is sharding.own or heard is None or heard.heartbeat.level < FACTS:
+            if shard is sharding.own or heard is None:
                 continue
             offline = heard.heartbeat.offline if directory.fresh(shard.name) else ()
             nodes = gathered.other_shards[shard.name] = []

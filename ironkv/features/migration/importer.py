@@ -321,7 +321,7 @@ class RedisImporter(Feature, ReplyReceiver):
         state = self.keyspace.migration
         if not group.leading or state is None:
             return
-        if state.phase is Phase.STOPPED or self.keyspace.feature_level < feature_level.RESEALING:
+        if state.phase is Phase.STOPPED:
             return
         if any(links.proved.get(peer, links.secret) != links.secret for peer in group.reachable()):
             return

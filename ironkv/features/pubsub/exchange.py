@@ -15,7 +15,7 @@ from typing import Final
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.peers import wire
-from ironkv.resp.positions import FIRST_PROCESS, UNNUMBERED, Position
+from ironkv.resp.positions import FIRST_PROCESS, Position
 
 ANNOUNCE_S: Final = 1.0
 """Seconds between two announcements of the number of this node's last message."""
@@ -84,10 +84,6 @@ class MessageExchange:
     def _on_published(self, published: wire.Published) -> None:
         """Deliver the messages of a peer's frame, except those that were delivered before."""
         messages, origin, previous = published
-        if origin == UNNUMBERED:
-            for sharded, channel, message in messages:
-                self._deliver(sharded, channel, message, (UNNUMBERED, 0, 0))
-            return
         known, _ = self._heard.get(origin, (0, 0.0))
         last = previous + len(messages)
         if last <= known:

@@ -10,7 +10,7 @@ subscriptions change:
     [RECOUNT, number]                        the receiver has missed an update, and asks for all subscriptions
 
 A node forgets the subscriptions of a peer when their connection breaks, or when the peer falls silent. None
-of this needs a leader or the log. Nodes below the feature level `SUBSCRIBER_COUNTS` take no part.
+of this needs a leader or the log.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from ironkv.features.pubsub.subscriptions import Subscriber, SubscriptionKind
 from ironkv.replication.group import Group
 from ironkv.replication.messages import COUNTED, RECOUNT, SUBSCRIBERS, Message
 from ironkv.state.commands.patterns import compile_ns, matcher
-from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
 
 BEAT_S: Final = 0.5
 """Seconds between the empty updates by which a node with subscribers shows that it is alive."""
@@ -175,15 +174,11 @@ class SubscriberCounts:
         self._waiting.append((next_number, done))
         return True
 
-    def _peers(self) -> list[str]:
-        """Return the reachable peers, except those that are known to be too old for updates."""
-        levels = self._group.links.feature_levels
-        needed = SUBSCRIBER_COUNTS
-        return [peer for peer in self._group.reachable() if levels.get(peer, needed) >= needed]
-
     def _is_counted(self, number: int) -> bool:
         """Return whether every peer that is worth waiting for has applied this update."""
-        return all(peer in self._silent or self._counted.get(peer, 0) >= number for peer in self._peers())
+        return all(
+            peer in self._silent or self._counted.get(peer, 0) >= number for peer in self._group.reachable()
+        )
 
     def _send_changes(self) -> None:
         if self._unsent:
@@ -196,7 +191,7 @@ class SubscriberCounts:
         self._unsent = []
         self._own.number += 1
         number = self._own.number
-        for peer in self._peers():
+        for peer in self._group.reachable():
             # Updates for a frozen peer would pile up in memory. The peer will see the gap and ask for all.
             is_backed_up = peer in self._silent and peer in group.channel.frames
             if not is_backed_up:
@@ -209,7 +204,9 @@ class SubscriberCounts:
     def _stop_waiting(self, number: int) -> None:
         """Give up on the peers that have not answered an update, so that no later SUBSCRIBE waits for one."""
         if self._waiting and self._waiting[0][0] <= number:
-            self._silent.update(peer for peer in self._peers() if self._counted.get(peer, 0) < number)
+            self._silent.update(
+                peer for peer in self._group.reachable() if self._counted.get(peer, 0) < number
+            )
             self._release()
 
     def _release(self) -> None:
@@ -272,14 +269,14 @@ class SubscriberCounts:
 
     def _synchronize(self, peer: str) -> None:
         """Exchange all subscriptions with a peer, because updates may have been lost in either direction."""
-        if peer in self._peers():
+        if peer in self._group.reachable():
             self._group.channel.send(peer, [RECOUNT, 0])
             if self._own.held:
                 self._send_update()  # if the peer has missed an update, this one makes it ask
 
     def _on_serving_changed(self) -> None:
         if self._group.is_serving:
-            for peer in self._peers():
+            for peer in self._group.reachable():
                 self._synchronize(peer)
 
     def _beat(self) -> None:

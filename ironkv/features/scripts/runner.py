@@ -323,7 +323,7 @@ class Runner:
         # A new leader may have admitted the request before it applied the freeze of the slot.
         if (sharding := db.keyspace.sharding) is not None:
             write = original.write if isinstance(original, Transaction) else original
-            refusal = slot_fence.refusal(sharding, write, db.keyspace.feature_level)
+            refusal = slot_fence.refusal(sharding, write)
             if refusal is not None:
                 return ScriptResult(self, call, refusal, context, None)
         value: Reply

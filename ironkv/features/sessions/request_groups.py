@@ -13,7 +13,7 @@ from ironkv.state.machine.receipts import Recorder
 from ironkv.state.tables.sessions import Place, Ticket, names_in
 
 DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
-"""Refusal of the rest of a group. Proxies of version 0.3 repeat a request only after exactly these words."""
+"""Refusal of the rest of a group."""
 
 
 class DividedGroup(Gate):

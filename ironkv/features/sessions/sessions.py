@@ -40,7 +40,6 @@ from ironkv.state.commands.scripting.effects import SESSION_END, SESSION_OPEN
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.machine.items import Deferred, Effects
 from ironkv.state.machine.receipts import CopiedReplies, Recorder
-from ironkv.state.tables.feature_level import FAIR_SESSIONS, SESSIONS
 from ironkv.state.tables.sessions import GROUP_MAX, LANES, Ticket, names_in
 
 NO_SESSION: Final = CommandError("NOSESSION the session has ended")
@@ -127,7 +126,7 @@ class SessionManager(Feature):
         The leader chooses the id. If the sender did, a late copy of this request could revive a session that
         has ended. That session would be empty, and so claim that none of its requests has happened.
         """
-        refusal = self._unavailable() or self._refusal_for_level(user)
+        refusal: ReplyError | None = self._unavailable()
         if refusal is None and user is not None and not self._make_room(user):
             refusal = CommandError("ERR max number of sessions reached")
         if refusal is not None:
@@ -135,7 +134,7 @@ class SessionManager(Feature):
             return
         session = secrets.token_hex(16).encode()
         effect: list[object] = [SESSION_OPEN, session, self.settings.limits.max_kept_reply]
-        if user is not None and self.keyspace.feature_level >= FAIR_SESSIONS:
+        if user is not None:
             effect.append(user)
 
         def opened(reply: Reply) -> None:
@@ -146,14 +145,6 @@ class SessionManager(Feature):
         self.server.admission.submit(_CallbackReceiver(opened), Effects([effect]), need=Need.NOTHING)
         self._in_flight[user] += 1
 
-    def _refusal_for_level(self, user: bytes | None) -> ReplyError | None:
-        """Return why the feature level allows no session, or None."""
-        if self.keyspace.feature_level >= SESSIONS:
-            return None
-        if user is not None and not self.keyspace.outdated_members:  # a new leader, or a new cluster
-            return NotAvailable("CLUSTERDOWN the feature level is not known yet, try again")
-        return CommandError(f"ERR sessions need feature level {SESSIONS}: upgrade all nodes")
-
     def _make_room(self, user: bytes) -> bool:
         """Return whether a user may open a session. This may end one of the user that has opened most.
 
@@ -162,8 +153,6 @@ class SessionManager(Feature):
         sessions = self.keyspace.tables.sessions
         if len(sessions.reply_limits) + self._in_flight.total() < SESSIONS_MAX:
             return True
-        if self.keyspace.feature_level < FAIR_SESSIONS:
-            return False
 
         def held_by(name: bytes) -> int:
             return sessions.opened[name] + self._in_flight[name]

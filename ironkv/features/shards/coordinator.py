@@ -18,7 +18,6 @@ from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.server.admission import Need
 from ironkv.state.machine.shards.effects import Finish, Learn, RestartMove, SetMembers
-from ironkv.state.tables.feature_level import RESTARTED_MOVES, SHARD_HISTORIES
 from ironkv.state.tables.shard_map import Move, ShardMember
 
 log = logging.getLogger(__name__)
@@ -86,8 +85,7 @@ class Coordinator:
         The target may complete its import at the same time. That is safe: `Finish` and `RestartMove` go
         through the same log, and whichever comes second no longer finds the move's id.
         """
-        if self._group.keyspace.feature_level >= RESTARTED_MOVES:
-            self._own.submit((RestartMove, move.id), RestartMove(move.id), need=Need.NOTHING)
+        self._own.submit((RestartMove, move.id), RestartMove(move.id), need=Need.NOTHING)
 
     def _send_map(self, leader: ShardMember, heartbeat: Heartbeat) -> None:
         """Send the map and the histories to the leader of a shard, if its heartbeat shows older ones."""
@@ -96,9 +94,7 @@ class Coordinator:
         if has_had is False:
             return  # the receiver's map proves that this log was set back, and must not be overwritten
         lacks_map = heartbeat.version < sharding.map.version
-        lacks_histories = (
-            heartbeat.level >= SHARD_HISTORIES and heartbeat.newest_place < sharding.newest_place
-        )
+        lacks_histories = heartbeat.newest_place < sharding.newest_place
         if lacks_map or lacks_histories:
             follows = heartbeat.map_digest if has_had else b""
             self._directory.send([leader], MapNews(sharding.map, sharding.histories, follows))
@@ -138,8 +134,7 @@ class Coordinator:
         A map that contradicts the state is evidence instead.
         """
         sharding = self._own.sharding
-        has_level = self._group.keyspace.feature_level >= SHARD_HISTORIES
-        has_new_histories = has_level and sharding.with_histories(news.histories) != sharding
+        has_new_histories = sharding.with_histories(news.histories) != sharding
         if sharding.unexplained_slots(news.map):
             self._newest = None
             self._check.examine(news.map)

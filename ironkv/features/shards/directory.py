@@ -210,16 +210,6 @@ class Directory:
         """Return (id, host) of the nodes of all shards."""
         return [(each.id, each.cluster_host) for each in (*self._own.members(), *self.other_nodes())]
 
-    def lowest_level(self) -> int:
-        """Return the lowest feature level among the shards of the map; 0 until all have been heard."""
-        sharding = self._own.sharding
-        level = self._group.keyspace.feature_level
-        for shard in sharding.map.shards:
-            if shard is not sharding.own:
-                heard = self.heard.get(shard.name)
-                level = min(level, 0 if heard is None else heard.heartbeat.level)
-        return level
-
     # -- sending
 
     def send(self, nodes: Iterable[ShardMember], body: Body) -> None:

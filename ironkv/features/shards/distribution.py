@@ -7,8 +7,7 @@ differs from the first shard's digest, the two leaders repeat this round:
     other → first   Holdings: a digest of the users, and one of each library
     first → other   SharedUpdate: the users if they differ, else about `PIECE_BYTES` of missing libraries
 
-The users are sent first and alone, so that revoking a password never waits for a large library. A shard below
-feature level `SHARED_IN_PIECES` understands only the last message, and gets the whole state in it.
+The users are sent first and alone, so that revoking a password never waits for a large library.
 
 A round depends on nothing but the two states. So after a lost message, a change of leader or a lack of
 memory, the leaders simply run another round.
@@ -28,7 +27,6 @@ from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.machine.items import cost_of_size
 from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.machine.shards.shared_state import SharedState
-from ironkv.state.tables.feature_level import SHARED_IN_PIECES
 from ironkv.state.tables.shard_map import ShardMember
 
 log = logging.getLogger(__name__)
@@ -36,7 +34,7 @@ log = logging.getLogger(__name__)
 PIECE_BYTES: Final = 1 << 20
 """Bytes of libraries after which an update takes no further library. A single one may be larger."""
 SHARE_MAX: Final = 64 << 20
-"""Maximum bytes of a `SharedUpdate`. Only a state of 0.3, which had no size limits, can come near it."""
+"""Maximum bytes of a `SharedUpdate`."""
 RESEND_MS: Final = 500.0
 """Time after which a round that has had no effect is repeated."""
 RESEND_BYTES_PER_MS: Final = 2_000
@@ -62,12 +60,10 @@ class _Obstacle(Exception):
 class _SyncRound(NamedTuple):
     """The latest round with one shard."""
 
-    digest: bytes
-    """Digest of the first shard's state when the round began."""
     cause: tuple[object, ...]
-    """Leader, term and digest of the other shard at that time."""
+    """Leader, term and digest of the other shard when the round began."""
     again_ms: float
-    """Steady time at which the round is repeated. A change of `digest` or `cause` repeats it sooner."""
+    """Steady time at which the round is repeated. A change of `cause` repeats it sooner."""
 
 
 class Distribution:
@@ -86,12 +82,9 @@ class Distribution:
         self._since_index = 0
         """Applied index at which this leader first saw that state."""
         self._rounds: dict[str, _SyncRound] = {}
-        self._wanted: dict[str, tuple[ShardMember, Holdings | None]] = {}
-        """Leader and holdings of each shard that waits for an update.
-
-        Without holdings, it gets everything.
-        """
-        self._image: tuple[Holdings | None, bytes] | None = None
+        self._wanted: dict[str, tuple[ShardMember, Holdings]] = {}
+        """Leader and holdings of each shard that waits for an update."""
+        self._image: tuple[Holdings, bytes] | None = None
         """The last encoded update, with the holdings that it was made for. Most shards need the same one."""
         self._sent_until_ms = 0.0
         """Steady time until which the bytes sent so far use up the rate `BYTES_PER_MS`."""
@@ -111,24 +104,18 @@ class Distribution:
         names = []
         for shard in self._own.sharding.map.shards[1:]:
             heard = self._directory.fresh(shard.name)
-            if heard is not None and not self._has_state(shard.name, heard.heartbeat):
+            if heard is not None and not self._has_state(heard.heartbeat):
                 names.append(shard.name)
         return names
 
-    def _has_state(self, name: str, heartbeat: Heartbeat) -> bool:
+    def _has_state(self, heartbeat: Heartbeat) -> bool:
         """Return whether a shard has the current state, and would ignore a late update with an earlier one.
 
         An equal digest is not enough. Suppose that a user is created and then deleted, and the shard has
         missed both changes. Its digest is right, but the update that creates the user may still arrive, and
         would bring the user back. So the shard must also have logged an update with a later index.
         """
-        if heartbeat.shared != self._own.shared.at_level(heartbeat.level).digest:
-            return False
-        if heartbeat.level >= SHARED_IN_PIECES:
-            return heartbeat.shared_index >= self._since_index
-        # A node of 0.3 does not report the index. For it, a round for this state must at least have begun.
-        latest = self._rounds.get(name)
-        return latest is not None and latest.digest == self._own.shared.digest
+        return heartbeat.shared == self._own.shared.digest and heartbeat.shared_index >= self._since_index
 
     def poll(self) -> None:
         """Begin the rounds that are due, and send the updates that other shards wait for."""
@@ -169,18 +156,15 @@ class Distribution:
         previous = self._rounds.get(name)
         if previous is not None and previous.cause == cause and now < previous.again_ms:
             return
-        self._rounds[name] = _SyncRound(self._digest, cause, now + RESEND_MS)
-        if heartbeat.level >= SHARED_IN_PIECES:
-            self._directory.send([leader], Compare())
-        else:
-            self._wanted[name] = leader, None
+        self._rounds[name] = _SyncRound(cause, now + RESEND_MS)
+        self._directory.send([leader], Compare())
 
     def _on_holdings(self, envelope: Envelope, holdings: Holdings) -> None:
         if envelope.shard in self._rounds:
             self._wanted[envelope.shard] = envelope.node, holdings
             self._own.wake()
 
-    def _send_update(self, name: str, leader: ShardMember, holdings: Holdings | None, now: float) -> None:
+    def _send_update(self, name: str, leader: ShardMember, holdings: Holdings, now: float) -> None:
         try:
             if self._image is None or self._image[0] != holdings:
                 self._image = holdings, self._encode(holdings)
@@ -193,17 +177,13 @@ class Distribution:
         again_ms = now + RESEND_MS + len(image) / RESEND_BYTES_PER_MS
         self._rounds[name] = self._rounds[name]._replace(again_ms=again_ms)
 
-    def _encode(self, holdings: Holdings | None) -> bytes:
+    def _encode(self, holdings: Holdings) -> bytes:
         """Return the image of the next update for a shard with these holdings. Raises _Obstacle."""
         state = self._own.shared
-        with_users = holdings is None or holdings.users != state.users_digest
+        with_users = holdings.users != state.users_digest
         size = sum(user.size for user in state.users) if with_users else 0
         names = set()
-        if holdings is None:
-            state = state.at_level(SHARED_IN_PIECES - 1)
-            names = {library.name for library in state.libraries}
-            size += sum(library.size for library in state.libraries)
-        elif not with_users:
+        if not with_users:
             held = set(holdings.libraries)
             for library, digest in zip(state.libraries, state.library_digests, strict=True):
                 if digest not in held and size < PIECE_BYTES:

@@ -44,7 +44,7 @@ from ironkv.state.machine.shards.effects import (
     attempt_after,
     size_of_part,
 )
-from ironkv.state.tables.feature_level import MOVED_SCRIPTS, MOVES_IN_PIECES, SHARDS
+from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.tables.shard_map import Move, ShardMember, bits_of, slots_in
 from ironkv.state.tables.sharding import Attempt
 from ironkv.system.clock import seconds_to_lose
@@ -113,13 +113,13 @@ class _SlotTransfer:
         """SHA-1 of the scripts that this attempt has sent."""
         self.script_passes: set[bool] = set()
         """For each complete pass over the scripts, whether the slots were frozen. There is one of each."""
-        self.level = SHARDS
+        self.level = OLDEST
         """Feature level that `part` needs."""
         self.is_confirmed = False
         """Whether the target has applied `part`."""
         self.is_complete = False
         """Whether the target has all keys. Only the decision of the first shard is missing then."""
-        self.target_level = SHARDS
+        self.target_level = OLDEST
         """Highest feature level that the target has reported."""
         self.room: int | None = None
         """Bytes that the target could still import, by its last answer; None if it does not report that."""
@@ -386,9 +386,6 @@ class Export(Observer):
         A refusal after the freeze would make clients wait until the first shard has restarted the move.
         """
         has_large = transfer.backlog.has_large_changes()
-        if has_large and transfer.target_level < MOVES_IN_PIECES:
-            self._fail(transfer, needs_level(MOVES_IN_PIECES, transfer.target_level))
-            return
         # A new copy of a key frees the memory of the old one, whose size is not known here. So the target's
         # present room says little. Compare the whole slots with the room that it had before the first key.
         may_not_fit = has_large or transfer.backlog.changed_bytes() > max(transfer.room or 0, LEFT_BYTES)
@@ -448,7 +445,7 @@ class Export(Observer):
         if number == 1:
             transfer.first_room = transfer.room
         part, level = self._next_part(transfer, number)
-        if level > transfer.target_level:  # a target of version 0.3 does not check the level itself
+        if level > transfer.target_level:
             self._fail(transfer, needs_level(level, transfer.target_level))
         elif size_of_part(part) > PART_MAX:
             self._fail(transfer, "the name of a key is too long to move")
@@ -463,7 +460,7 @@ class Export(Observer):
         """Return the next part, and the feature level that it needs."""
         head = transfer.move.id, transfer.attempt, number
         if scripts := self._take_scripts(transfer):
-            return PartWithScripts(*head, [], self._frozen_at_ms(), False, scripts), MOVED_SCRIPTS
+            return PartWithScripts(*head, [], self._frozen_at_ms(), False, scripts), OLDEST
         backlog = transfer.backlog
         records, piece, level = backlog.take()
         is_last = self._own.sharding.is_frozen and backlog.has_copied_all and not backlog.changed
@@ -474,7 +471,7 @@ class Export(Observer):
     def _take_scripts(self, transfer: _SlotTransfer) -> tuple[tuple[bytes, bool], ...]:
         """Return the scripts for the next part: before the first key, and the newer ones after the freeze."""
         is_frozen = self._own.sharding.is_frozen
-        if transfer.target_level < MOVED_SCRIPTS or is_frozen in transfer.script_passes:
+        if is_frozen in transfer.script_passes:
             return ()
         cache = self._group.keyspace.tables.scripts
         scripts: list[tuple[bytes, bool]] = []

@@ -33,7 +33,6 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.observers import Observer
-from ironkv.state.tables.feature_level import GROWTH_CHECK
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.storage.directory import replacing
@@ -195,7 +194,7 @@ class GrowthCheck(Feature, Observer):
     def _send(self, peer: str) -> None:
         counts = self._counts
         has_news = bool(counts.round or counts.rows)
-        if self._is_counting and has_news and self.group.links.feature_levels.get(peer, 0) >= GROWTH_CHECK:
+        if self._is_counting and has_news:
             rows = pack_fast([*counts.rows.values()])
             self.group.channel.send(peer, [messages.REQUEST_COUNTS, counts.round, rows])
 

@@ -80,8 +80,6 @@ class Importer:
         """Bytes that could still be imported at the last offer."""
         self._lacks_room = False
         """Whether the last offer was refused for lack of room."""
-        self._source_begins_again = True
-        """Whether the source notices a discarded copy. A source of version 0.3 would wait for ever."""
         self._discard_at_ms = 0.0
         """Steady time from which an import without progress may be discarded."""
         directory.on(PartOffer, self._on_offer)
@@ -100,7 +98,6 @@ class Importer:
                 self._early = (envelope, offer)
             return
         self._source = envelope.node
-        self._source_begins_again = offer.level > 0
         self._lacks_room = False
         is_old = _is_old(part, imported)
         try:
@@ -225,7 +222,7 @@ class Importer:
 
     def _discard_if_full(self, move: Move, imported: ImportState) -> None:
         """Discard a stuck attempt if it takes memory that this shard's own clients need."""
-        if imported.is_complete or not imported.parts or not self._source_begins_again:
+        if imported.is_complete or not imported.parts:
             return
         if self._group.keyspace.before_write is not None:
             # A snapshot is running. It would keep the deleted keys in memory, so discarding gains nothing

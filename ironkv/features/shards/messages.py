@@ -18,7 +18,7 @@ from ironkv.message_pack import unpacker_of
 from ironkv.replication.address_book import ClientPorts
 from ironkv.replication.presence import Health
 from ironkv.state.machine.shards.effects import Part, PartWithPiece, PartWithScripts, SharedUpdate
-from ironkv.state.tables.feature_level import SHARDS
+from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.tables.shard_map import ShardMap, ShardMember
 from ironkv.state.tables.sharding import ImportState, ShardHistory
 
@@ -64,18 +64,18 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     """Progress of the move whose source this shard is, if there is one."""
     http_port: int = 0
     """Port of the leader's console; 0 if it has none."""
-    level: int = 0
-    """Feature level that the shard uses; 0 from a node of 0.3."""
+    level: int = OLDEST
+    """Feature level that the shard uses."""
     shared_index: int = 0
     """Index in the log of the first shard at which the shard last compared or copied the shared state."""
     map_digest: bytes = b""
-    """Digest of the map that the shard has recorded. Empty from nodes of 0.3."""
+    """Digest of the map that the shard has recorded."""
     in_map: bool = False
     """Whether that map lists the shard."""
     newest_place: int = 0
     """Highest `ShardHistory.place` that the shard has recorded. It shows whether a history is missing."""
     reports: tuple[MemberReport, ...] = ()
-    """One for each of `members`, in their order. Nodes of 0.3 send none."""
+    """One for each of `members`, in their order."""
 
 
 class HeartbeatRequest(Struct, tag=11, array_like=True):
@@ -136,8 +136,8 @@ class PartOffer(Struct, tag=13, array_like=True):
     part: Part | PartWithPiece | PartWithScripts
     shared: bytes
     """Digest of the source's users, functions and encoding limits."""
-    level: int = 0
-    """Feature level that the part needs. Nodes of 0.3 send none."""
+    level: int = OLDEST
+    """Feature level that the part needs."""
 
 
 class PartAck(Struct, tag=14, array_like=True):
@@ -150,10 +150,10 @@ class PartAck(Struct, tag=14, array_like=True):
     """Cluster time of the target."""
     obstacle: str
     """Why the part was refused, or an empty string."""
-    level: int = SHARDS
-    """Feature level of the target. Nodes of 0.3 send none."""
+    level: int = OLDEST
+    """Feature level of the target."""
     room: int | None = None
-    """Bytes that the target could still import at the last offer. Nodes of 0.3 send none."""
+    """Bytes that the target could still import at the last offer."""
     ahead_ms: int = 0
     """Time that the target's clock has yet to lose by running slowly (`ClusterClock.ahead_ms`)."""
 
@@ -178,9 +178,9 @@ class SharedRequest(Struct, tag=16, array_like=True):
     """Number by which the sender recognizes the response."""
     args: list[bytes]
     users: bytes = b""
-    """Digest of the users with which the sender has checked the command. Nodes of 0.3 send none."""
+    """Digest of the users with which the sender has checked the command."""
     user: bytes | None = None
-    """Name of the client's user. None for the console, which has its own token, and from nodes of 0.3."""
+    """Name of the client's user. None for the console, which has its own token."""
     passwords: tuple[bytes, ...] = ()
     """For the default user: hashes of the passwords that the sender accepts, including `requirepass`."""
 
@@ -196,7 +196,7 @@ class SharedResponse(Struct, tag=17, array_like=True):
 
 
 class Compare(Struct, tag=30, array_like=True):
-    """The first shard's request for a shard's `Holdings`. Needs `feature_level.SHARED_IN_PIECES`."""
+    """The first shard's request for a shard's `Holdings`."""
 
 
 class Holdings(Struct, tag=31, array_like=True):
@@ -207,7 +207,7 @@ class Holdings(Struct, tag=31, array_like=True):
 
 
 class FactsRequest(Struct, tag=50, array_like=True):
-    """Request for a node's facts (`features.health.exchange`). Needs `feature_level.FACTS`."""
+    """Request for a node's facts (`features.health.exchange`)."""
 
     number: int
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.features.attachment import Attached, is_routed
+from ironkv.features.attachment import is_routed
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.shards.contact import Contact
 from ironkv.features.shards.coordinator import Coordinator
@@ -174,9 +174,6 @@ class Shards(Feature, Observer):
             return "shards know each other by a common secret: set cluster.secret_file on every node"
         if name != settings.cluster.name.encode():
             return f"the name of this shard must be its cluster.name, {settings.cluster.name}"
-        clients = self.server.clients.by_id.values()
-        if any(client.state(Attached) and not is_routed(client) for client in clients):
-            return "clients are connected through an `ironkv proxy` before 0.4.0: upgrade it"
         return None
 
     async def close(self) -> None:

@@ -290,7 +290,7 @@ class FirstShardCommands:
             self._answer(envelope, request, None)
         elif not self._directory.is_from(envelope, envelope.shard):
             self._answer(envelope, request, NOT_IN_MAP.wire)
-        elif not (self._is_member(envelope) and self._has_current_users(envelope, request)):
+        elif not (self._is_member(envelope) and request.users == self._own.shared.users_digest):
             self._answer(envelope, request, STALE.wire, is_stale=True)
         elif not self._asks_for_same_password(request):
             self._answer(envelope, request, OTHER_PASSWORD.wire)
@@ -305,16 +305,6 @@ class FirstShardCommands:
         """
         shard = self._own.sharding.map.by_name[envelope.shard]
         return any(member.id == envelope.node.id for member in self._directory.members(shard))
-
-    def _has_current_users(self, envelope: Envelope, request: SharedRequest) -> bool:
-        """Return whether the sender has checked the command with the users that this node has."""
-        if request.users:
-            return request.users == self._own.shared.users_digest
-        # A node of 0.3 sends no digest. Trust it if its leader is current and in contact with it.
-        heard = self._directory.fresh(envelope.shard)
-        if heard is None or envelope.node.id in heard.heartbeat.offline:
-            return False
-        return heard.heartbeat.shared == self._own.shared.at_level(heard.heartbeat.level).digest
 
     def _asks_for_same_password(self, request: SharedRequest) -> bool:
         """Return whether the sender protects the default user with a password that is also valid here.
@@ -395,8 +385,6 @@ def _decoded(wire: bytes) -> Reply:
             return int(line)
         case b"$":
             return rest[:-2]
-        case b"-" if line.startswith(b"MOVED "):  # from a node of 0.3 that no longer leads
-            return NO_LEADER
         case b"-":
             return CommandError(line.decode("utf-8", "surrogateescape"))
     return OutcomeUnknown(NO_ANSWER)

@@ -239,7 +239,7 @@ class ShardStatus(Feature):
 
 
 def _report_on(member: ShardMember, heartbeat: Heartbeat | None) -> MemberReport:
-    """Return what a heartbeat says about a member. One from a node of 0.3 has no reports."""
+    """Return what a heartbeat says about a member."""
     ports = ClientPorts(member.port, member.port)
     if heartbeat is None:
         return MemberReport(Health.ONLINE, ports, 0)

@@ -209,8 +209,8 @@ class ForwardedReads:
     """Keys that a client may cache from the replies to one request group, which the leader computes.
 
     A script may read keys that it does not declare, so only the leader knows them, and reports them after
-    each attempt. An old leader sends no report, and a lost leader takes its report along. There is no
-    report either if the keys are too many (`ReadKeys`).
+    each attempt. A lost leader takes its report along. There is no report either
+    if the keys are too many (`ReadKeys`).
     """
 
     __slots__ = ("_keys", "_missing_reports", "has_script")

@@ -9,7 +9,6 @@ import asyncio
 import json
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ironkv.admin.client.shards import ShardingStatus
@@ -96,7 +95,7 @@ def verdict_of(gathered: GatheredFacts) -> HealthVerdict:
     me = _status(gathered.own)
     if me.loading:
         return HealthVerdict(worst_first(judge_alone(me)), [])
-    peers = [_from_hearsay(each, me) if each.is_old else _status(each) for each in gathered.peers]
+    peers = [_status(each) for each in gathered.peers]
     nodes = _by_id([me, *peers])
     shards = None
     if gathered.sharding is not None:
@@ -127,16 +126,3 @@ def _status(answer: FactsOfNode) -> NodeStatus:
         received_us=(answer.asked_us + answer.answered_us) // 2,
         uncertain_us=(answer.answered_us - answer.asked_us) // 2,
     )
-
-
-def _from_hearsay(peer: FactsOfNode, me: NodeStatus) -> NodeStatus:
-    """Return what this node knows of a connected member that is too old to be asked.
-
-    Without this, a cluster whose leader is not upgraded yet would seem to have none.
-    """
-    info = {name: text for name, text in me.info.items() if name.startswith("shard_")}
-    info["ironkv_version"] = "an older version"
-    info["raft_role"] = "leader" if me.info["raft_leader"] == peer.id else "follower"
-    info["raft_leader"] = me.info["raft_leader"]
-    info["raft_term"] = me.info["raft_term"]
-    return replace(_status(peer), info=info, why="")

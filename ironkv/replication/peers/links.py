@@ -26,7 +26,6 @@ from ironkv.replication.peers.certificates import check_certificate, receive_hel
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.probes import PeerProber
 from ironkv.replication.peers.secret import (
-    BINDING_LEVEL,
     Sides,
     channel_binding,
     check_nonce,
@@ -34,6 +33,7 @@ from ironkv.replication.peers.secret import (
     nonce,
     proof,
 )
+from ironkv.state.tables.feature_level import OLDEST, TooOld
 from ironkv.system import clock
 from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
@@ -97,9 +97,6 @@ class OtherShards(Protocol):
     def hosts(self) -> Iterable[tuple[str, str]]:
         """Return (id, host) of the known nodes of all shards."""
 
-    def lowest_level(self) -> int:
-        """Return a feature level that all nodes of all shards are known to support."""
-
 
 class Links:
     """All connections of this node with its peers. `events` handles what they report."""
@@ -117,13 +114,12 @@ class Links:
         secret: bytes = b"",
         previous_secret: bytes = b"",
         allow_insecure: bool = False,
-        feature_level: int = 0,
-        level_in_use: Callable[[], int] = lambda: 0,
+        feature_level: int = OLDEST,
     ) -> None:
         """Prepare the links.
 
         `leads` returns the term that this node leads, or 0, for probes and their answers. `feature_level` is
-        the highest that this node supports, and `level_in_use` returns the one that all members support.
+        the highest that this node supports.
         """
         self.events = events
         self.cluster = cluster
@@ -151,7 +147,6 @@ class Links:
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
         self.leads = leads
-        self.level_in_use = level_in_use
         self.shards: OtherShards | None = None
         """Access to the nodes of other shards; None if this cluster is not a shard."""
         self._port = Port(
@@ -237,7 +232,7 @@ class Links:
             if self.allow_insecure and not theirs.nonce:
                 return
             check_nonce(self.secret, mine, theirs)
-            binding = channel_binding(session, mine, theirs)
+            binding = channel_binding(session)
             digest = proof(self.secrets, dialled=True, dialler=mine, acceptor=theirs, binding=binding)
             sock.sendall(wire.proof(digest))
 
@@ -339,10 +334,8 @@ class Links:
             for peer, link in self._dialled.items():
                 if link.transport.get_write_buffer_size() >= PUBLISHED_QUEUED_MAX:
                     self._missed(peer, len(some))
-                elif self.feature_levels[peer] >= wire.NUMBERED_LEVEL:
+                else:
                     link.transport.write(frame)
-                elif some:
-                    link.transport.write(wire.published(some))
 
     def _missed(self, peer: str, count: int) -> None:
         now = clock.boot_s()
@@ -627,13 +620,15 @@ class PeerLink(asyncio.Protocol):
                 f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
                 "run in one cluster. Stop all nodes for this upgrade, see docs/guides/upgrade.md"
             )
+        if hello.feature_level < OLDEST:
+            raise wire.WireError(str(TooOld(f"it supports only feature level {hello.feature_level}")))
         if self._is_of_shard(hello):
             self._check_shard()
         else:
             self._check_member(hello)
         self._check_name(hello.node)
         if (session := self.transport.get_extra_info("ssl_object")) is not None:
-            self._binding = channel_binding(session, self.mine, hello)
+            self._binding = channel_binding(session)
             self._check_tls(hello)
         if not links.allow_insecure:
             check_nonce(links.secret, self.mine, hello)
@@ -666,16 +661,11 @@ class PeerLink(asyncio.Protocol):
             raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
 
     def _check_tls(self, hello: wire.Hello) -> None:
-        """Raise WireError if the certificate is not that of the node, or if its proof lacks a binding."""
+        """Raise WireError if the certificate is not that of the node."""
         links = self.links
         proves_secret = bool(links.secret) and not links.allow_insecure
         shards = links.shards if self._is_of_shard(hello) else None
-        level = links.level_in_use() if shards is None else shards.lowest_level()
-        if proves_secret and not self._binding and level >= BINDING_LEVEL:
-            raise wire.WireError(
-                f"it supports feature level {hello.feature_level}, the cluster uses {level}: upgrade it"
-            )
-        if shards is not None and not self.dialled and proves_secret and self._binding:
+        if shards is not None and not self.dialled and proves_secret:
             # The id does not tell which shard calls, and the hosts of a shard that is just joining are
             # unknown. Its messages name its host, and `_check_sender` compares that with the certificate.
             return

@@ -13,8 +13,7 @@ can write to.
 
 With TLS, the proofs also cover the TLS session (channel binding). Otherwise an attacker with an accepted
 certificate could pass the four messages between two nodes, each in a TLS session of its own, and then use a
-connection without knowing the secret. Nodes below `BINDING_LEVEL` cannot do this. No attacker can make two
-newer nodes leave it out, because the levels are part of the hellos, and so of the proofs.
+connection without knowing the secret.
 """
 
 from __future__ import annotations
@@ -32,10 +31,6 @@ NONCE_SIZE: Final = 16
 SECRET_MIN: Final = 16
 """Minimum bytes of a secret. An eavesdropper on a handshake can try out secrets offline."""
 PROOF_SIZE: Final = 32
-TWO_PROOFS_LEVEL: Final = 3
-"""Feature level from which a node understands two proofs in one frame."""
-BINDING_LEVEL: Final = 4
-"""Feature level from which a node binds its proofs to the TLS session."""
 
 
 class Sides(TypedDict):
@@ -55,16 +50,16 @@ def nonce(secret: bytes) -> bytes:
     return secrets.token_bytes(NONCE_SIZE) if secret else b""
 
 
-def channel_binding(session: ssl.SSLObject | ssl.SSLSocket | None, mine: Hello, theirs: Hello) -> bytes:
+def channel_binding(session: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
     """Return bytes that only the two ends of this TLS session have in common.
 
-    They are empty without TLS, and if one of the nodes is too old. Raises WireError.
+    They are empty without TLS. Raises WireError.
 
     The bytes are the Finished message of the handshake (`tls-unique`), a MAC of the whole handshake with both
     certificates. RFC 9266 prefers an exporter for TLS 1.3, which Python's `ssl` does not offer. The known
     attack on `tls-unique` needs both nodes to resume a session, and a node that dials never does.
     """
-    if session is None or min(mine.feature_level, theirs.feature_level) < BINDING_LEVEL:
+    if session is None:
         return b""
     binding = session.get_channel_binding("tls-unique")
     if not binding:
@@ -75,12 +70,7 @@ def channel_binding(session: ssl.SSLObject | ssl.SSLSocket | None, mine: Hello, 
 def proof(
     known: Sequence[bytes], *, dialled: bool, dialler: Hello, acceptor: Hello, binding: bytes = b""
 ) -> bytes:
-    """Return the proof of the side that dialled, or of the other one. `known` has the current secret first.
-
-    A peer of an older version has not been restarted for the rotation, so it gets the previous secret.
-    """
-    if (acceptor if dialled else dialler).feature_level < TWO_PROOFS_LEVEL:
-        known = known[-1:]
+    """Return the proof of the side that dialled, or of the other one. `known` begins with the new secret."""
     return b"".join(_digest(secret, dialled, dialler, acceptor, binding) for secret in known)
 
 

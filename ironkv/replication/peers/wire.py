@@ -14,15 +14,13 @@
                                                    accepting side answers it with its own (peers.probes)
             [4, what, …]                           snapshot part (snapshots.transfer)
             [6, digest]                            proofs of the cluster's secrets (peers.secret)
-            [5, [shard, channel, message], …]      published by the sender's clients; `shard` a boolean
             [7, number, argument, …]               membership request to the leader (replication.membership)
             [8, number, error]                     reply to it; "" after success
             [9, message, …]                        forwarded requests and replies (replication.messages)
-            [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean. Nodes
-                                                   below `POSITION_LEVEL` know neither `number` nor `offset`
+            [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean
             [11, sha, report]                      a script ended the sender's process (features.scripts)
             [12, origin, before, [shard, channel, message], …]
-                                                   kind 5 for nodes from `NUMBERED_LEVEL` on: the sender's
+                                                   published by the sender's clients; `shard` a boolean. The
                                                    process `origin` has published `before` earlier messages
             [13, bytes]                            message of another shard (features.shards.messages)
     message = [type number, the fields of its class in order, without `sender` and `to`]
@@ -55,16 +53,13 @@ from ironkv.message_pack import (
 )
 from ironkv.raft import messages as raft
 from ironkv.raft.messages import Message
+from ironkv.state.tables.feature_level import OLDEST
 
 VERSION: Final = 9
 """Protocol version.
 
 A node with another version may not know all kinds of frames, and is rejected at hello.
 """
-POSITION_LEVEL: Final = 2
-"""Lowest feature level of a peer that accepts the position of a fragment."""
-NUMBERED_LEVEL: Final = 3
-"""Lowest feature level of a peer that accepts the numbers of published messages."""
 ANY_SHARD: Final = ""
 """Name of the cluster in the hello of a node that dials another shard. No cluster can have it."""
 HEAD: Final = struct.Struct(">II")
@@ -134,7 +129,7 @@ class Hello(NamedTuple):
     node: str
     incarnation: int
     nonce: bytes = b""
-    feature_level: int = 0
+    feature_level: int = OLDEST
 
 
 class Proof(NamedTuple):
@@ -162,9 +157,9 @@ class Published(NamedTuple):
     """Messages published by a node's clients: (whether the channel is a shard channel, channel, message)."""
 
     messages: list[tuple[bool, bytes, bytes]]
-    origin: int = 0
-    """Random id of the node's process; 0 below `NUMBERED_LEVEL`."""
-    before: int = 0
+    origin: int
+    """Random id of the node's process."""
+    before: int
     """Number of messages that the `origin` process has published before these."""
 
 
@@ -193,8 +188,8 @@ class Fragment(NamedTuple):
 
     last: bool
     data: bytes
-    position: tuple[int, ...] = ()
-    """(Sender's number of the message, offset of `data` in it). Empty below `POSITION_LEVEL`."""
+    position: tuple[int, int]
+    """(Sender's number of the message, offset of `data` in it)."""
 
 
 class ScriptCrash(NamedTuple):
@@ -218,7 +213,9 @@ class BusyHeartbeat(NamedTuple):
     term: int
 
 
-def hello(cluster: str, node: str, incarnation: int = 0, nonce: bytes = b"", feature_level: int = 0) -> bytes:
+def hello(
+    cluster: str, node: str, incarnation: int = 0, nonce: bytes = b"", feature_level: int = OLDEST
+) -> bytes:
     return _frame((0, VERSION, cluster, node, incarnation, nonce, feature_level))
 
 
@@ -250,8 +247,8 @@ def snapshot_part(content: list[Any]) -> bytes:
     return _frame((4, *content))
 
 
-def published(messages: Iterable[tuple[bool, bytes, bytes]], origin: int = 0, before: int = 0) -> bytes:
-    return _frame((12, origin, before, *messages) if origin else (5, *messages))
+def published(messages: Iterable[tuple[bool, bytes, bytes]], origin: int, before: int) -> bytes:
+    return _frame((12, origin, before, *messages))
 
 
 def membership_request(number: int, arguments: Iterable[bytes]) -> bytes:
@@ -268,7 +265,7 @@ def forwarded(packed: Sequence[bytes]) -> bytes:
     return _enveloped(b"".join((head, b"\x09", *packed)))
 
 
-def fragment(last: bool, data: bytes | memoryview, position: tuple[int, ...] = ()) -> bytes:
+def fragment(last: bool, data: bytes | memoryview, position: tuple[int, int]) -> bytes:
     return _frame((10, last, data, *position))
 
 
@@ -323,8 +320,6 @@ def parse(
             if type(digest) is not bytes:
                 raise WireError("a malformed proof")
             return Proof(digest)
-        if kind == 5:
-            return Published([_published(*message) for message in rest])
         if kind == 12:
             origin, before, *messages = rest
             if not all(type(number) is int and 0 <= number < NUMBER_MAX for number in (origin, before)):
@@ -343,14 +338,10 @@ def parse(
         if kind == 9:
             return Forwarded(rest)
         if kind == 10:
-            last, data, *position = rest
-            if (
-                type(last) is not bool
-                or type(data) is not bytes
-                or [*map(type, position)] not in ([], [int, int])
-            ):
+            if [*map(type, rest)] != [bool, bytes, int, int]:
                 raise WireError("a malformed fragment")
-            return Fragment(last, data, tuple(position))
+            last, data, number, offset = rest
+            return Fragment(last, data, (number, offset))
         if kind == 11:
             sha, report = rest
             if type(sha) is not bytes or not _SHA.fullmatch(sha) or type(report) is not bytes:

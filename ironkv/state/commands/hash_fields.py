@@ -25,7 +25,6 @@ from ironkv.state.commands.keys.expire import CONDITIONS, allows
 from ironkv.state.commands.numkeys import number_between
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.field_expiry import DEADLINE_MAX, ExpiringHash
 from ironkv.state.types.hashes import Hash
 
@@ -90,8 +89,6 @@ class ExpireRequest(NamedTuple):
     expiry: Expiry
     conditions: Sequence[bytes]
     fields: Args
-    level: int
-    """Feature level that this order of the arguments needs."""
 
 
 def _parser(command_name: str, unit_ms: int, relative: bool) -> Callable[[Args], ExpireRequest]:
@@ -100,7 +97,6 @@ def _parser(command_name: str, unit_ms: int, relative: bool) -> Callable[[Args],
         conditions: list[bytes] = []
         fields: Args = []
         at = 3
-        level = 0
         while at < len(args):
             option = args[at].upper()
             if option == b"FIELDS":
@@ -111,7 +107,6 @@ def _parser(command_name: str, unit_ms: int, relative: bool) -> Callable[[Args],
                 fields = _counted(args, at, 1, "ERR Parameter `numFields` should be greater than 0")
                 at += 1 + len(fields)
             elif option in CONDITIONS:
-                level = AS_REDIS_8 if fields or conditions else 0
                 conditions.append(option)
             else:
                 raise _unknown(args[at])
@@ -120,7 +115,7 @@ def _parser(command_name: str, unit_ms: int, relative: bool) -> Callable[[Args],
             raise CommandError(NO_FIELDS)
         if len(set(conditions)) > 1:
             raise CommandError("ERR Multiple condition flags specified")
-        return ExpireRequest(expiry, conditions[:1], fields, level)
+        return ExpireRequest(expiry, conditions[:1], fields)
 
     return parse
 
@@ -184,7 +179,6 @@ def _expire(db: Database, key: bytes, request: ExpireRequest, now_ms: int) -> Re
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hexpire,
-    level=lambda args: parse_hexpire(args).level,
 )
 def hexpire(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]: reply for each field."""
@@ -199,7 +193,6 @@ def hexpire(db: Database, args: Args, now_ms: int) -> Reply:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hpexpire,
-    level=lambda args: parse_hpexpire(args).level,
 )
 def hpexpire(db: Database, args: Args, now_ms: int) -> Reply:
     """HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
@@ -214,7 +207,6 @@ def hpexpire(db: Database, args: Args, now_ms: int) -> Reply:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hexpireat,
-    level=lambda args: parse_hexpireat(args).level,
 )
 def hexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
@@ -229,7 +221,6 @@ def hexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hpexpireat,
-    level=lambda args: parse_hpexpireat(args).level,
 )
 def hpexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
@@ -327,8 +318,6 @@ class _FieldOptions(NamedTuple):
     """Options without a value, in upper case."""
     words: Args
     """The words after `FIELDS numfields`."""
-    level: int
-    """Feature level that this order of the arguments needs."""
 
 
 _CONDITIONS_OF_HSETEX: Final = {
@@ -347,13 +336,11 @@ def _parse_options(
     """
     expiry = None
     at = 2
-    level = 0
     flags: set[bytes] = set()
     words: Args = []
     while at < len(args):
         option = args[at].upper()
         is_last = at + 1 == len(args)
-        level = AS_REDIS_8 if words else 0
         if option == b"FIELDS":
             if words:
                 raise CommandError(FIELDS_TWICE)
@@ -381,7 +368,7 @@ def _parse_options(
         at += 1
     if not words:
         raise CommandError(NO_FIELDS)
-    return _FieldOptions(expiry, flags, words, level)
+    return _FieldOptions(expiry, flags, words)
 
 
 def _until(deadline_ms: int, fields: int) -> Args:
@@ -399,15 +386,14 @@ class SetRequest(NamedTuple):
     expiry: Expiry | None
     keeps_deadlines: bool
     pairs: Args
-    level: int
 
 
 def parse_hsetex(args: Args) -> SetRequest:
     """Parse the arguments of HSETEX: `hsetex` shows them. Raises CommandError."""
-    expiry, flags, pairs, level = _parse_options(args, "hsetex", b"KEEPTTL", 2, _CONDITIONS_OF_HSETEX)
+    expiry, flags, pairs = _parse_options(args, "hsetex", b"KEEPTTL", 2, _CONDITIONS_OF_HSETEX)
     condition = b"".join(flags & {b"FNX", b"FXX"})
     key_condition = b"".join(flags & {b"NX", b"XX"})
-    return SetRequest(condition, key_condition, expiry, b"KEEPTTL" in flags, pairs, level)
+    return SetRequest(condition, key_condition, expiry, b"KEEPTTL" in flags, pairs)
 
 
 @command(
@@ -418,7 +404,6 @@ def parse_hsetex(args: Args) -> SetRequest:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hsetex,
-    level=lambda args: parse_hsetex(args).level,
 )
 def hsetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set fields and their deadline, and reply whether the condition was met.
@@ -458,13 +443,12 @@ class GetRequest(NamedTuple):
     expiry: Expiry | None
     persists: bool
     fields: Args
-    level: int
 
 
 def parse_hgetex(args: Args) -> GetRequest:
     """Parse HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]."""
-    expiry, flags, fields, level = _parse_options(args, "hgetex", b"PERSIST", 1, {})
-    return GetRequest(expiry, b"PERSIST" in flags, fields, level)
+    expiry, flags, fields = _parse_options(args, "hgetex", b"PERSIST", 1, {})
+    return GetRequest(expiry, b"PERSIST" in flags, fields)
 
 
 @command(
@@ -474,7 +458,6 @@ def parse_hgetex(args: Args) -> GetRequest:
     "write fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
     check=parse_hgetex,
-    level=lambda args: parse_hgetex(args).level,
 )
 def hgetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the values of fields, and set or remove their deadlines.

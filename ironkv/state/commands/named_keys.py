@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from ironkv.errors import CommandError
 from ironkv.state.commands.scripting.effects import EVICTIONS
 from ironkv.state.commands.table import Args, Command, command_named, find
-from ironkv.state.tables.feature_level import LEVEL
 
 
 def keys_of(command: Command, args: Args) -> Sequence[bytes]:
@@ -24,18 +23,12 @@ def first_slot(requests: Iterable[tuple[Command, Args]]) -> int | None:
     return next((slot for slot in slots if slot is not None), None)
 
 
-def named_keys(commands: Iterable[object], level: int = LEVEL) -> Iterator[bytes]:
-    """Yield the keys of commands and evictions. Scripts name theirs as arguments, and other effects none.
-
-    If the keys decide on the result of an entry, pass the feature `level` of the state (`FormerKeys`).
-    """
+def named_keys(commands: Iterable[object]) -> Iterator[bytes]:
+    """Yield the keys of commands and evictions. Scripts name theirs as arguments, and other effects none."""
     for args in commands:
         if type(args) is not list:
             continue
         if (command := command_named(args[0]) or command_named(args[0].upper())) is not None:
-            if command.former_keys is not None and level < command.former_keys.below_level:
-                yield from command.former_keys.find(args)
-                continue
             try:
                 yield from keys_of(find(args) if command.subcommands else command, args)
             except CommandError:  # applying it stops this node

@@ -23,7 +23,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
 from ironkv.resp.quoting import c_text
@@ -31,7 +31,6 @@ from ironkv.resp.replies import Reply
 from ironkv.state import slots
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.traits import Traits
-from ironkv.state.tables.feature_level import SEARCH
 from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.types.definitions.value_type import ValueType
 from ironkv.state.types.value_types import VALUE_TYPES
@@ -131,9 +130,9 @@ _CORE_CATEGORIES: Final = (
     "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
     "scripting",
 )  # fmt: skip
-CATEGORY_LEVELS: Final = {each.category: each.level for each in VALUE_TYPES.values()} | {"search": SEARCH}
+CATEGORY_LEVELS: Final = {each.category: each.level for each in VALUE_TYPES.values()}
 """Feature level from which ACL rules may name a category and its commands. Others are always known."""
-CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS]))
+CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS, "search"]))
 """ACL categories in the order of ACL CAT and COMMAND INFO. Those of Redis's modules come last."""
 
 NO_KEYS: Final = (0, 0, 0)
@@ -153,18 +152,6 @@ LONG_REQUEST: Final = 256
 """Number of arguments from which every request is estimated, also if its row has no `cost`."""
 
 
-class FormerKeys(NamedTuple):
-    """The way in which the keys of a write were found below a feature level.
-
-    A shard applies a write only if it serves the keys. So the keys are part of the result of an entry, and a
-    correction of `Command.find_keys` must not change that result while older nodes apply the same log.
-    """
-
-    below_level: int
-    find: Callable[[Args], Sequence[bytes]]
-    """Returns the keys of any request, also of a malformed one."""
-
-
 class Command(Traits):
     """Row of the command table."""
 
@@ -181,7 +168,6 @@ class Command(Traits):
         "find_keys",
         "find_prefixes",
         "flags",
-        "former_keys",
         "handler",
         "has_one_key",
         "is_checked",
@@ -226,7 +212,6 @@ class Command(Traits):
         check: Check | None = None,
         unchecked_size: int = 0,
         find_keys: Callable[[Args], Sequence[bytes]] | None = None,
-        former_keys: FormerKeys | None = None,
         key_flags: str = "",
         key_flags_of: Callable[[Args], str] | None = None,
         key_specs: str = "",
@@ -269,8 +254,6 @@ class Command(Traits):
         self.check = check
         self.find_keys = find_keys
         """Finds the keys of commands that (first, last, step) cannot describe."""
-        self.former_keys = former_keys
-        """WRITE: how an older version found its keys. None if `find_keys` has never changed."""
         self.find_prefixes: FindPrefixes | None = None
         """With `uses_index`: finds the prefixes that it uses. None if it reads the index that it names."""
         self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
@@ -420,7 +403,6 @@ def command(
     check: Check | None = None,
     unchecked_size: int = 0,
     find_keys: Callable[[Args], Sequence[bytes]] | None = None,
-    former_keys: FormerKeys | None = None,
     key_flags: str = "",
     key_flags_of: Callable[[Args], str] | None = None,
     key_specs: str = "",
@@ -449,7 +431,6 @@ def command(
             check=check,
             unchecked_size=unchecked_size,
             find_keys=find_keys,
-            former_keys=former_keys,
             key_flags=key_flags,
             key_flags_of=key_flags_of,
             key_specs=key_specs,

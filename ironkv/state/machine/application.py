@@ -80,9 +80,7 @@ class Application:
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
         # A bulk handler cannot refuse single writes, so there are no bulks if any write may be refused.
         may_refuse = self._follows
-        if keyspace.sharding is not None and not slot_fence.serves_all(
-            keyspace.sharding, _writes(untyped), keyspace.feature_level
-        ):
+        if keyspace.sharding is not None and not slot_fence.serves_all(keyspace.sharding, _writes(untyped)):
             find_handler = slot_fence.fenced(find_handler)
             may_refuse = True
         keyspace.applying = True

@@ -307,23 +307,15 @@ def receipts_of(recorded: Mapping[Recorder, Recorded]) -> list[Receipt]:
 
 
 def keep(
-    sessions: Sessions,
-    receipts: Sequence[Receipt],
-    results: Sequence[Reply] | None,
-    now_ms: int,
-    *,
-    is_fair: bool,
+    sessions: Sessions, receipts: Sequence[Receipt], results: Sequence[Reply] | None, now_ms: int
 ) -> None:
     """Apply the receipts of an entry, after its items.
 
     `results` are the replies of these items. It is None if an effect has failed: the replies cannot be
     trusted then, but the requests must still count as ones that have happened.
-    `is_fair` is false below `feature_level.FAIR_SESSIONS`.
     """
     budget = _ReplyBudget(KEPT_BYTES)
-    if is_fair:
-        receipts = _modest_users_first(receipts, results)
-    for session, lane, number, user, proto, first, forms in receipts:
+    for session, lane, number, user, proto, first, forms in _modest_users_first(receipts, results):
         limit = sessions.reply_limits.get(session, 0)
         replies = list[Kept]()
         for form in forms:
@@ -336,7 +328,7 @@ def keep(
             elif not _is_nothing(results[~form]):
                 replies.append(budget.encoded(results[~form], proto, limit))
         if replies:
-            sessions.keep(Ticket(session, lane, number), user, first, replies, now_ms, is_fair=is_fair)
+            sessions.keep(Ticket(session, lane, number), user, first, replies, now_ms)
 
 
 def after_skip(receipt: Receipt, skipped: int) -> Receipt:

@@ -21,13 +21,13 @@ from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.scripting.effects import CHECK
 from ironkv.state.commands.table import Handler
 from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
-from ironkv.state.machine import entry_codec
+from ironkv.state.machine import early_entries, entry_codec
 from ironkv.state.machine.application import Application
 from ironkv.state.machine.change_recorder import ChangeRecorder
 from ironkv.state.machine.items import Effects, Item
 from ironkv.state.machine.receipts import Receipt, keep
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import FAIR_SESSIONS
+from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.tables.registry import Tables
 
 PURGE_MAX: Final = 1_000
@@ -73,9 +73,11 @@ class StateMachine:
         return self.replies is not None
 
     def apply(self, entry: Entry) -> None:
-        """Apply the next entry and discard its replies."""
+        """Apply the next entry and discard its replies. Raises Fault if this version cannot apply it."""
         if entry.kind is BATCH:
             stamp_ms, items, receipts = entry_codec.decode_all(entry.data)
+            if self.keyspace.feature_level < OLDEST:
+                early_entries.check(items, self.keyspace.tables)
             self.run(entry.index, stamp_ms, items, receipts)
         else:
             self.skip(entry.index)
@@ -133,12 +135,11 @@ class StateMachine:
             recorder.append()
         self.failures += application.failures
         if receipts or stamp_ms >= keyspace.tables.sessions.due_ms:
-            is_fair = keyspace.feature_level >= FAIR_SESSIONS
             with keyspace.tables.changing(Tables.sessions) as sessions:
                 if receipts:
                     results = None if application.failed_effects else _logged_only(items, application.replies)
-                    keep(sessions, receipts, results, stamp_ms, is_fair=is_fair)
-                sessions.trim(stamp_ms, is_fair=is_fair)
+                    keep(sessions, receipts, results, stamp_ms)
+                sessions.trim(stamp_ms)
         if application.failed_effects:
             self.failed_effects += application.failed_effects
             self.set_suspect(index)

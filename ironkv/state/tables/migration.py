@@ -135,7 +135,7 @@ class Migration:
         """Return the fields for a snapshot, with texts as bytes."""
         values = [_plain(getattr(self, name)) for name in self.__slots__]
         if self.sentinels is None and not self.lost_at_ms:
-            del values[-2:]  # versions before feature level 4 do not know these two
+            del values[-2:]  # the format leaves these two out while they are empty
         return values
 
     @classmethod
@@ -143,9 +143,9 @@ class Migration:
         """Return the migration that `plain` described."""
         (
             number, host, port, user, password, is_sealed, tls, phase, token, replid, offset, database, keys,
-            error, *newer,
+            error, *optional,
         ) = plain  # fmt: skip
-        sentinels, lost_at_ms = newer or (None, 0)
+        sentinels, lost_at_ms = optional or (None, 0)
         return cls(
             number, host.decode(), port, user.decode(), password.decode(), is_sealed, tls, Phase(phase),
             token, replid.decode(), offset, database, keys, error.decode(),

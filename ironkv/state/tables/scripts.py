@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from hashlib import sha1
 from typing import Final
 
-from ironkv.state.tables.feature_level import SIZE_LIMITS
 from ironkv.state.tables.size_limits import ENTRY_BYTES, EVALUATED_SCRIPTS_BYTES, LOADED_SCRIPTS_BYTES
 from ironkv.state.tables.table import Table, TableFields
 
@@ -31,10 +30,9 @@ class ScriptCache:
     evaluated: dict[bytes, None] = field(default_factory=dict)
     """The evaluated scripts, oldest first."""
 
-    def add(self, sha: bytes, text: bytes, *, loaded: bool, level: int) -> None:
-        """Add a script, and remove evaluated ones that exceed the limits. `level` is the feature level."""
-        is_limited = level >= SIZE_LIMITS
-        if loaded and is_limited and self.loaded_bytes() + len(text) + ENTRY_BYTES > LOADED_SCRIPTS_BYTES:
+    def add(self, sha: bytes, text: bytes, *, loaded: bool) -> None:
+        """Add a script, and remove evaluated ones that exceed the limits."""
+        if loaded and self.loaded_bytes() + len(text) + ENTRY_BYTES > LOADED_SCRIPTS_BYTES:
             loaded = False  # SCRIPT LOAD refuses such a script, but the source of a migration has accepted it
         if loaded:
             self.evaluated.pop(sha, None)
@@ -42,9 +40,7 @@ class ScriptCache:
             self.evaluated[sha] = None
         self.texts.setdefault(sha, text)
 
-        excess_bytes = 0
-        if is_limited:
-            excess_bytes = self.evaluated_bytes() - EVALUATED_SCRIPTS_BYTES
+        excess_bytes = self.evaluated_bytes() - EVALUATED_SCRIPTS_BYTES
         # The newest script stays however large it is: its EVAL is about to run it.
         while len(self.evaluated) > EVALUATED_MAX or (excess_bytes > 0 and len(self.evaluated) > 1):
             oldest = next(iter(self.evaluated))
@@ -68,7 +64,7 @@ class ScriptsTable(Table[ScriptCache]):
         return ScriptCache()
 
     def to_fields(self, contents: ScriptCache) -> TableFields:
-        # Unlike all later fields, this one has always been present, even without scripts.
+        # Unlike the fields of other tables, this one is present even if the table is empty.
         fields: TableFields = {b"scripts": list(contents.texts.values())}
         if contents.evaluated:
             fields[b"evaluated"] = list(contents.evaluated)

@@ -16,9 +16,6 @@ conclude that the request has not happened, and would send it a second time.
 `KEPT_BYTES`, the user that holds most loses first: the replies of old groups, and then the groups themselves.
 The session remembers only the number of each user's highest *forgotten* group. Any group of that user up to
 this number has an unknown outcome, unless it is still kept. Ending the session instead would hit all users.
-
-Below `feature_level.FAIR_SESSIONS`, the oldest replies of any user are dropped, and then the largest session
-ends. Old logs need these rules to replay to the same digest.
 """
 
 from __future__ import annotations
@@ -111,7 +108,7 @@ class Sessions:
         self.reply_limits: dict[bytes, int] = {}
         """Maximum bytes of a kept reply, by the id of each session."""
         self.openers: dict[bytes, bytes] = {}
-        """User that has opened each session. Those of members, and those of an older level, have none."""
+        """User that has opened each session. Those of members have none."""
         self.opened = Counter[bytes]()
         """Number of sessions in `openers`, by user."""
         self.shared: set[bytes] = set()
@@ -155,16 +152,7 @@ class Sessions:
         """Return whether a group that is not kept may have happened all the same."""
         return ticket.number <= self._forgotten.get(ticket.session, {}).get(user, 0)
 
-    def keep(
-        self,
-        ticket: Ticket,
-        user: bytes,
-        first: int,
-        replies: list[Kept],
-        stamp_ms: int,
-        *,
-        is_fair: bool = True,
-    ) -> None:
+    def keep(self, ticket: Ticket, user: bytes, first: int, replies: list[Kept], stamp_ms: int) -> None:
         """Set the replies of a group from position `first` on. `trim` must follow.
 
         A group whose writes are spread over several entries gets one call for each. Nothing is kept if the
@@ -177,7 +165,7 @@ class Sessions:
         if group is not None:
             self._remove(place)
             # The replies of two senders must not mix.
-            is_foreign = is_fair and user != group.user and names_in(user)[0] != names_in(group.user)[0]
+            is_foreign = user != group.user and names_in(user)[0] != names_in(group.user)[0]
             if group.number < ticket.number or is_foreign:
                 group = None
         # If the replies in front of `first` were dropped meanwhile, None stands for each of them.
@@ -185,8 +173,7 @@ class Sessions:
             added = [*[None] * first, *replies]
             group = KeptGroup(ticket.number, user, stamp_ms, len(added), added)
         else:
-            if is_fair:
-                group.user = user
+            group.user = user
             added = [*[None] * (first - len(group.replies)), *replies]
             group.bytes += _size(added) - _size(group.replies[first:])
             group.replies[first:] = added
@@ -196,20 +183,18 @@ class Sessions:
         if self.openers.get(ticket.session, user) != user:
             self.shared.add(ticket.session)
 
-    def trim(self, stamp_ms: int, *, is_fair: bool = True) -> None:
-        """Drop what exceeds `KEPT_MS` or `KEPT_BYTES`. `is_fair` is false below `FAIR_SESSIONS`."""
+    def trim(self, stamp_ms: int) -> None:
+        """Drop what exceeds `KEPT_MS` or `KEPT_BYTES`."""
         groups = self._all
         self.due_ms = inf
         while groups.recent:
             place, group = next(iter(groups.recent.items()))
-            if stamp_ms < group.stamp_ms + KEPT_MS and (is_fair or groups.bytes <= KEPT_BYTES):
+            if stamp_ms < group.stamp_ms + KEPT_MS:
                 self.due_ms = group.stamp_ms + KEPT_MS
                 break
             self._drop_replies(place)
-        if is_fair and groups.bytes > KEPT_BYTES:
+        if groups.bytes > KEPT_BYTES:
             self._take_from_largest_holders()
-        while groups.bytes > KEPT_BYTES:  # only below FAIR_SESSIONS: end the session with the most groups
-            self.end([Counter(session for session, _ in groups.dropped).most_common(1)[0][0]])
 
     def _take_from_largest_holders(self) -> None:
         largest = [(-held.bytes, user) for user, held in self._by_user.items()]
@@ -265,7 +250,7 @@ class Sessions:
             for place, group in chain(self._all.dropped.items(), self._all.recent.items())
         ]
         plain: list[Any] = [[*self.reply_limits.items()], groups]
-        if self.openers or self._forgotten:  # never below `FAIR_SESSIONS`, whose digests must not change
+        if self.openers or self._forgotten:
             forgotten = [[session, [*highest.items()]] for session, highest in self._forgotten.items()]
             plain += [*self.openers.items()], sorted(self.shared), forgotten
         return plain

@@ -111,8 +111,7 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     def packed(self) -> bytes:
         """Return the encoding for snapshots.
 
-        The last two fields came with feature level 4. They are left out while they are empty, so that the
-        bytes and the digest are the same as on a node of level 3.
+        The last two fields are left out while both are empty.
         """
         if self.histories or self.past_maps:
             return pack_fast(self)
@@ -211,15 +210,14 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         """At the first shard, return whether its log has ever had the map with this version and digest.
 
         False means that another shard knows a map which this state does not: this node lags, or its shard was
-        set back. None means unknown, because the version is older than `past_maps` or a node of 0.3 has sent
-        no digest.
+        set back. None means unknown, because the version is older than `past_maps`.
         """
         age = self.map.version - version
         if age < 0:
             return False
         digests = self.past_maps + self.map.digest
         start = len(digests) - (age + 1) * MAP_DIGEST_BYTES
-        if start < 0 or not digest:
+        if start < 0:
             return None
         return digests[start : start + MAP_DIGEST_BYTES] == digest
 

@@ -28,7 +28,7 @@ ENTRY_BYTES: Final = 64
 def check_total(what: str, before: int, after: int, limit: int, remedy: str) -> None:
     """Raise CommandError if a change makes `what` larger than the limit. All sizes are in bytes.
 
-    A state from a version without limits may exceed one. It accepts every change that does not enlarge it.
+    A state that an upgrade has brought along may exceed one. Only a change that enlarges it fails.
     """
     if after > max(before, limit):
         raise CommandError(f"ERR {what} would take {after} bytes, above the limit of {limit}: {remedy}")

@@ -28,7 +28,6 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 from ironkv.interruption import interruptible
 from ironkv.message_pack import pack, small_packer, unpack_trusted
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types import recent
 from ironkv.state.types.lists import entry_size, number_size
 from ironkv.state.types.overlay import first_of, layered_blocks, layered_list
@@ -523,14 +522,13 @@ class Entries:
             del self._blocks[number], self._keys[number]
         return True
 
-    def to_trim(self, cut: Cut, may_remove: Callable[[Id], bool], level: int) -> Iterator[list[Id]]:
+    def to_trim(self, cut: Cut, may_remove: Callable[[Id], bool]) -> Iterator[list[Id]]:
         """Yield the ids that a trim removes if it must skip some entries, in the same steps as Redis.
 
         The caller must remove the ids of one block before it asks for the next. A list of all ids would take
         more memory than their entries.
 
-        The trim ends within the first block that it cannot remove as a whole, even with `~`. Below the
-        feature level `AS_REDIS_8`, a trim with `~` ends before that block, and an exact trim continues.
+        The trim ends within the first block that it cannot remove as a whole, even with `~`.
         """
         self._pack()
         before = self._length
@@ -542,8 +540,6 @@ class Entries:
             if cut.is_done(length, block.key) or (cut.limit and before - length + held > cut.limit):
                 break
             is_last = block.top >= cut.minimum if cut.maximum is None else held > length - cut.maximum
-            if is_last and cut.roughly and level < AS_REDIS_8:
-                break
             found: list[Id] = []
             for index in range(held):
                 id_ = block.id_at(index)
@@ -553,7 +549,7 @@ class Entries:
                     found.append(id_)
             if found:
                 yield found
-            if is_last and level >= AS_REDIS_8:
+            if is_last:
                 break
             if not found or len(found) < held:  # otherwise the next block has taken its place
                 number += 1

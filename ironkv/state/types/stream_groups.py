@@ -14,7 +14,6 @@ from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
-from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.overlay import OverlaySortedDict, layered_by_key
 from ironkv.state.types.stream_blocks import ID_MAX, Id, signed
 
@@ -64,11 +63,11 @@ class Pending:
         self.delivered_ms = delivered_ms
         self.deliveries = deliveries
 
-    def deliver_again(self, now_ms: int, level: int = AS_REDIS_8) -> None:
-        """Record another delivery of the entry to its consumer. `level` is the feature level."""
+    def deliver_again(self, now_ms: int) -> None:
+        """Record another delivery of the entry to its consumer."""
         self.delivered_ms = now_ms
         deliveries = signed(self.deliveries + 1)
-        if deliveries > self.deliveries or level < AS_REDIS_8:  # otherwise the number stays at its maximum
+        if deliveries > self.deliveries:  # As in Redis, the counter stops at its maximum.
             self.deliveries = deliveries
 
 

@@ -15,7 +15,6 @@ from itertools import islice
 from typing import Any, ClassVar, NamedTuple, Self
 
 from ironkv.message_pack import pack, unpack
-from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.overlay import layered_by_key
 from ironkv.state.types.stream_blocks import (
     ACKNOWLEDGED,
@@ -92,19 +91,15 @@ class Stream:
             self.max_deleted = id_
         return was_there
 
-    def trim(self, cut: Cut, level: int = AS_REDIS_8) -> int:
-        """Remove entries from the front and return how many were removed. `level` is the feature level."""
-        if cut.references == KEEP_REFERENCES or (level < AS_REDIS_8 and not self.groups):
+    def trim(self, cut: Cut) -> int:
+        """Remove entries from the front and return how many were removed."""
+        if cut.references == KEEP_REFERENCES:
             return self.entries.trim(cut)
         before = len(self.entries)
-        last = 0
-        for ids in self.entries.to_trim(cut, lambda id_: self._may_delete(id_, cut.references), level):
+        for ids in self.entries.to_trim(cut, lambda id_: self._may_delete(id_, cut.references)):
             for id_ in ids:
                 self.entries.remove(id_)
                 self._release(id_, cut.references)
-            last = ids[-1]
-        if level < AS_REDIS_8 and self.entries and self.entries.first() < last:
-            self.max_deleted = max(self.max_deleted, last)
         return before - len(self.entries)
 
     def delete(self, id_: Id, references: bytes) -> bool | None:
@@ -126,16 +121,13 @@ class Stream:
 
     # -- progress of a group (streamEstimateDistanceFromFirstEverEntry and related functions)
 
-    def pass_on(self, group: ConsumerGroup, id_: Id, level: int = AS_REDIS_8) -> None:
-        """Record that a group has received its next entry, `id_`. `level` is the feature level.
+    def pass_on(self, group: ConsumerGroup, id_: Id) -> None:
+        """Record that a group has received its next entry, `id_`.
 
         The group's count of entries read simply goes up, unless entries before `id_` may have been deleted
         unread. Then the count is derived from the stream's counters, or becomes UNKNOWN.
         """
-        if level < AS_REDIS_8:
-            is_next = not (self.max_deleted >= self.entries.first() and self._has_gaps_from(id_))
-        else:
-            is_next = group.last_id >= self.entries.first() and not self._has_gaps_from(group.last_id)
+        is_next = group.last_id >= self.entries.first() and not self._has_gaps_from(group.last_id)
         if group.entries_read != UNKNOWN and is_next:
             group.entries_read = signed(group.entries_read + 1)
         elif self.added:

@@ -8,7 +8,6 @@ import pytest
 
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load
-from ironkv.errors import CommandError
 from ironkv.features.acl.acl_file import read_users
 from ironkv.state.commands.acl.permissions import permissions_of
 from ironkv.state.commands.acl.rules import changed
@@ -95,52 +94,6 @@ def test_deleting_the_last_user_does_not_bring_back_the_file(make_cluster: Maker
     assert leader.client().ask("ACL USERS") == [[b"default"]]
 
 
-def test_the_file_applies_but_is_not_logged_during_an_upgrade(make_cluster: Maker, aclfile: Path) -> None:
-    cluster = make_cluster(3)
-    cluster.levels = {"node3": 3}
-    leader = cluster.boot().elect("node1")
-    written, refused = as_app(leader, "SET k v", "ACL SETUSER bob")
-    assert (written, leader.keyspace.tables.users) == (b"OK", {})
-    assert "once all nodes run" in str(refused)
-
-
-def test_password_does_not_replace_the_file_during_an_upgrade(make_cluster: Maker, aclfile: Path) -> None:
-    cluster = make_cluster(3)
-    cluster.levels = {"node3": 3}
-    leader = cluster.boot().elect("node1")
-    refused, accepted = as_app(leader, "CONFIG SET RequirePass x", "CONFIG SET maxclients 100")
-    assert "once all nodes run" in str(refused)
-    assert (accepted, leader.keyspace.tables.users) == (b"OK", {})
-
-
-@pytest.mark.parametrize("deleted_at", ["node1", "node3"])
-def test_user_that_is_deleted_during_an_upgrade_does_not_come_back(
-    make_cluster: Maker, aclfile: Path, deleted_at: str
-) -> None:
-    """Below feature level 4, ACL DELUSER empties the table. node3 has no file, as a node of version 0.3."""
-    aclfile.write_text("")
-    cluster = make_cluster(3)
-    cluster.levels = {"node3": 3}
-    as_default = cluster.boot().elect("node3").client()
-    as_default.send("ACL SETUSER app on >secret ~* +@all")
-    cluster.advance(500)
-    aclfile.write_text("user app on >secret ~* +@all\n")
-    for name in ("node1", "node2"):
-        cluster.crash(name)
-        cluster.boot(name)
-        cluster.advance(500)
-    leader = cluster.elect(deleted_at)
-    cluster.advance(500)
-    leader.client().send("ACL DELUSER app")
-    cluster.advance(500)
-    for node in cluster.nodes.values():
-        assert "WRONGPASS" in str(node.client().ask("AUTH app secret"))
-    # With the default user in the table, the deletion also outlasts a snapshot and a restart.
-    leader = cluster.elect("node1")
-    cluster.advance(500)
-    assert [*leader.keyspace.tables.users] == [b"default"]
-
-
 def test_user_lines_add_up(tmp_path: Path) -> None:
     file = tmp_path / "redis.conf"
     file.write_text('user a on ">two words" +get\nuser b on (+set ~k) alldbs\n')
@@ -173,15 +126,6 @@ def test_rules_may_name_all_that_the_others_have(release: Release, tmp_path: Pat
     with running_source(tmp_path, wanted=release) as server, server.connect() as client:
         names = [*client.call("COMMAND", "LIST"), *(b"@" + each for each in client.call("ACL", "CAT"))]
     changed(User(b"app"), [b"-" + name for name in names], 4)
-
-
-@pytest.mark.parametrize(
-    "rule", ["-replicaof", "+cluster|meet", "-@bloom", "+ts.add", "+ironkv|config", "alldbs"]
-)
-def test_new_names_need_the_feature_level(rule: str) -> None:
-    changed(User(b"app"), [rule.encode()], 4)
-    with pytest.raises(CommandError):
-        changed(User(b"app"), [rule.encode()], 3)
 
 
 def is_allowed(rules: str, request: str) -> bool:

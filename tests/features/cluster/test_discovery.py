@@ -105,4 +105,6 @@ def test_subscriptions_without_a_login_are_limited(cluster: Cluster) -> None:
 
 
 def test_clients_of_the_proxy_must_log_in(cluster: Cluster) -> None:
-    assert cluster.leader().client().ask("IRONKV ATTACH token", ASK, "PSUBSCRIBE *")[1:] == [NOAUTH] * 2
+    assert (
+        cluster.leader().client().ask("IRONKV ATTACH token NOTICES", ASK, "PSUBSCRIBE *")[1:] == [NOAUTH] * 2
+    )

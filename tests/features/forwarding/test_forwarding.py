@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ironkv.errors import OUT_OF_MEMORY
+from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.node.http.node_stats import forwarded
-from ironkv.state.tables.feature_level import SESSIONS
 from tests.node.virtual import Client, Cluster, Maker
 
 UNKNOWN = "-UNKNOWN leadership moved while this write was in flight: it may or may not have happened"
@@ -22,10 +22,10 @@ def cluster(make_cluster: Maker) -> Cluster:
 
 
 @pytest.fixture
-def without_sessions(make_cluster: Maker) -> Cluster:
-    """Return a cluster in which one node still runs a version without sessions."""
+def without_sessions(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """Return a cluster whose members go without a session, as if the leader had no room for one."""
+    monkeypatch.setattr(OwnSession, "is_ready", lambda self, leader: True)
     cluster = make_cluster(on_follower_write="forward")
-    cluster.levels["node3"] = SESSIONS - 1
     cluster.boot().elect("node1")
     return cluster
 

@@ -201,17 +201,6 @@ def test_an_incomplete_transaction_stays_with_the_follower(cluster: Cluster, gro
     assert groups == [2, 1]
 
 
-def test_a_leader_of_an_older_version_gets_each_transaction_alone(
-    make_cluster: Maker, groups: list[int]
-) -> None:
-    cluster = make_cluster(on_follower_write="forward")
-    cluster.levels["node1"] = 3
-    cluster.boot().elect("node1")
-    cluster.advance(100)
-    assert _client(cluster).ask("INCR n", *ADD, *ADD, "INCR n")[-1] == 4
-    assert groups == [1, 1, 1, 1]
-
-
 def test_an_audit_log_separates_only_the_audited_transactions(
     make_cluster: Maker, groups: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

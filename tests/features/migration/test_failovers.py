@@ -203,16 +203,6 @@ def test_master_name_outlasts_the_migration_but_not_an_abort(cluster: Cluster) -
     assert reads(cluster.advance(300), ask) == [b"10.0.0.1", b"7000"]
 
 
-def test_older_members_must_be_upgraded_first(make_cluster: Maker) -> None:
-    cluster = make_cluster()
-    cluster.levels["node3"] = 3
-    client = cluster.boot().elect("node1").client()
-    cluster.advance(1_000)
-    assert "needs feature level 4" in client.ask(FOLLOW)[0]
-    assert client.ask("IRONKV FOLLOW a 1") == [b"OK"]
-    assert "follows a:1 already" in client.ask("IRONKV FOLLOW b 1")[0]
-
-
 # -- what Sentinel sends
 
 NAME = "CLIENT SETNAME sentinel-0123abcd-cmd"

@@ -147,18 +147,6 @@ def test_broken_connection_that_only_the_receiver_notices(cluster: Cluster) -> N
     assert counts(cluster) == [1, 1, 1]
 
 
-def test_node_of_the_previous_version_is_not_waited_for_and_gets_messages(make_cluster: Maker) -> None:
-    cluster = make_cluster()
-    cluster.levels["node3"] = 2
-    cluster.boot().elect("node1")
-    old = subscriber(cluster, "node3", "SUBSCRIBE a")
-    cluster.cut = {("node3", "node1")}
-    new = cluster.nodes["node1"].client()
-    assert new.ask("SUBSCRIBE a") == [[b"subscribe", b"a", 1]]
-    cluster.nodes["node2"].client().ask("PUBLISH a x")
-    assert old.take() == new.take() == [[b"message", b"a", b"x"]]
-
-
 def test_redirect_mode_counts_one_node(make_cluster: Maker) -> None:
     cluster = make_cluster(on_follower_write="redirect").boot()
     cluster.elect("node1")

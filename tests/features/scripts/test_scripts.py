@@ -21,7 +21,6 @@ from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables import feature_level
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 LONG = "for i = 1, 16000000 do end "
@@ -541,8 +540,6 @@ def test_script_that_fails_in_its_thread_gets_an_error_reply(
 def test_clients_of_followers_get_busy_during_a_long_script(make_cluster: Maker) -> None:
     cluster = make_cluster(on_follower_write="forward").boot()
     leader = cluster.elect()
-    cluster.advance(1000)  # until the feature level allows sessions
-    assert leader.keyspace.feature_level >= feature_level.SESSIONS
     leader.script_ms = 8000
     client = leader.client()
     follower = cluster.followers()[0]

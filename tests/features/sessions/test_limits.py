@@ -24,9 +24,8 @@ USERS = (
 )
 
 
-def boot(make_cluster: Maker, level: int = 0) -> Cluster:
+def boot(make_cluster: Maker) -> Cluster:
     cluster = make_cluster(on_follower_write="forward")
-    cluster.levels = dict.fromkeys(cluster.names, level) if level else {}
     cluster.boot().elect("node1").client().ask(*USERS)
     return cluster.advance(300)
 
@@ -226,12 +225,6 @@ def test_user_whose_only_reply_was_dropped_still_holds_its_run(monkeypatch: pyte
         kept.keep(Ticket(b"s", slot, 1), user, 0, [b":1"], 1)
     kept.trim(1)
     assert (kept.bytes, kept.may_be_forgotten(Ticket(b"s", 2, 1), b"c")) == (0, True)
-
-
-def test_level_3_logs_and_keeps_no_user_of_a_session(make_cluster: Maker) -> None:
-    cluster = boot(make_cluster, 3)
-    run(cluster, "app", open_session(cluster, "greedy"), 1, "INCR n")
-    assert len(cluster.leader().group.keyspace.tables.sessions.plain()) == 2
 
 
 # -- the table of sessions

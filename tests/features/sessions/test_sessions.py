@@ -208,12 +208,6 @@ def test_dropped_replies_leave_their_number(monkeypatch: pytest.MonkeyPatch) -> 
     kept.keep(old, b"user", 2, [b":3"], 2)
     kept.trim(1 + table.KEPT_MS)
     assert [kept.newest(ticket).kept for ticket in (old, new)] == [[None, None, b":3"], [None, None]]
-    for slot in range(10):
-        kept.keep(Ticket(b"s", slot, 8), b"user", 0, [None], 3)
-    kept.trim(3, is_fair=False)
-    assert (kept.reply_limits, kept.bytes) == ({}, 0), (
-        "at level 3, counts that exceed the limit end a session"
-    )
 
 
 def test_replicas_copy_no_more_replies_of_an_entry_than_they_can_keep(

@@ -56,18 +56,13 @@ def test_what_could_leave_the_shard_is_refused(first: Shard, command: str, error
     assert first.ask(command)[0].startswith(f"-{error}")
 
 
-@pytest.mark.parametrize("level", [3, 4])
-def test_a_destination_named_store_is_applied_as_by_the_oldest_member(shards: Shards, level: int) -> None:
-    """Version 0.3 takes the word behind that destination for the key, and refuses the write for its slot."""
-    first = shards.add(1, level=level)
-    second = shards.add(1, level=level)
+def test_a_destination_may_be_named_store(shards: Shards) -> None:
+    first = shards.add(1)
+    second = shards.add(1)
     shards.move(str(slot_of(b"ASC")), second)
     first.ask("GEOADD {store}places 1 2 here")
     reply, count = first.ask("GEORADIUS {store}places 1 2 3 km STORE store ASC", "ZCARD store")
-    if level == 3:
-        assert (reply, count) == (moved_to(second, slot_of(b"ASC")), 0)
-    else:
-        assert (reply, count) == (1, 1)
+    assert (reply, count) == (1, 1)
 
 
 @pytest.mark.usefixtures("halves")

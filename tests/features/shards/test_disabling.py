@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.shards.effects import Finish, SetMembers
-from ironkv.state.tables.feature_level import DISABLED_SHARDS
 from tests.features.shards.test_unjoined import restart
 from tests.features.shards.virtual import Shard, Shards
 from tests.node.virtual import Cluster, Maker, VirtualNode
@@ -80,12 +79,9 @@ def test_only_the_last_shard_of_the_named_cluster_is_disabled(
     assert plain.ask(disabling(plain)) == ["-ERR this cluster has no shards"]
 
 
-def test_disabling_waits_for_the_upgrade_and_for_a_migration(shards: Shards, first: Shard) -> None:
+def test_disabling_waits_for_a_migration(shards: Shards, first: Shard) -> None:
     assert first.ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
     assert first.ask(disabling(first))[0].startswith("-READONLY")
-    old = shards.start(level=DISABLED_SHARDS - 1)
-    assert old.ask(b"SHARDS INIT shard2 " + old.token) == [b"OK"]
-    assert "needs feature level" in old.ask(disabling(old))[0]
 
 
 def test_empty_cluster_with_the_setting_serves_after_a_restart(shards: Shards) -> None:

@@ -8,12 +8,11 @@ from typing import Any
 import pytest
 
 from ironkv.features.shards import distribution
-from ironkv.features.shards.messages import Envelope, Holdings
+from ironkv.features.shards.messages import Envelope
 from ironkv.message_pack import pack
 from ironkv.state.commands.scripting import function_libraries
 from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.machine.shards.shared_state import SharedState
-from ironkv.state.tables.feature_level import SHARED_IN_PIECES
 from tests.features.shards.test_obstacles import parts_of
 from tests.features.shards.virtual import Shard, Shards
 from tests.features.test_size_limits import library
@@ -83,35 +82,6 @@ def test_libraries_above_the_limit_reach_a_new_shard_in_pieces(
     assert second.ask("FUNCTION DELETE a", "FCALL f 0") == [b"OK", SIZE]
     assert state_of(second) == state_of(first)
     assert sum(map(len, sent)) < 7 * SIZE
-
-
-def test_whole_image_for_older_shards_is_encoded_once_and_seldom_sent(
-    shards: Shards, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    first, *older = (shards.add(level=SHARED_IN_PIECES - 1) for _ in range(3))
-    encode_only = SharedState.encode_only
-    encoded: list[object] = []
-    lost: list[Envelope] = []
-
-    def counting(state: SharedState, **options: Any) -> bytes:
-        encoded.append(options)
-        return encode_only(state, **options)
-
-    def losing(envelope: Envelope, to: Shard) -> bool:
-        assert not isinstance(envelope.body, Holdings)
-        if isinstance(envelope.body, SharedUpdate):
-            lost.append(envelope)
-        return not isinstance(envelope.body, SharedUpdate)
-
-    monkeypatch.setattr(SharedState, "encode_only", counting)
-    monkeypatch.setattr(distribution, "RESEND_BYTES_PER_MS", SIZE / 4_000)
-    shards.passes = losing
-    first.client().raw(encode([b"FUNCTION", b"LOAD", library("a", SIZE)]))
-    shards.advance(2_000)
-    assert (len(encoded), len(lost)) == (1, 2)
-    shards.passes = lambda envelope, to: True
-    shards.advance(3_000)
-    assert [state_of(each) for each in older] == [state_of(first)] * 2
 
 
 @pytest.mark.slow

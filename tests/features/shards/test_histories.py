@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import info
-from ironkv.features.shards.messages import Heartbeat, MapNews, PublishedMessages
+from ironkv.features.shards.messages import Heartbeat, PublishedMessages
 from ironkv.message_pack import unpack
 from ironkv.state.slots import slot_of
 from ironkv.state.tables import sharding
@@ -228,23 +228,3 @@ def test_node_of_a_young_shard_knows_its_cluster_after_a_crash(second: Shard) ->
     second.wires.clear()
     for name in second.names:
         assert second.boot(name).nodes[name].links.cluster_id == cluster_id != 0
-
-
-def test_shard_learns_the_histories_once_it_has_their_feature_level(
-    shards: Shards, first: Shard, second: Shard
-) -> None:
-    third = shards.start(2, level=3)
-    shards.join(third)
-    cut_off(shards, second)
-    first.ask(b"SHARDS REJOIN shard2 %b 7" % second.token)
-    shards.advance(1_500)
-    assert third.sharding.map == first.sharding.map
-    assert len(unpack(third.sharding.packed())) == 6  # the form that nodes of 0.3 compute
-    third.levels.clear()
-    restart(third)
-    shards.advance(3_000)
-    assert third.sharding.histories == first.sharding.histories != ()
-    sent: list[object] = []
-    shards.passes = lambda envelope, to: not sent.append(envelope.body)  # type: ignore[func-returns-value]
-    shards.advance(2_000)
-    assert not any(isinstance(body, MapNews) for body in sent)

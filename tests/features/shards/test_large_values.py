@@ -24,6 +24,7 @@ from tests.features.shards.test_moves import A, assert_replicas_agree, begin, re
 from tests.features.shards.test_obstacles import parts_of
 from tests.features.shards.virtual import Shard, Shards
 from tests.node.exceptions import Planted, PlantedMemoryError
+from tests.versions import NEW, OLD
 
 PIECE_BYTES = 1_000
 LONG = "0123456789" * 450
@@ -189,21 +190,19 @@ def test_fragments_do_not_outlive_their_attempt(
 # -- feature levels
 
 
-@pytest.mark.parametrize("kind", ["string", "newer type"])
 def test_value_waits_for_the_feature_level_of_the_target(
-    shards: Shards, monkeypatch: pytest.MonkeyPatch, kind: str
+    shards: Shards, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first = shards.add(2)
-    second = shards.start(2, level=feature_level.SHARDS)
-    shards.join(second)
-    monkeypatch.setattr(value_types.VALUE_TYPES[b"set"], "level", feature_level.SHARDS + 1)
-    first.ask("SET b small", *WRITES.get(kind, ["SADD a x"]))
+    first = shards.add(2, level=NEW)
+    second = shards.add(2)
+    monkeypatch.setattr(value_types.VALUE_TYPES[b"set"], "level", NEW)
+    first.ask("SET b small", "SADD a x")
     before = image(first)
     shards.move(str(slot_of(b"b")), second)
-    begin(shards, second, lambda envelope, to: up_to_part(0)(envelope, to) or pytest.fail("0.3 would stop"))
-    assert obstacle(first).startswith("a value needs feature level 4, and the target has 3")
+    begin(shards, second, lambda envelope, to: up_to_part(0)(envelope, to) or pytest.fail("it was sent"))
+    assert obstacle(first).startswith(f"a value needs feature level {NEW}, and the target has {OLD}")
     assert (image(second), first.sharding.is_frozen) == ([], False)
-    second.levels.clear()
+    second.levels = dict.fromkeys(second.names, NEW)
     shards.passes = everything
     restart_from_snapshots(shards, second)
     shards.wait_for_moves()

@@ -85,7 +85,7 @@ class Shards:
         self._messages.append((address, data))
 
     def start(self, size: int = 3, level: int = 0, **more: Any) -> Shard:
-        """Start a cluster that is no shard yet. With `level`, its nodes run an older version."""
+        """Start a cluster that is no shard yet. With `level`, its nodes run another version."""
         shard = Shard(self, len(self.all) + 1, size, **more)
         self.all.append(shard)
         if level:

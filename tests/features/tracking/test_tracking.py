@@ -9,7 +9,6 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.scripting import read_keys
-from ironkv.state.tables.feature_level import SCRIPT_READS
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 ALL = [b"invalidate", None]
@@ -128,13 +127,6 @@ def test_limit_of_keys_holds_for_all_scripts_of_a_group(
     monkeypatch.setattr(read_keys, "BYTES_MAX", read_keys.KEY_BYTES + 10)
     client = tracking(cluster.nodes["node2"])
     assert client.ask(f"EVAL {READS_ARGUMENT}", f"EVAL {READS_ARGUMENT}b") == [None, None, ALL]
-
-
-def test_all_keys_are_invalidated_if_an_old_leader_has_run_a_script(make_cluster: Maker) -> None:
-    cluster = make_cluster(on_follower_write="forward")
-    cluster.levels["node1"] = SCRIPT_READS - 1
-    cluster.boot().elect("node1")
-    assert tracking(cluster.nodes["node2"]).ask(f"EVAL {READS_ARGUMENT}") == [None, ALL]
 
 
 def test_all_keys_are_invalidated_behind_the_kept_reply_of_a_script(cluster: Cluster) -> None:

@@ -19,19 +19,18 @@ def listen(end: Any, heard: list[Message]) -> None:
     end.links.events.on_published = lambda published: heard.extend(published.messages)
 
 
-def test_each_frame_has_its_numbers_unless_the_peer_is_older() -> None:
+def test_each_frame_has_its_numbers() -> None:
     async def test() -> None:
         async with ends("a", "b", "c") as (a, b, c):
             await until(lambda: len(a.ups) == 2, "a is connected")
-            a.links.feature_levels.update(b=wire.NUMBERED_LEVEL, c=wire.NUMBERED_LEVEL - 1)
             heard: dict[str, list[wire.Published]] = {"b": [], "c": []}
             b.links.events.on_published = heard["b"].append
             c.links.events.on_published = heard["c"].append
             a.links.publish(wire.Published([], 77, 5))
             a.links.publish(wire.Published([(False, b"a", bytes(1 << 20))] * 2, 77, 5))
-            await until(lambda: (len(heard["b"]), len(heard["c"])) == (3, 2), "all frames arrive")
+            await until(lambda: (len(heard["b"]), len(heard["c"])) == (3, 3), "all frames arrive")
             assert [each[1:] for each in heard["b"]] == [(77, 5), (77, 5), (77, 6)]
-            assert [each[1:] for each in heard["c"]] == [(0, 0), (0, 0)]
+            assert heard["c"] == heard["b"]
 
     run(test)
 
@@ -46,7 +45,7 @@ def test_all_peers_get_all_messages_in_order() -> None:
             sent = [(n % 7 == 0, b"channel", b"%d" % n * (n % 50)) for n in range(3000)]
             sent[1000] = (False, b"large", bytes(3 << 20))
             for at in range(0, 3000, 100):
-                a.links.publish(wire.Published(sent[at : at + 100]))
+                a.links.publish(wire.Published(sent[at : at + 100], 77, 0))
             await until(lambda: all(len(each) == 3000 for each in heard.values()), "it arrives")
             assert heard == {"b": sent, "c": sent}
             assert a.links.missed == 0
@@ -57,7 +56,7 @@ def test_all_peers_get_all_messages_in_order() -> None:
 def test_publishing_without_peers_misses_nothing() -> None:
     async def test() -> None:
         async with before_b() as a:
-            a.links.publish(wire.Published([(False, b"a", b"b")]))
+            a.links.publish(wire.Published([(False, b"a", b"b")], 77, 0))
             assert a.links.missed == 0
 
     run(test)
@@ -74,7 +73,7 @@ def test_a_slow_peer_misses_messages_but_raft_continues(monkeypatch: pytest.Monk
             for accepted in b.links._accepted:
                 accepted.transport.pause_reading()
             for n in range(200):
-                a.links.publish(wire.Published([(False, b"a", b"%06d" % n + bytes(100_000))]))
+                a.links.publish(wire.Published([(False, b"a", b"%06d" % n + bytes(100_000))], 77, 0))
             assert 0 < a.links.missed < 200
             assert a.links._dialled["b"].transport.get_write_buffer_size() < (1 << 20) + 200_000
             a.say("b", 7)
@@ -96,11 +95,11 @@ def test_messages_on_an_older_connection_are_dropped() -> None:
             heard: list[Message] = []
             listen(a, heard)
             first, second = [await _speaker(a.port) for _ in range(2)]
-            first.write(wire.published([(False, b"a", b"1")]))
+            first.write(wire.published([(False, b"a", b"1")], 77, 0))
             await until(lambda: len(heard) == 1, "the first connection is heard")
-            second.write(wire.published([(False, b"a", b"3")]))
+            second.write(wire.published([(False, b"a", b"3")], 77, 0))
             await until(lambda: len(heard) == 2, "so is the second")
-            first.write(wire.published([(False, b"a", b"2")]))
+            first.write(wire.published([(False, b"a", b"2")], 77, 0))
             first.write(wire.raft_messages(wire.plain([Vote("b", "a", 1, 0, 0, False)]), 0, 0))
             await until(lambda: a.mail, "of Raft's messages none is refused for that")
             assert heard == [(False, b"a", b"1"), (False, b"a", b"3")]
@@ -117,10 +116,10 @@ def test_messages_of_unknown_nodes_are_dropped() -> None:
             listen(a, heard)
             stranger = await _speaker(a.port, "stranger")
             member = await _speaker(a.port)
-            stranger.write(wire.published([(False, b"a", b"1")]))
+            stranger.write(wire.published([(False, b"a", b"1")], 77, 0))
             stranger.write(wire.raft_messages(wire.plain([Vote("stranger", "a", 1, 0, 0, False)]), 0, 0))
             await until(lambda: a.mail, "both frames have arrived")
-            member.write(wire.published([(False, b"a", b"2")]))
+            member.write(wire.published([(False, b"a", b"2")], 77, 0))
             await until(lambda: heard, "a member is heard")
             assert heard == [(False, b"a", b"2")]
             for writer in (stranger, member):

@@ -20,16 +20,13 @@ SECRET = b"correct horse battery staple"
 
 
 @asynccontextmanager
-async def two(
-    one: bytes, other: bytes, *, allow_insecure: bool = False, level: int = 3
-) -> AsyncIterator[tuple[End, End]]:
-    """Start two nodes. `|` separates a node's secret from its previous one. `level` is that of the second."""
+async def two(one: bytes, other: bytes, *, allow_insecure: bool = False) -> AsyncIterator[tuple[End, End]]:
+    """Start two nodes. `|` separates a node's secret from its previous one."""
     ports = dict(zip("ab", free_ports(2), strict=True))
     ends = End("a", ports), End("b", ports)
     for end, secret in zip(ends, (one, other), strict=True):
         end.links.secret, _, end.links.previous_secret = secret.partition(b"|")
         end.links.allow_insecure = allow_insecure
-        end.links.feature_level = 3 if end is ends[0] else level
         await end.start()
     try:
         yield ends
@@ -76,26 +73,14 @@ def test_nodes_with_different_secrets_do_not_connect(
     assert all(lines.count(line) <= 2 for line in lines), "once on each side"
 
 
-@pytest.mark.parametrize(
-    ("other", "level", "shared"),
-    [(b"old", 3, b"old"), (b"new|old", 3, b"new"), (b"new", 3, b"new"), (b"old", 2, b"old")],
-)
-def test_node_with_two_secrets_connects_in_each_step_of_a_rotation(
-    other: bytes, level: int, shared: bytes
-) -> None:
+@pytest.mark.parametrize(("other", "shared"), [(b"old", b"old"), (b"new|old", b"new"), (b"new", b"new")])
+def test_node_with_two_secrets_connects_in_each_step_of_a_rotation(other: bytes, shared: bytes) -> None:
     async def test() -> None:
-        async with two(b"new|old", other, level=level) as (a, b):
+        async with two(b"new|old", other) as (a, b):
             await until(lambda: a.ups and b.ups, "both are connected")
             assert a.links.proved == {"b": shared}
 
     run(test)
-
-
-def test_older_version_gets_one_proof() -> None:
-    a, b = (wire.Hello(wire.VERSION, "c", "n", 1, nonce(SECRET), level) for level in (3, 2))
-    assert proof([b"new", b"old"], dialled=True, dialler=a, acceptor=b) == proof(
-        [b"old"], dialled=True, dialler=a, acceptor=b
-    )
 
 
 @pytest.mark.parametrize("one", [SECRET, b""])

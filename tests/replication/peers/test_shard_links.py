@@ -29,9 +29,6 @@ class Inbox:
     def hosts(self) -> list[tuple[str, str]]:
         return [("a", "a.example"), ("b", "127.0.0.1")]
 
-    def lowest_level(self) -> int:
-        return self._level
-
 
 async def exchange() -> list[bytes]:
     """Send a message to another shard, and return what has arrived there."""

@@ -28,7 +28,6 @@ from ironkv.node.join import join
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.process import _SocketNetwork
 from ironkv.replication.peers import wire
-from ironkv.replication.peers.secret import BINDING_LEVEL
 from ironkv.replication.peers.shard_links import ShardLinks
 from ironkv.system import tls
 from ironkv.testing import Server, free_ports
@@ -40,7 +39,6 @@ HOST = "127.0.0.1"
 STRANGER = "application.example"
 SECRET = b"correct horse battery staple"
 PASSWORD = "a password for the cluster"
-OLD = BINDING_LEVEL - 1
 
 
 @pytest.fixture
@@ -96,13 +94,7 @@ class Pair:
         self.inbox = Inbox()
         for end in (self.a, self.b):
             end.links.secret = SECRET
-            end.links.feature_level = BINDING_LEVEL
             end.links.shards = self.inbox
-
-    def use_level(self, level: int) -> None:
-        """Let `b` know that all members, and all shards, have this level."""
-        self.b.links.level_in_use = lambda: level
-        self.inbox = self.b.links.shards = Inbox(level)
 
     def connects(
         self, *, a: str = "a", b: str = "b", relay: str = "", message: bytes = b"a@a.example"
@@ -161,22 +153,13 @@ def pair(request: pytest.FixtureRequest, authority: Authority, caplog: pytest.Lo
     return Pair(authority, request.param, caplog)
 
 
-LEVELS = pytest.mark.parametrize("level", [OLD, BINDING_LEVEL])
-
-
-@LEVELS
 @pytest.mark.parametrize(("a", "b"), [("a", "b"), ("a.example", HOST)])
-def test_nodes_with_certificates_for_their_ids_or_hosts_connect(
-    pair: Pair, level: int, a: str, b: str
-) -> None:
-    pair.a.links.feature_level = level
+def test_nodes_with_certificates_for_their_ids_or_hosts_connect(pair: Pair, a: str, b: str) -> None:
     assert pair.connects(a=a, b=b)
 
 
-@LEVELS
 @pytest.mark.parametrize("place", ["a", "b", "relay"])
-def test_stranger_cannot_pass_for_a_node_even_with_the_secret(pair: Pair, level: int, place: str) -> None:
-    pair.a.links.feature_level = level
+def test_stranger_cannot_pass_for_a_node_even_with_the_secret(pair: Pair, place: str) -> None:
     assert not pair.connects(**{place: STRANGER})  # type: ignore[arg-type]
 
 
@@ -194,15 +177,6 @@ def test_relay_fails_even_with_certificates_for_both_nodes(
     monkeypatch.setattr(tls, "_load", load_with_version)
     assert not pair.connects(relay=f"{HOST} a.example")
     assert "a third party ends its TLS" in caplog.text
-
-
-@LEVELS
-def test_proof_without_a_binding_is_accepted_only_until_all_nodes_are_upgraded(
-    pair: Pair, level: int
-) -> None:
-    pair.a.links.feature_level = OLD
-    pair.use_level(level)
-    assert pair.connects(relay=f"{HOST} a.example") == (level == OLD)
 
 
 @pytest.mark.parametrize(
@@ -240,7 +214,6 @@ def test_crash_reporter_has_the_same_checks(
     authority: Authority, caplog: pytest.LogCaptureFixture, name: str
 ) -> None:
     pair = Pair(authority, "members", caplog)
-    pair.use_level(BINDING_LEVEL)
     pair.a.links.dialling_tls = tls.client_context(authority.files("a"))
     reports: list[wire.ScriptCrash] = []
     pair.b.on_script_crash = lambda peer, crash: reports.append(crash)  # type: ignore[method-assign]

@@ -89,8 +89,8 @@ def test_busy_heartbeats_survive_encoding(term: int) -> None:
 
 @given(st.lists(st.tuples(st.booleans(), st.binary(max_size=20), st.binary(max_size=2000))))
 def test_published_messages_survive_encoding(messages: list[tuple[bool, bytes, bytes]]) -> None:
-    (body,) = cut(wire.published(messages))
-    assert wire.parse(body, "a", "b") == Published(messages)
+    (body,) = cut(wire.published(messages, 77, 5))
+    assert wire.parse(body, "a", "b") == Published(messages, 77, 5)
 
 
 @pytest.mark.parametrize(

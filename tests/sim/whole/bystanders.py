@@ -132,9 +132,7 @@ def _check_judgment(gathered: GatheredFacts) -> None:
     """Check that every state of the cluster can be judged, and that a missing leader is an error."""
     errors = verdict_of(gathered).errors()
     must("checks" not in errors, f"a check of health has failed: {errors.get('checks')}")
-    has_leader = any(
-        b'"raft_role": "leader"' in each.facts or each.is_old for each in (gathered.own, *gathered.peers)
-    )
+    has_leader = any(b'"raft_role": "leader"' in each.facts for each in (gathered.own, *gathered.peers))
     must(has_leader or bool(errors), "a cluster without a leader looks healthy")
 
 

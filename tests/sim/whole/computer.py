@@ -500,10 +500,7 @@ class Process(OpenNode):
 
     def publish(self, published: wire.Published) -> None:
         for peer in sorted(self.address_book.peers):
-            is_old = self.computer.cluster.computers[peer].level < wire.NUMBERED_LEVEL
-            self.send_frame(
-                peer, wire.published(published.messages) if is_old else wire.published(*published)
-            )
+            self.send_frame(peer, wire.published(*published))
 
     def send_frame(self, peer: str, frame: bytes) -> bool:
         cluster = self.computer.cluster

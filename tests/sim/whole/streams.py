@@ -122,8 +122,7 @@ class Streams:
                     receiver.process.peer_events.on_forwarded(sender.name, mail)
                 except wire.WireError as error:
                     # The loss of another connection with this peer has dropped fragments. A link ends then.
-                    is_old = isinstance(mail, wire.Fragment) and not mail.position
-                    if not (is_old or isinstance(error, wire.FragmentsLost)):
+                    if not isinstance(error, wire.FragmentsLost):
                         raise
                     self._break(stream)
 

@@ -17,7 +17,6 @@ import hiredis
 from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.proxy.client import ProxyClient
 from ironkv.resp.positions import Position
-from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
@@ -45,7 +44,7 @@ def subscribe_everywhere(cluster: Cluster, members: list[str]) -> None:
 def check_counts(cluster: Cluster, members: list[str]) -> None:
     """Check that every member counts those subscribers, and the same others as the other members."""
     computers = [cluster.computers[name] for name in members]
-    processes = [each.process for each in computers if each.process and each.level >= SUBSCRIBER_COUNTS]
+    processes = [each.process for each in computers if each.process]
     counted = [
         {
             (kind, name): len(subscribers)

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from ironkv.state.commands import ordering
 from ironkv.state.commands.table import find
-from ironkv.state.tables.feature_level import STRICT_WEIGHTS
 from tests.state.commands.compare import answer
 from tests.state.commands.differential import answers_agree
 from tests.state.commands.local import Local
@@ -53,13 +52,6 @@ def test_odd_weights_are_parsed_as_in_redis(oracle: Oracle, weight: bytes) -> No
     oracle.ask([b"FLUSHALL"])
     for args in (*requests, [b"SORT", b"b", b"BY", b"w*"]):
         assert answer(local.ask, args) == answer(oracle.ask, args)
-
-
-def test_older_members_get_the_weights_of_redis_7() -> None:
-    local = Local()
-    local.keyspace.feature_level = STRICT_WEIGHTS - 1
-    local.reply([b"RPUSH", b"a", b" 1", b""])
-    assert local.do("SORT a") == [b"", b" 1"]
 
 
 def test_equal_weights_give_the_same_order_on_every_node() -> None:

@@ -123,7 +123,7 @@ def test_the_entry_agrees_with_the_commands(name: bytes) -> None:
     assert entry.category in write.acl_categories
     assert entry.category in CATEGORIES
     assert entry.level <= feature_level.LEVEL
-    if entry.level > feature_level.LOWEST:
+    if entry.level:
         assert write.level, "the writes of a new type need its feature level"
 
 

@@ -20,7 +20,7 @@ const soft = (text) => make("span", { class: "soft" }, text);
 const pill = (kind, text) => make("span", { class: `pill ${kind}` }, text);
 const keyLink = (encoded) => make("a", { href: keysAddress({ key: atob(encoded) }) }, shown(atob(encoded), { limit: 120 }));
 
-// Return the indexes of a node by name, each with its rule and its figures. An older node has none.
+// Return the indexes of a node by name, each with its rule and its figures.
 const indexesOf = (told) => new Map((told?.index_rules ?? []).map((rule, at) => [atob(rule.name), { ...told.search.indexes[at], ...rule }]));
 
 // Each node builds its own copy. `copies`: [id of a node that answers, its indexes].

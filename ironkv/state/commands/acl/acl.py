@@ -16,7 +16,6 @@ from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.table import CATEGORIES, Args, Route, command, every
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.feature_level import FIRST_USERS, SIZE_LIMITS
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import USERS_BYTES, check_total
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
@@ -85,8 +84,7 @@ def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     name = args[2]
     known = keyspace.tables.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
     user = changed(known, args[3:], keyspace.feature_level)
-    if keyspace.feature_level >= SIZE_LIMITS:
-        _check_size(keyspace.tables.users, user)
+    _check_size(keyspace.tables.users, user)
     with keyspace.tables.changing(Tables.users) as users:
         users[name] = user
     return OK
@@ -128,7 +126,7 @@ def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:
         with tables.changing(Tables.users) as users:
             for name in existing:
                 del users[name]
-            if not users and db.keyspace.feature_level >= FIRST_USERS:
+            if not users:
                 # While the table is empty, the nodes' ACL files apply, and these may have the deleted user.
                 users[DEFAULT_NAME] = DEFAULT_USER
     return len(existing)

@@ -15,9 +15,8 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
-from ironkv.state.commands.acl.names import OF_LEVEL_3, is_absent
+from ironkv.state.commands.acl.names import is_absent
 from ironkv.state.commands.table import CATEGORIES, CATEGORY_LEVELS, TABLE, Command
-from ironkv.state.tables.feature_level import ALL_RULE_NAMES
 from ironkv.state.tables.users import READ, WRITE, Selector, User
 
 UNKNOWN: Final = "Unknown command or category name in ACL"
@@ -177,14 +176,14 @@ def _selected(selector: Selector, word: bytes, level: int) -> Selector:
             return replace(selector, all_commands=True, commands=())
         case b"nocommands" | b"-@all":
             return replace(selector, all_commands=False, commands=())
-        case b"alldbs" if level >= ALL_RULE_NAMES:  # Valkey 9.1 writes this, and every user has all databases
+        case b"alldbs":  # Valkey 9.1 writes this, and every user has all databases
             return selector
     if word[:1] in (b"~", b"%"):
         return _with_keys(selector, word)
     if word[:1] == b"&":
         return _with_channel(selector, word[1:])
     if word[:1] in (b"+", b"-"):
-        if level < ALL_RULE_NAMES or not is_absent(word[1:].lower()):
+        if not is_absent(word[1:].lower()):
             _check_level(word.lower(), level)
             _check_name(word.lower())
         return replace(selector, commands=_with_command(selector.commands, word.lower()))
@@ -221,14 +220,7 @@ def _check_level(word: bytes, level: int) -> None:
     if word[1:2] == b"@":
         categories = frozenset([decode_text(word[2:])])
     else:
-        container, _, subcommand = word[1:].partition(b"|")
-        command = TABLE.get(container.upper())
-        if command is not None and level < ALL_RULE_NAMES:
-            name = container
-            if subcommand.upper() in command.subcommands:
-                name = word[1:]
-            if name not in OF_LEVEL_3:
-                raise InvalidRule(UNKNOWN)
+        command = TABLE.get(word[1:].partition(b"|")[0].upper())
         rows = [] if command is None else [command, *command.subcommands.values()]
         categories = frozenset().union(*(row.acl_categories for row in rows))
     if any(CATEGORY_LEVELS.get(category, 0) > level for category in categories):

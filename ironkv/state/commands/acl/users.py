@@ -84,8 +84,6 @@ class Accounts:
         self._keyspace = keyspace
         self.of_file = of_file
         """Users of the node's ACL file or `user` lines at its start, with the default user; or none."""
-        self.first_users = of_file
-        """Users that apply while the state has none: those of the file, until `outdate_file`."""
         self._configured = configured
         self.log = AclLog()
         self._plain_password = ""
@@ -105,16 +103,7 @@ class Accounts:
     @property
     def defined(self) -> Mapping[bytes, User]:
         """The users of the state, or those of the file while the state has none."""
-        return self._keyspace.tables.users or self.first_users
-
-    def outdate_file(self) -> None:
-        """Let the users of the file never apply again, if the state has users now.
-
-        Below feature level `FIRST_USERS`, deleting the last user empties the table, and the file may have
-        that user.
-        """
-        if self.of_file and self._keyspace.tables.users:
-            self.first_users = {DEFAULT_NAME: DEFAULT_USER}
+        return self._keyspace.tables.users or self.of_file
 
     def user(self, name: bytes) -> User | None:
         """Return a user according to the entries that this node has applied, or None."""

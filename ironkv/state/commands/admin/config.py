@@ -10,8 +10,6 @@ from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.table import Args
-from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.tables.feature_level import KEYSPACE_EVENTS
 from ironkv.state.tables.users import DEFAULT_NAME
 
 if TYPE_CHECKING:
@@ -64,24 +62,20 @@ def parse_set(args: Args) -> Wanted:
     return found
 
 
-def divided(wanted: Wanted, keyspace: Keyspace) -> tuple[Wanted, Wanted]:
+def divided(wanted: Wanted) -> tuple[Wanted, Wanted]:
     """Return the parameters that belong to this node, and those that all nodes share."""
-    own = [each for each in wanted if not _is_shared(each[1], keyspace)]
-    shared = [each for each in wanted if _is_shared(each[1], keyspace)]
+    own = [each for each in wanted if not _is_shared(each[1])]
+    shared = [each for each in wanted if _is_shared(each[1])]
     return own, shared
 
 
-def _is_shared(parameter: Parameter | None, keyspace: Keyspace) -> bool:
-    if isinstance(parameter, EventClasses):
-        # During an upgrade, the parameter stays with the node, as in version 0.3. A new cluster also begins
-        # at the lowest level, but only until its first entry. The change must not be lost in that moment.
-        return keyspace.feature_level >= KEYSPACE_EVENTS or not keyspace.stamp_ms
-    return isinstance(parameter, Password | Threshold)
+def _is_shared(parameter: Parameter | None) -> bool:
+    return isinstance(parameter, EventClasses | Password | Threshold)
 
 
-def sets_shared(args: Args, keyspace: Keyspace) -> bool:
+def sets_shared(args: Args) -> bool:
     """Return whether a CONFIG SET names a parameter that all nodes share. Only the leader can change that."""
-    return any(_is_shared(_find(decode_text(name)), keyspace) for name in args[2::2])
+    return any(_is_shared(_find(decode_text(name))) for name in args[2::2])
 
 
 def changes_of(settings: Settings, own: Wanted) -> dict[str, object]:

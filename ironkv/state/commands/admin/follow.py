@@ -37,7 +37,6 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import SOURCE_FAILOVERS
 from ironkv.state.tables.migration import (
     NO_EXPIRY_MS,
     READ_ONLY,
@@ -159,10 +158,6 @@ def _take_sentinels(words: list[str]) -> SourceSentinels | None:
     return sentinels
 
 
-def _level_of(args: Args) -> int:
-    return 0 if parse_follow(args).sentinels is None else SOURCE_FAILOVERS
-
-
 def seal_password(args: Args, secret: bytes) -> None:
     """Seal the passwords of an IRONKV FOLLOW before it is logged or forwarded. Raises CommandError.
 
@@ -184,7 +179,6 @@ def seal_password(args: Args, secret: bytes) -> None:
     Route.WRITE,
     "write admin noscript no_multi +ends_entry +has_password +audited +audits_arguments +needs_slots",
     check=parse_follow,
-    level=_level_of,
     secrets_from=4,
     counterparts="replicaof slaveof",
 )
@@ -201,9 +195,6 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
     refuse_during_move(db)
     current = keyspace.migration
     if current is not None and current.phase is not Phase.STOPPED:
-        is_elsewhere = (current.host, current.port) != (wanted.host, wanted.port)
-        if is_elsewhere and keyspace.feature_level < SOURCE_FAILOVERS:
-            raise CommandError(f"ERR the cluster follows {current.address} already: see IRONKV FOLLOW NO ONE")
         # The position stays. If the server at a new address does not have the same stream up to there, it
         # answers PSYNC with a new transfer.
         _set_source(keyspace, current, wanted)
@@ -401,9 +392,7 @@ def _run(
         if type(each) is int:
             db = keyspace.database(each)
             continue
-        if keyspace.sharding is not None and _stops_at_foreign(
-            db, current, named_keys([each], keyspace.feature_level)
-        ):
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, named_keys([each])):
             return
         try:
             source_commands.apply(db, each, now_ms)

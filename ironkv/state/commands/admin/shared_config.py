@@ -1,7 +1,7 @@
 """IRONKV CONFIG: the log entry with which CONFIG SET changes notify-keyspace-events.
 
 The entry also carries the encoding limits of the same CONFIG SET, so that all parameters change or none.
-Limits alone are logged as IRONKV THRESHOLDS, which older versions know.
+Limits alone are logged as IRONKV THRESHOLDS.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin.encoding_limits import parse_encoding_limits, set_encoding_limits
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.feature_level import KEYSPACE_EVENTS
 
 EVENTS: Final = b"notify-keyspace-events"
 
@@ -45,7 +44,6 @@ def parse_shared_config(args: Args) -> tuple[str | None, Args]:
     Route.WRITE,
     "write admin noscript no_multi +heavy +audited +for_all_shards",
     check=parse_shared_config,
-    level=KEYSPACE_EVENTS,
     counterparts="config config|set",
 )
 def set_shared_config(db: Database, args: Args, now_ms: int) -> Reply:

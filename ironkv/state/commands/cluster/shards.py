@@ -21,7 +21,6 @@ from ironkv.state.commands.local import declare
 from ironkv.state.commands.table import Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.tables.change_feeds import is_within_slot
-from ironkv.state.tables.feature_level import DISABLED_SHARDS, SHARD_HISTORIES, SHARDS
 from ironkv.state.tables.former_sharding import FormerSharding
 from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
 from ironkv.state.tables.sharding import ShardHistory, Sharding
@@ -71,12 +70,10 @@ declare("SHARDS|CHECK", 2, "admin noscript no_multi stale")
 declare("SHARDS|RESET-CHECK", 2, "admin noscript no_multi stale +audited")
 
 
-def _write(
-    name: str, arity: int, traits: str = "+audits_arguments", level: int = SHARDS
-) -> Callable[[Handler], Handler]:
+def _write(name: str, arity: int, traits: str = "+audits_arguments") -> Callable[[Handler], Handler]:
     """Return the decorator that declares a subcommand of SHARDS as a write."""
     flags = f"admin noscript no_multi +ends_entry +audited {traits}"
-    return command(f"SHARDS|{name}", arity, Route.WRITE, flags, level=level)
+    return command(f"SHARDS|{name}", arity, Route.WRITE, flags)
 
 
 def _name(word: bytes) -> str:
@@ -127,14 +124,14 @@ def _first_shard(keyspace: Keyspace) -> Sharding:
 def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
     """Record a map if it is newer than the present one. Every change of the map passes through here.
 
-    From feature level `SHARD_HISTORIES` on, the map is ignored if it takes a slot that this shard has not
-    frozen, or gives one that this shard has not imported. That happens only after a log was set back, and the
-    sweep would then delete what may be the only copy of some keys.
+    The map is ignored if it takes a slot that this shard has not frozen, or gives one that this shard has not
+    imported. That happens only after a log was set back, and the sweep would then delete what may be the only
+    copy of some keys.
     """
     before = keyspace.sharding
     assert before is not None
     after = before.with_map(newer)
-    if after is not before and keyspace.feature_level >= SHARD_HISTORIES:
+    if after is not before:
         if before.unexplained_slots(newer):
             return
         if before.is_first:
@@ -197,7 +194,7 @@ def shards_remove(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@_write("REJOIN", 5, level=SHARD_HISTORIES)
+@_write("REJOIN", 5)
 def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
     """Begin a new history of a shard: SHARDS REJOIN name token id.
 
@@ -242,7 +239,7 @@ def shards_cancel(db: Database, args: Args, now_ms: int) -> Reply:
     return len(sharding.map.moves) - len(cancelled.moves)
 
 
-@_write("DISABLE", 3, level=DISABLED_SHARDS)
+@_write("DISABLE", 3)
 def shards_disable(db: Database, args: Args, now_ms: int) -> Reply:
     """Make the only shard a cluster without shards: SHARDS DISABLE cluster-id.
 

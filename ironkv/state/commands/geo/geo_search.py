@@ -15,9 +15,8 @@ from ironkv.state.commands.arguments import integer, real
 from ironkv.state.commands.geo.geo import point, shown, unit
 from ironkv.state.commands.sorted_sets.ranges import store
 from ironkv.state.commands.sorted_sets.sorted_sets import zset_at
-from ironkv.state.commands.table import ONE_KEY, Args, FormerKeys, Route, command
+from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.feature_level import GEO_DESTINATIONS
 from ironkv.state.types import portable_math
 from ironkv.state.types.geohash import Box, Circle, GeoPoint, Place, Shape, covering, places_of, point_of
 from ironkv.state.types.zsets import Scored, SortedSet
@@ -196,15 +195,6 @@ def radius_keys(args: Args) -> list[bytes]:
     return args[1:2] + stored
 
 
-def _former_radius_keys(args: Args) -> list[bytes]:
-    """Return the keys as version 0.3 found them. It took a destination named `store` for the option."""
-    stored: list[bytes] = []
-    for at in range(5, len(args)):
-        if args[at].upper() in (b"STORE", b"STOREDIST"):
-            stored = args[at + 1 : at + 2]
-    return args[1:2] + stored
-
-
 # -- searching
 
 
@@ -329,7 +319,6 @@ def geosearchstore(db: Database, args: Args, now_ms: int) -> Reply:
     key_specs="1 range 0 1 0: RO access; STORE@6 range 0 1 0: OW update; STOREDIST@6 range 0 1 0: OW update",
     check=parse_georadius,
     find_keys=radius_keys,
-    former_keys=FormerKeys(GEO_DESTINATIONS, _former_radius_keys),
     fills=fills.stored,
 )
 def georadius(db: Database, args: Args, now_ms: int) -> Reply:
@@ -360,7 +349,6 @@ def georadius_ro(db: Database, args: Args, now_ms: int) -> Reply:
     key_specs="1 range 0 1 0: RO access; STORE@5 range 0 1 0: OW update; STOREDIST@5 range 0 1 0: OW update",
     check=parse_georadiusbymember,
     find_keys=radius_keys,
-    former_keys=FormerKeys(GEO_DESTINATIONS, _former_radius_keys),
     fills=fills.stored,
 )
 def georadiusbymember(db: Database, args: Args, now_ms: int) -> Reply:

@@ -9,7 +9,6 @@ from ironkv.errors import CommandError
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables import feature_level
 from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.json.editing import DOCUMENT_BYTES_MAX, NodeChange, edited
 from ironkv.state.types.json.effort import Effort
@@ -59,7 +58,7 @@ def json_write(
     No JSON write has the trait `deletes`, because removing a part of a document stores a new one.
     """
     flags = f"write @write @json +counts_changes {flags}"
-    return command(name, arity, Route.WRITE, flags, keys=keys, check=check, level=feature_level.JSON)
+    return command(name, arity, Route.WRITE, flags, keys=keys, check=check)
 
 
 def check_texts(paths: Sequence[bytes], values: Sequence[bytes] = ()) -> None:

@@ -18,7 +18,6 @@ from ironkv.state.commands.slot_checks import refuse_with_shards
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import STRICT_WEIGHTS
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.lists import List
 from ironkv.state.types.sets import Set
@@ -173,7 +172,7 @@ def _order(db: Database, sorting: Sorting, by: Pattern | None) -> Callable[[byte
     """Return the sort key function."""
     if not sorting.by_bytes:
         # The source of a migration may be a Redis 7, and sends only the commands that it has accepted.
-        is_strict = db.keyspace.feature_level >= STRICT_WEIGHTS and db.keyspace.migration is None
+        is_strict = db.keyspace.migration is None
         return lambda element: (_weight(element if by is None else by.value(db, element), is_strict), element)
     if by is None:
         return lambda element: element

@@ -14,7 +14,6 @@ from ironkv.state.commands.lists.lists import list_at
 from ironkv.state.commands.numkeys import amount, number_between
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.feature_level import AS_REDIS_8
 
 # -- reading
 
@@ -192,7 +191,7 @@ def parse_lrem(args: Args) -> int:
 def lrem(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove equal elements and return their number: LREM key count element."""
     count = parse_lrem(args)
-    if count < 0 and db.keyspace.feature_level >= AS_REDIS_8:
+    if count < 0:
         signed_count(args[2])
     items = list_at(db, args[1])
     if items is None:

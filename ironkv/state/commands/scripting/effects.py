@@ -37,10 +37,7 @@ FIRST_USERS: Final = b"FIRST-USERS"
 EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 MESSAGE: Final = b"MESSAGE"
-"""Name of the effect that publishes a message.
-
-Only requests in a session log their messages, so this effect needs `feature_level.SESSIONS`.
-"""
+"""Name of the effect that publishes a message. Only requests in a session log their messages."""
 SESSION_OPEN: Final = b"SESSION-OPEN"
 SESSION_END: Final = b"SESSION-END"
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
@@ -130,7 +127,7 @@ def _keep_script(db: Database, item: list[Any], now_ms: int) -> Reply:
 def add_script(db: Database, sha: bytes, text: bytes, *, loaded: bool) -> None:
     """Add a script to the cache. `loaded` tells whether it is from SCRIPT LOAD."""
     with db.keyspace.tables.changing(Tables.scripts) as scripts:
-        scripts.add(sha, text, loaded=loaded, level=db.keyspace.feature_level)
+        scripts.add(sha, text, loaded=loaded)
 
 
 def _add_libraries(db: Database, item: list[Any], now_ms: int) -> Reply:
@@ -197,7 +194,7 @@ def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
 def _open_session(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [SESSION-OPEN, id, maximum bytes of a kept reply, user].
 
-    The user is missing for the session of a member, and below `feature_level.FAIR_SESSIONS`.
+    The user is missing for the session of a member.
     """
     with db.keyspace.tables.changing(Tables.sessions) as sessions:
         sessions.open(*item[1:])

@@ -25,7 +25,6 @@ from ironkv.state.commands.table import WRITE, Args, allocation_of, command, cos
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.search.indexer import document_at
 from ironkv.state.tables import users
-from ironkv.state.tables.feature_level import SEARCH
 from ironkv.state.tables.indexes import INDEXED_DATABASE, FieldType, IndexCatalog, IndexDefinition, IndexField
 from ironkv.state.tables.size_limits import INDEXES_BYTES, check_total
 
@@ -52,7 +51,7 @@ def _store(db: Database, definitions: dict[bytes, IndexDefinition], aliases: dic
 # -- indexes
 
 
-@command("FT.CREATE", -2, WRITE, f"{_WRITE} denyoom", check=parse_create, level=SEARCH)
+@command("FT.CREATE", -2, WRITE, f"{_WRITE} denyoom", check=parse_create)
 def ft_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Create an index.
 
@@ -70,7 +69,7 @@ def ft_create(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("FT.ALTER", -5, WRITE, f"{_WRITE} denyoom", level=SEARCH)
+@command("FT.ALTER", -5, WRITE, f"{_WRITE} denyoom")
 def ft_alter(db: Database, args: Args, now_ms: int) -> Reply:
     """Add fields to an index. Each node then builds the whole index again.
 
@@ -101,7 +100,6 @@ def _deletes_documents(args: Args) -> bool:
     WRITE,
     f"{_WRITE} @write @slow @dangerous +deletes +plain",
     check=_deletes_documents,
-    level=SEARCH,
 )
 def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD]."""
@@ -125,7 +123,7 @@ def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
 # -- aliases
 
 
-@command("FT.ALIASADD", 3, WRITE, f"{_WRITE} denyoom", level=SEARCH)
+@command("FT.ALIASADD", 3, WRITE, f"{_WRITE} denyoom")
 def ft_aliasadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Give an index a further name: FT.ALIASADD alias index."""
     if args[1] in catalog_of(db).aliases:
@@ -133,7 +131,7 @@ def ft_aliasadd(db: Database, args: Args, now_ms: int) -> Reply:
     return ft_aliasupdate(db, args, now_ms)
 
 
-@command("FT.ALIASUPDATE", 3, WRITE, f"{_WRITE} denyoom", level=SEARCH)
+@command("FT.ALIASUPDATE", 3, WRITE, f"{_WRITE} denyoom")
 def ft_aliasupdate(db: Database, args: Args, now_ms: int) -> Reply:
     """Add an alias, or move it to another index: FT.ALIASUPDATE alias index."""
     catalog = catalog_of(db)
@@ -147,7 +145,7 @@ def ft_aliasupdate(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("FT.ALIASDEL", 2, WRITE, _WRITE, level=SEARCH)
+@command("FT.ALIASDEL", 2, WRITE, _WRITE)
 def ft_aliasdel(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove an alias: FT.ALIASDEL alias."""
     catalog = catalog_of(db)

@@ -30,7 +30,6 @@ from ironkv.state.tables.change_feeds import (
     FeedRule,
     is_within_slot,
 )
-from ironkv.state.tables.feature_level import CHANGE_FEEDS
 from ironkv.state.tables.shard_map import bits_of
 from ironkv.state.tables.sharding import Sharding
 from ironkv.state.types.stream_blocks import ID_MAX, id_of
@@ -137,7 +136,6 @@ def _create_on_shard(args: Args) -> CommandError | None:
     key_flags="RW update",
     check=parse_rule,
     shard_refusal=_create_on_shard,
-    level=CHANGE_FEEDS,
 )
 def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Define a rule in the selected database, and create its stream unless that exists.
@@ -201,7 +199,6 @@ def _start_of_chain(stream: Stream | None, now_ms: int) -> int:
     f"{_CHANGES_RULES} +deletes",
     keys=SECOND,
     key_flags="RW update",
-    level=CHANGE_FEEDS,
 )
 def changefeed_drop(db: Database, args: Args, now_ms: int) -> Reply:
     """End a rule of the selected database: CHANGEFEED DROP stream. Returns 1 if it existed, otherwise 0."""

@@ -109,18 +109,14 @@ def xclaim(db: Database, args: Args, now_ms: int) -> Reply:
     stream, group = group_at(db, args[1], args[2])
     group.last_id = max(group.last_id, claim.last_id)
     consumer = consumer_of(db, args[1], group, args[3], now_ms)
-    claimed = [
-        id_
-        for id_ in claim.ids
-        if _claim(stream, group, consumer, claim, id_, now_ms, db.keyspace.feature_level)
-    ]
+    claimed = [id_ for id_ in claim.ids if _claim(stream, group, consumer, claim, id_, now_ms)]
     if claimed:
         consumer.active_ms = now_ms
     return _claimed(stream, claimed, claim.just_ids)
 
 
 def _claim(
-    stream: Stream, group: ConsumerGroup, consumer: Consumer, claim: Claim, id_: Id, now_ms: int, level: int
+    stream: Stream, group: ConsumerGroup, consumer: Consumer, claim: Claim, id_: Id, now_ms: int
 ) -> bool:
     """Transfer a pending entry to the consumer if the claim allows it, and tell whether it did.
 
@@ -138,7 +134,7 @@ def _claim(
         return False
     group.hand_over(id_, pending, consumer)
     if not claim.just_ids:
-        pending.deliver_again(now_ms, level)
+        pending.deliver_again(now_ms)
     pending.delivered_ms = _delivery_time(claim, now_ms)
     if claim.deliveries is not None:
         pending.deliveries = claim.deliveries
@@ -221,13 +217,13 @@ def xautoclaim(db: Database, args: Args, now_ms: int) -> Reply:
     for id_ in deleted:
         group.release(id_)
     for id_ in claimed:
-        _take(group, consumer, id_, now_ms, db.keyspace.feature_level, again=not just_ids)
+        _take(group, consumer, id_, now_ms, again=not just_ids)
     return [following, _claimed(stream, claimed, just_ids), list(map(id_text, deleted))]
 
 
-def _take(group: ConsumerGroup, consumer: Consumer, id_: Id, now_ms: int, level: int, *, again: bool) -> None:
+def _take(group: ConsumerGroup, consumer: Consumer, id_: Id, now_ms: int, *, again: bool) -> None:
     pending = group.pending[id_]
     group.hand_over(id_, pending, consumer)
     if again:
-        pending.deliver_again(now_ms, level)
+        pending.deliver_again(now_ms)
     pending.delivered_ms = consumer.active_ms = now_ms

@@ -23,7 +23,6 @@ from ironkv.state.commands.streams.stream_ids import (
 from ironkv.state.commands.streams.streams import DELETED, KEPT, MISSING, EntryDeletion, parse_deletion
 from ironkv.state.commands.table import ONE_KEY, SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.stream_blocks import Id
 from ironkv.state.types.stream_groups import UNKNOWN, ConsumerGroup
 from ironkv.state.types.streams import Stream
@@ -110,9 +109,9 @@ def parse_position(args: Args) -> Position:
     return Position(parse_id(args[4]) if creating else parse_end(args[4]), make, entries_read)
 
 
-def _at_most_all(db: Database, stream: Stream, entries_read: int) -> int:
+def _at_most_all(stream: Stream, entries_read: int) -> int:
     """Limit ENTRIESREAD to the entries that were ever added, so that the lag is not negative."""
-    return entries_read if db.keyspace.feature_level < AS_REDIS_8 else min(entries_read, stream.added)
+    return min(entries_read, stream.added)
 
 
 @command(
@@ -135,7 +134,7 @@ def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     if name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
     stream.groups[name] = ConsumerGroup(
-        stream.last_id if last_id is None else last_id, _at_most_all(db, stream, entries_read)
+        stream.last_id if last_id is None else last_id, _at_most_all(stream, entries_read)
     )
     db.notify(b"xgroup-create", key)
     return OK
@@ -149,7 +148,7 @@ def xgroup_setid(db: Database, args: Args, now_ms: int) -> Reply:
     last_id, _, entries_read = parse_position(args)
     stream, group = _group_of(db, args[2], args[3])
     group.last_id = stream.last_id if last_id is None else last_id
-    group.entries_read = _at_most_all(db, stream, entries_read)
+    group.entries_read = _at_most_all(stream, entries_read)
     db.notify(b"xgroup-setid", args[2])
     return OK
 
@@ -223,7 +222,6 @@ def parse_xackdel(args: Args) -> EntryDeletion:
     keys=ONE_KEY,
     key_flags="RW update delete",
     check=parse_xackdel,
-    level=lambda args: parse_xackdel(args).level,
 )
 def xackdel(db: Database, args: Args, now_ms: int) -> Reply:
     """Acknowledge and remove entries, and return for each id whether it was `DELETED`, `MISSING` or `KEPT`.
@@ -232,7 +230,7 @@ def xackdel(db: Database, args: Args, now_ms: int) -> Reply:
 
     An entry is missing if it is not pending in the group.
     """
-    references, ids, _ = parse_xackdel(args)
+    references, ids = parse_xackdel(args)
     stream = stream_at(db, args[1])
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:

@@ -308,18 +308,15 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
     where = " in XREADGROUP with GROUP option"
     served = [group_at(db, key, name, where) for key in request.keys]
     found = Keyed()
-    level = db.keyspace.feature_level
     for key, start, (stream, group) in zip(request.keys, starts, served, strict=True):
         consumer = consumer_of(db, key, group, request.consumer, now_ms)
         if start != NEW:
-            found.append([key, _history(stream, group, consumer, start, request.maximum, now_ms, level)])
+            found.append([key, _history(stream, group, consumer, start, request.maximum, now_ms)])
         elif request.claim_ms is not None:
-            if entries := _claim_and_deliver(
-                stream, group, consumer, request, request.claim_ms, now_ms, level
-            ):
+            if entries := _claim_and_deliver(stream, group, consumer, request, request.claim_ms, now_ms):
                 found.append([key, entries])
         elif stream.entries.last() > group.last_id:
-            found.append([key, _deliver_new(stream, group, consumer, request, now_ms, level)])
+            found.append([key, _deliver_new(stream, group, consumer, request, now_ms)])
     return found or None
 
 
@@ -340,7 +337,6 @@ def _claim_and_deliver(
     request: ReadRequest,
     idle_ms: int,
     now_ms: int,
-    level: int,
 ) -> list[Reply]:
     """Return idle pending entries, the longest idle first, and then new ones.
 
@@ -352,13 +348,11 @@ def _claim_and_deliver(
         items = stream.entries.get(id_)
         claimed.append([id_text(id_), items, now_ms - pending.delivered_ms, pending.deliveries])
         group.hand_over(id_, pending, consumer)
-        pending.deliver_again(now_ms, level)
+        pending.deliver_again(now_ms)
         consumer.active_ms = now_ms
     if request.maximum is not None:
         request = request._replace(maximum=request.maximum - len(claimed))
-    return claimed + [
-        [*entry, 0, 0] for entry in _deliver_new(stream, group, consumer, request, now_ms, level)
-    ]
+    return claimed + [[*entry, 0, 0] for entry in _deliver_new(stream, group, consumer, request, now_ms)]
 
 
 def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Iterator[Id]:
@@ -372,11 +366,11 @@ def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Ite
 
 
 def _deliver_new(
-    stream: Stream, group: ConsumerGroup, consumer: Consumer, request: ReadRequest, now_ms: int, level: int
+    stream: Stream, group: ConsumerGroup, consumer: Consumer, request: ReadRequest, now_ms: int
 ) -> list[Reply]:
     entries = list(islice(stream.entries.between(group.last_id + 1, ID_MAX), request.maximum))
     for id_, _ in entries:
-        stream.pass_on(group, id_, level)
+        stream.pass_on(group, id_)
         if request.noack:
             continue
         pending = group.pending.get(id_)
@@ -397,7 +391,6 @@ def _history(
     start: Id,
     maximum: int | None,
     now_ms: int,
-    level: int,
 ) -> Reply:
     """Return the consumer's pending entries. An entry that was deleted from the stream has no fields."""
     found = []
@@ -405,5 +398,5 @@ def _history(
         items = stream.entries.get(id_)
         found.append([id_text(id_), NULL_ARRAY if items is None else items])
         if items is not None:
-            group.pending[id_].deliver_again(now_ms, level)
+            group.pending[id_].deliver_again(now_ms)
     return found

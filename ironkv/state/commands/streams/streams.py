@@ -19,7 +19,6 @@ from ironkv.state.commands.streams.stream_ids import (
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.recent import recent
 from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX, KEEP_REFERENCES, REFERENCES, Cut, Id, id_of
 from ironkv.state.types.streams import Stream
@@ -199,7 +198,7 @@ def xadd(db: Database, args: Args, now_ms: int) -> Reply:
         id_ = last + 1
     stream.add(id_, args[index:])
     db.notify(b"xadd", key)
-    if cut is not None and stream.trim(cut, db.keyspace.feature_level):
+    if cut is not None and stream.trim(cut):
         db.publish_event(b"xtrim", key)
     return b"%d-%d" % (id_ >> 64, id_ & HALF_MAX)
 
@@ -247,8 +246,6 @@ class EntryDeletion(NamedTuple):
 
     references: bytes
     ids: list[Id]
-    level: int
-    """Feature level that these arguments need."""
 
 
 def parse_deletion(words: Args) -> EntryDeletion:
@@ -273,9 +270,7 @@ def parse_deletion(words: Args) -> EntryDeletion:
             raise SyntaxFault
     if not lists:
         raise CommandError("ERR IDS option is required")
-    return EntryDeletion(
-        references or KEEP_REFERENCES, parse_ids(lists[-1]), AS_REDIS_8 if len(lists) > 1 else 0
-    )
+    return EntryDeletion(references or KEEP_REFERENCES, parse_ids(lists[-1]))
 
 
 _STATUS: Final = {True: DELETED, False: MISSING, None: KEPT}
@@ -294,14 +289,13 @@ def parse_xdelex(args: Args) -> EntryDeletion:
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_xdelex,
-    level=lambda args: parse_xdelex(args).level,
 )
 def xdelex(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove entries, and return for each id whether it was `DELETED`, `MISSING` or `KEPT`.
 
     XDELEX key [KEEPREF | DELREF | ACKED] (IDS numids id [id ...])
     """
-    references, ids, _ = parse_xdelex(args)
+    references, ids = parse_xdelex(args)
     stream = stream_at(db, args[1])
     if stream is None:
         return [MISSING] * len(ids)
@@ -338,7 +332,7 @@ def xtrim(db: Database, args: Args, now_ms: int) -> Reply:
     """
     cut = parse_xtrim(args)
     stream = stream_at(db, args[1])
-    removed = 0 if stream is None else stream.trim(cut, db.keyspace.feature_level)
+    removed = 0 if stream is None else stream.trim(cut)
     if removed:
         db.notify(b"xtrim", args[1])
     return removed

@@ -30,7 +30,6 @@ from ironkv.state.commands.strings.conditions import COMPARING, EQUAL, holds
 from ironkv.state.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command, noop_when
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import BRACE, slot_of
-from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.recent import recent
 
 _ONLY_STRINGS: Final = {bytes}
@@ -190,7 +189,6 @@ def _key_flags_of_set(args: Args) -> str:
     key_flags="RW access update variable_flags",
     key_flags_of=_key_flags_of_set,
     check=parse_set,
-    level=lambda args: AS_REDIS_8 if len(args) > 5 and parse_set(args).also else 0,
     unchecked_size=3,
 )
 def set_(db: Database, args: Args, now_ms: int) -> Reply:
@@ -247,8 +245,6 @@ def trying_locks(db: Database, requests: Sequence[Args]) -> int:
 
 def _may_set(db: Database, key: bytes, only: bytes, operand: bytes, also: bytes) -> bool:
     """Return whether the conditions of a SET are true. Raises CommandError, ExpiryNotLogged."""
-    if also and db.keyspace.feature_level < AS_REDIS_8:  # a script leaves the check to the handler
-        raise SyntaxFault
     if also and (also == b"XX") is (db.find(key, True) is None):
         return False
     if only in COMPARING:

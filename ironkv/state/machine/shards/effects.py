@@ -26,7 +26,6 @@ from ironkv.state.commands.scripting import effects
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.shards import parts, pieces
 from ironkv.state.machine.shards.shared_state import SharedState
-from ironkv.state.tables.feature_level import SHARD_HISTORIES
 from ironkv.state.tables.shard_map import Ranges, ShardMap, ShardMember, bits_of
 from ironkv.state.tables.sharding import Attempt, ImportState, ShardHistory, Sharding
 
@@ -77,13 +76,13 @@ class Part(Struct, tag=3, array_like=True):
 
 
 class PartWithPiece(Part, tag=9):
-    """A part that also stores a piece of a large value. Needs `feature_level.MOVES_IN_PIECES`."""
+    """A part that also stores a piece of a large value."""
 
     piece: pieces.Piece | None = None
 
 
 class PartWithScripts(Part, tag=11):
-    """A part that adds cached scripts of the source, and no keys. Needs `feature_level.MOVED_SCRIPTS`.
+    """A part that adds cached scripts of the source, and no keys.
 
     Many clients load a script only once, and behind a proxy they do not know that a shard is new.
     """
@@ -108,10 +107,7 @@ class Finish(Struct, tag=5, array_like=True):
 
 
 class RestartMove(Struct, tag=10, array_like=True):
-    """At the first shard: give a move a new id, which thaws its slots.
-
-    Needs `feature_level.RESTARTED_MOVES`.
-    """
+    """At the first shard: give a move a new id, which thaws its slots."""
 
     move: int
 
@@ -173,7 +169,7 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
     move = sharding.move
     match step:
         case Learn():
-            if step.histories and keyspace.feature_level >= SHARD_HISTORIES:
+            if step.histories:
                 keyspace.sharding = sharding.with_histories(step.histories)
             record_map(keyspace, step.map)
         case SharedUpdate() if step.index >= sharding.shared_index:

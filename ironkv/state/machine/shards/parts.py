@@ -23,7 +23,7 @@ from ironkv.state.keyspace.slot_codec import decode_slot, encode_slot
 from ironkv.state.machine.shards import pieces
 from ironkv.state.machine.shards.pieces import Piece
 from ironkv.state.slots import SLOTS, slot_of
-from ironkv.state.tables.feature_level import MOVES_IN_PIECES, SHARDS
+from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.tables.shard_map import Ranges, Slot, slots_in
 from ironkv.state.types.packing import IMMUTABLE
 from ironkv.state.types.value_types import type_of
@@ -156,10 +156,10 @@ class Backlog:
         exception, keys may have been removed without being sent, so the backlog must not be used again.
         """
         if self._large is not None:
-            return Copies([], self._next_piece(), MOVES_IN_PIECES)
+            return Copies([], self._next_piece(), OLDEST)
         records: list[Record] = []
         keys = size = 0
-        level = SHARDS
+        level = OLDEST
         is_first_copy = not self.has_copied_all
         portions = self._first_copies() if is_first_copy else self._changes()
         for slot, some in portions:
@@ -168,7 +168,7 @@ class Backlog:
             level = max([level, *(type_of(each).level for each in found.values() if type(each) is not bytes)])
             if pieces.is_large(found.get(some[0], b"")):
                 records.append(self._begin_large(slot, some[0], is_first_copy=is_first_copy))
-                return Copies(records, self._next_piece(), max(level, MOVES_IN_PIECES))
+                return Copies(records, self._next_piece(), level)
             replaced = [] if is_first_copy else some
             records.append(_record(self._db, slot, found, replaced))
             keys += len(some)

@@ -7,15 +7,15 @@ It travels, and is logged, as an *image*:
 Any further table that is `for_all_shards` travels whole. If such tables are not empty, the image has a fourth
 item: a map with their fields, as in a snapshot.
 
-From `feature_level.SHARED_IN_PIECES` on, an image may leave out what its receiver already has: nil stands for
-the unchanged users, and a bare name for an unchanged library. Otherwise every change of a password would send
-and log all libraries again, and their total size would be limited by the size of one entry.
+An image may leave out what its receiver already has: nil stands for the unchanged users, and a bare name for
+an unchanged library. Otherwise every change of a password would send and log all libraries again, and their
+total size would be limited by the size of one entry.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
 from operator import attrgetter, is_
@@ -24,7 +24,6 @@ from typing import Any
 from ironkv.message_pack import array_header, pack, unpack
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.encoding_limits import EncodingLimits
-from ironkv.state.tables.feature_level import SHARED_IN_PIECES
 from ironkv.state.tables.libraries import Libraries, Library
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table, TableFields
@@ -65,19 +64,6 @@ class SharedState:
         keyspace.tables.encoding_limits = self.limits
         for table, contents in _decode_further(unpack(self.further) if self.further else {}).items():
             keyspace.tables.replace(table, contents)
-
-    def at_level(self, level: int) -> SharedState:
-        """Return what a shard of this feature level can hold of the state.
-
-        Nodes of version 0.3 know no further tables. An image with these would stop them when they apply it.
-        """
-        if level >= SHARED_IN_PIECES or not self.further:
-            return self
-        return self._without_further
-
-    @cached_property
-    def _without_further(self) -> SharedState:
-        return replace(self, further=b"")
 
     # -- digests
 

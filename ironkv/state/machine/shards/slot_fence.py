@@ -25,12 +25,11 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.sharding import Sharding
 
 
-def serves_all(sharding: Sharding, writes: Iterable[Any], level: int) -> bool:
+def serves_all(sharding: Sharding, writes: Iterable[Any]) -> bool:
     """Return whether all writes of an entry may be applied. `writes` are in the form of the log.
 
     This is the usual case, and the entry is then applied with the ordinary handlers. One check at the start
     of the entry is enough, because whatever changes the served slots is the last item of its entry.
-    `level` is the feature level of the state.
     """
     served = sharding.served
     for write in writes:
@@ -39,7 +38,7 @@ def serves_all(sharding: Sharding, writes: Iterable[Any], level: int) -> bool:
             if command is not None and command.has_one_key:
                 if not served[slot_of(write[1])]:
                     return False
-            elif refusal(sharding, write, level) is not None:
+            elif refusal(sharding, write) is not None:
                 return False
         elif write:  # an integer selects a database, and a shard has only database 0
             return False
@@ -56,7 +55,7 @@ def fenced(find_handler: Callable[[bytes], Handler | None]) -> Callable[[bytes],
         assert db.keyspace.sharding is not None
         if db.index and write[0] != EFFECTS:
             return CommandError(ONE_DATABASE)
-        error = refusal(db.keyspace.sharding, write, db.keyspace.feature_level)
+        error = refusal(db.keyspace.sharding, write)
         if error is not None:
             return error
         unfenced = find_handler(write[0]) or logged_handler(write)
@@ -65,12 +64,12 @@ def fenced(find_handler: Callable[[bytes], Handler | None]) -> Callable[[bytes],
     return lambda name: handler
 
 
-def refusal(sharding: Sharding, write: list[Any], level: int) -> ReplyError | None:
+def refusal(sharding: Sharding, write: list[Any]) -> ReplyError | None:
     """Return the error for a write or a transaction that must not be applied, or None if it may be."""
     parts = write[2] if write[0] == EXEC else [write]
     if any(type(part) is int and part for part in parts):
         return CommandError(ONE_DATABASE)
-    for slot in map(slot_of, named_keys(parts, level)):
+    for slot in map(slot_of, named_keys(parts)):
         if not sharding.served[slot]:
             return refusal_of_slot(sharding, slot)
     return None

@@ -11,7 +11,6 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import INT64, length, string, typed
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import LOWEST
 from ironkv.state.types.definitions.collection_type import (
     EXPORT_ELEMENTS,
     CollectionType,
@@ -191,7 +190,6 @@ class HashType(CollectionType):
 
     name = Hash.type_name
     structures = {name: Hash, EXPIRING: ExpiringHash}
-    level = LOWEST
     category = "hash"
     event_class = "h"
     events = "hset hdel hincrby hincrbyfloat hexpire hexpired hpersist"

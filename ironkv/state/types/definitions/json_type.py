@@ -13,7 +13,6 @@ from ironkv.state.rdb.formats.modules import ModuleId
 from ironkv.state.rdb.formats.numbers import MODULE_2
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import length, string, typed
-from ironkv.state.tables import feature_level
 from ironkv.state.types.definitions.value_type import (
     MOVED_ITEM_BYTES,
     Commands,
@@ -69,7 +68,6 @@ class JsonType(ValueType):
 
     name = JsonDocument.type_name
     structures = {name: JsonDocument}
-    level = feature_level.JSON
     category = "json"
     event_class = "d"
     events = (

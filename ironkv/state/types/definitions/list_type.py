@@ -10,7 +10,6 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import length, string, typed
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import LOWEST
 from ironkv.state.types.definitions.collection_type import (
     CollectionType,
     elements_in_header,
@@ -134,7 +133,6 @@ class ListType(CollectionType):
 
     name = List.type_name
     structures = {name: List}
-    level = LOWEST
     category = "list"
     event_class = "l"
     events = "lpush rpush lpop rpop lset linsert lrem ltrim sortstore"

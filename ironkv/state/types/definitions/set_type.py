@@ -8,7 +8,6 @@ from ironkv.state.rdb.formats import intset, listpack, numbers
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import length, string, typed
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import LOWEST
 from ironkv.state.types.definitions.collection_type import (
     CollectionType,
     check_distinct,
@@ -69,7 +68,6 @@ class SetType(CollectionType):
 
     name = Set.type_name
     structures = {name: Set}
-    level = LOWEST
     category = "set"
     event_class = "s"
     events = "sadd srem spop sinterstore sunionstore sdiffstore"

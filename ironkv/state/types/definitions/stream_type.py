@@ -10,7 +10,6 @@ from typing import Any
 
 from ironkv.state.rdb.formats import numbers
 from ironkv.state.rdb.formats.writer import typed
-from ironkv.state.tables.feature_level import LOWEST
 from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.definitions.value_type import (
     MOVED_ITEM_BYTES,
@@ -29,7 +28,6 @@ class StreamType(ValueType):
 
     name = Stream.type_name
     structures = {name: Stream}
-    level = LOWEST
     category = "stream"
     event_class = "t"
     events = (

@@ -9,7 +9,6 @@ from typing import Any
 from ironkv.state.rdb.formats.numbers import STRING
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import string
-from ironkv.state.tables.feature_level import LOWEST
 from ironkv.state.types.definitions.value_type import Commands, ConsoleForm, Paging, RdbDecoder, ValueType
 
 
@@ -18,7 +17,6 @@ class StringType(ValueType):
 
     name = b"string"
     structures = {}
-    level = LOWEST
     category = "string"
     event_class = "$"
     events = "set setrange incrby incrbyfloat append setbit pfadd"

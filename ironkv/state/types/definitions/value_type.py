@@ -100,8 +100,8 @@ class ValueType(ABC):
     """Name in the reply of TYPE, and in SCAN TYPE. It equals `type_name` of the structure."""
     structures: Mapping[bytes, type[Structure]]
     """Class of the values, by the name under which snapshots store them. Most types have `{name: class}`."""
-    level: int
-    """Feature level that has added the type.
+    level = 0
+    """Feature level that has added the type; 0 if every supported version has it.
 
     Below this level, RESTORE and migrations refuse such a value, and a shard does not receive one.
     """

@@ -12,7 +12,6 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import DOUBLE, length, string, typed
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.feature_level import LOWEST
 from ironkv.state.types.definitions.collection_type import (
     CollectionType,
     check_distinct,
@@ -104,7 +103,6 @@ class SortedSetType(CollectionType):
 
     name = SortedSet.type_name
     structures = {name: SortedSet}
-    level = LOWEST
     category = "sortedset"
     event_class = "z"
     events = (

@@ -1,4 +1,4 @@
-"""JSON commands on nodes: admission, scripts, transactions, permissions, events and the feature level."""
+"""JSON commands on nodes: admission, scripts, transactions, permissions and events."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.cli.offline.append_only import AppendOnlyReading
 from ironkv.errors import Fault
-from ironkv.state.commands.table import WRITE, every
+from ironkv.state.commands.table import CATEGORY_LEVELS
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables import feature_level
@@ -121,17 +121,14 @@ def test_each_write_reports_its_event(node: VirtualNode) -> None:
     assert set(events) == set(VALUE_TYPES[b"ReJSON-RL"].events.split())
 
 
-def test_every_write_needs_the_feature_level() -> None:
-    writes = [row for row in every() if "json" in row.acl_categories and row.route is WRITE]
-    assert {row.level for row in writes} == {feature_level.JSON}
-
-
-@pytest.mark.parametrize("rule", ["+@json", "-JSON.get", "+json.debug|memory", "(+@json)", "+@search"])
-def test_below_the_feature_level_a_rule_fails_as_in_the_older_version(rule: str) -> None:
+@pytest.mark.parametrize("rule", ["+@json", "-JSON.get", "+json.debug|memory", "(+@json)"])
+def test_a_rule_cannot_name_a_category_above_the_feature_level(
+    rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     local = Local(1_000)
     assert local.do(f"ACL SETUSER new {rule}") is not None
     assert b"new" in local.keyspace.tables.users
-    local.keyspace.feature_level = feature_level.JSON - 1
+    monkeypatch.setitem(CATEGORY_LEVELS, "json", feature_level.LEVEL + 1)
     assert str(local.do(f"ACL SETUSER old {rule}")).endswith("Unknown command or category name in ACL")
 
 
