@@ -230,6 +230,7 @@ class LimitsSection(Struct):
     busy_reply_threshold: Natural = 5_000
     max_write_work_ms: Natural = 5_000
     max_read_work_ms: Natural = 3_000
+    max_name_bytes: Annotated[Size, Meta(ge=64, le=512 << 20)] = 1 << 10
     max_kept_reply: Annotated[Size, Meta(ge=0, le=16 << 20)] = 2 << 20
     max_proposal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 30)] = 64 << 20
 
@@ -334,6 +335,7 @@ LIVE: Final = frozenset(
         "limits.max_proposal_bytes",
         "limits.max_write_work_ms",
         "limits.max_read_work_ms",
+        "limits.max_name_bytes",
         "limits.maxmemory",
         "limits.maxmemory_policy",
         "limits.maxmemory_policy_by_db",

@@ -74,7 +74,7 @@ class Server:
         group.events.flush.subscribe(self._flush)
         group.cron.every(1.0, self._sample)
         self.live_settings.apply_and_watch(
-            self._limit_work, "limits.max_write_work_ms", "limits.max_read_work_ms"
+            self._limit_work, "limits.max_write_work_ms", "limits.max_read_work_ms", "limits.max_name_bytes"
         )
         slow_log = [name for name in LIVE if name.startswith("slowlog.")]
         self.live_settings.apply_and_watch(
@@ -99,5 +99,5 @@ class Server:
         limits = self.admission.limits
         limits.write_ns = 1_000_000 * given.max_write_work_ms or UNKNOWN
         limits.read_ns = 1_000_000 * given.max_read_work_ms or UNKNOWN
-        limits.of_writes = WriteLimits()
+        limits.of_writes = WriteLimits(name_bytes=given.max_name_bytes)
         self.admission.forget()

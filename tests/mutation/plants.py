@@ -2662,10 +2662,10 @@ PLANTS: Final = (
         ("tests/cli/test_skip.py",),
     ),
     Plant(
-        "clients can choose collisions among pending ids",
-        "state/types/stream_groups.py",
-        "self._by_key[id_.to_bytes(ID_BYTES)] = pending",
-        "self._by_key[id_] = pending",
+        "clients can choose collisions among deadlines",
+        "state/hash_keys.py",
+        "hash_key: Final = _INT64.pack",
+        "hash_key: Final = int",
         ("tests/state/test_hash_keys.py",),
     ),
     Plant(
@@ -2674,6 +2674,13 @@ PLANTS: Final = (
         "yield after_skips(entry, catalog.skips)",
         "yield entry",
         ("tests/admin/archive/test_skips.py",),
+    ),
+    Plant(
+        "the name of a consumer has no limit",
+        "state/commands/streams/stream_ids.py",
+        '        limits.check_name("consumer", consumer)\n',
+        "",
+        ("tests/server/test_name_limit.py",),
     ),
     Plant(
         "a resolved future keeps its callbacks, and so its client",

@@ -525,5 +525,5 @@ DEL <index> <cursor-id>
     traits="noscript @search",
 )
 _CURSOR: Final = "readonly noscript @read @search +uses_index +uses_cursor +after_pending"
-declare("FT.CURSOR|READ", -4, f"{_CURSOR} +open_ended")
+declare("FT.CURSOR|READ", -4, _CURSOR)
 declare("FT.CURSOR|DEL", 4, _CURSOR)

@@ -16,8 +16,6 @@ class Traits:
     # -- execution
     heavy: bool = False
     """WRITE: whether each call is timed for the slow log, instead of its batch. No limit depends on this."""
-    open_ended: bool = False
-    """Whether only running its query or its path shows its work, so no estimate can refuse it cheaply."""
     adds_data: bool = False
     """Whether a full disk rejects it. `denyoom` implies this. Scripts have it: their writes are not known."""
     deletes: bool = False

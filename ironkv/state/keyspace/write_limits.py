@@ -15,6 +15,23 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ironkv.errors import LimitExceeded
+
 
 class WriteLimits(Struct, frozen=True):
     """Limits that handlers check. `Server` builds them from the settings."""
+
+    name_bytes: int = 1_024
+    """Maximum length of a name that the state repeats: that of a consumer, a consumer group or a user."""
+
+    def check_name(self, kind: str, name: bytes) -> None:
+        """Raise LimitExceeded if a name is too long. `kind` says what has the name.
+
+        Memory holds such a name once, but a snapshot repeats it, for example with each pending entry of a
+        consumer. A name of 1 MB with 4,096 entries would be cheap to create, and take 4 GB in each digest.
+        """
+        if len(name) > self.name_bytes:
+            raise LimitExceeded(
+                f"ERR the name of this {kind} has {len(name)} bytes, and limits.max_name_bytes allows "
+                f"{self.name_bytes}: use a shorter name, or raise the setting"
+            )

@@ -47,7 +47,7 @@ def wrong_kind(expected: str) -> CommandError:
 
 def json_read(name: str, arity: int) -> Callable[[F], F]:
     """Add the row of a read whose first argument is its key."""
-    return command(name, arity, Route.READ, "readonly @read @json +open_ended", keys=ONE_KEY)
+    return command(name, arity, Route.READ, "readonly @read @json", keys=ONE_KEY)
 
 
 def json_write(

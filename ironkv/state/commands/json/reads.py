@@ -153,7 +153,7 @@ def _laid_out(text: bytes, layout: TextLayout, effort: Effort) -> bytes:
     return bytes(result)
 
 
-@command("JSON.MGET", -3, Route.READ, "readonly @read @json +open_ended", keys=(1, -2, 1))
+@command("JSON.MGET", -3, Route.READ, "readonly @read @json", keys=(1, -2, 1))
 def json_mget(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the text at one path for each key, or null: JSON.MGET key [key ...] path."""
     path = compile_path(args[-1])
@@ -280,7 +280,7 @@ MEMORY <key> [<path>]
 )
 
 
-@command("JSON.DEBUG|MEMORY", -3, Route.READ, "readonly @read @json +open_ended", keys=SECOND)
+@command("JSON.DEBUG|MEMORY", -3, Route.READ, "readonly @read @json", keys=SECOND)
 def json_debug_memory(db: Database, args: Args, now_ms: int) -> Reply:
     """JSON.DEBUG MEMORY key [path]."""
     check_maximum(args, 4)

@@ -9,12 +9,14 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, integer
 from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.streams.stream_ids import check_names
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
+from ironkv.state.types.streams import Stream
 
 
 @command("DUMP", 2, Route.READ, "readonly @keyspace", keys=ONE_KEY)
@@ -110,6 +112,9 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
         value = payload.load(args[3], level=db.keyspace.feature_level)
     except Corrupt:
         raise CommandError("ERR Bad data format") from None
+    if type(value) is Stream:
+        for name, group in value.groups.items():
+            check_names(db, name, max(group.consumers, key=len, default=b""))
     deadline_ms = options.deadline_ms(now_ms)
     if deadline_ms is not None and deadline_ms > INT64_MAX:
         raise _invalid_ttl()

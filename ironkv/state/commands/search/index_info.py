@@ -45,9 +45,7 @@ def ft_aliaslist(db: Database, args: Args, now_ms: int) -> Reply:
     return Members(alias for alias, name in catalog.aliases.items() if name == args[1])
 
 
-@command(
-    "FT.INFO", 2, READ, "readonly noscript @search +uses_index +queries_index +shows_progress +open_ended"
-)
+@command("FT.INFO", 2, READ, "readonly noscript @search +uses_index +queries_index +shows_progress")
 def ft_info(db: Database, args: Args, now_ms: int) -> Reply:
     """Describe an index, and its contents on this node: FT.INFO index."""
     definition = definition_of(db, args[1])

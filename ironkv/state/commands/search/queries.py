@@ -29,7 +29,7 @@ EXPRESSION_BYTE_NS: Final = 300
 ASSUMED_ROWS: Final = 100
 """Matches that the estimate of an aggregation assumes, unless its query is `*`."""
 
-_QUERY: Final = "readonly noscript @read @search +uses_index +queries_index +open_ended"
+_QUERY: Final = "readonly noscript @read @search +uses_index +queries_index"
 
 
 @command("FT.SEARCH", -3, READ, _QUERY)
