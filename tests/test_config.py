@@ -318,7 +318,7 @@ def test_wrong_settings_of_all_sources_are_reported_at_once(write: Write) -> Non
     flags = ["--config", write("[server]\nport = -1\n[snapshot]\nkeep = 3\nretain = 2"), "--prot", "7"]
     said = refusal(flags, {"IRONKV_SEVER_PORT": "1", "IRONKV_LOG": "loud"}).splitlines()
     assert [line.split(" ", 1)[0] for line in said] == [
-        "--prot:", "snapshot.keep", "server.port", "log.level", "sever"
+        "--prot:", "server.port", "snapshot.keep", "log.level", "sever"
     ]  # fmt: skip
 
 

@@ -36,7 +36,8 @@ def hashes_of(directory: Path) -> dict[Path, bytes]:
 
 
 def test_data_of_an_unsupported_version_loads_after_the_remedy(tmp_path: Path) -> None:
-    url = str(tmp_path / "archive")
+    url = (tmp_path / "archive").as_uri()
+    (tmp_path / "archive").mkdir()
     unsupported = environment_of(UNSUPPORTED_COMMIT, tmp_path)
     oldest = {**surroundings(), **environment_of(OLDEST_COMMIT, tmp_path)}
     present = surroundings()
@@ -61,12 +62,18 @@ def test_data_of_an_unsupported_version_loads_after_the_remedy(tmp_path: Path) -
 
     def restart(environment: Mapping[str, str]) -> None:
         node.stop()
-        node.environment = dict(environment)
+        node.environment = {**environment, "IRONKV_ARCHIVE_URL": url}
         cluster.start()
 
-    with Cluster(1, parent=tmp_path, settings={"archive": {"url": url}}, environment=unsupported) as cluster:
+    with Cluster(1, parent=tmp_path, environment=unsupported) as cluster:
         (node,) = cluster.nodes
-        count()
+        # A node of 0.3.0 starts no uploader itself.
+        command = [sys.executable, "-m", "ironkv.cli", "archive", url, "-p", str(node.port)]
+        with subprocess.Popen(command, cwd=tmp_path, env={**present, **unsupported}) as uploader:
+            try:
+                count()
+            finally:
+                uploader.terminate()
         assert run(tmp_path, {**present, **unsupported}, "backup", "-p", node.port, "old.backup")[0] == 0
         node.stop()
 

@@ -17,6 +17,7 @@ from tests.write_load import WriteLoad
 
 pytestmark = pytest.mark.nightly
 
+PREVIOUS = f"{PREVIOUS_VERSION}+{PREVIOUS_COMMIT[:7]}"
 SETTINGS = {**CALM, "server": {"enable_debug_command": "local"}}
 
 
@@ -26,7 +27,6 @@ def field_of_all(cluster: Cluster, name: str) -> list[str]:
 
 
 def versions(cluster: Cluster) -> list[str]:
-    """Return the version of each node. That of a checkout has a commit, and the previous one has none."""
     return field_of_all(cluster, "ironkv_version")
 
 
@@ -71,7 +71,7 @@ def test_rolling_upgrade_loses_no_write_and_causes_no_error(tmp_path: Path) -> N
         loads = []
         for node in cluster.nodes:
             assert levels(cluster) == {str(PREVIOUS_LEVEL)}
-            assert versions(cluster)[cluster.nodes.index(node)] == PREVIOUS_VERSION
+            assert versions(cluster)[cluster.nodes.index(node)] == PREVIOUS
             with WriteLoad([to_proxy] * 4, prefix=f"while {node.id} is upgraded:") as proxied:
                 proxied.wait_acknowledged(100)
                 upgrade(cluster, node)
@@ -93,7 +93,7 @@ def test_rolling_upgrade_of_shards_loses_no_write_and_causes_no_error(tmp_path: 
     with ShardedCluster(2, parent=tmp_path, settings=SETTINGS, environment=previous) as cluster:
         to_proxy = partial(Client, "127.0.0.1", cluster.proxy().port, TIMEOUT)
         shards = [*cluster.shards.values()]
-        assert [versions(shard) for shard in shards] == [[PREVIOUS_VERSION] * 3] * 2
+        assert [versions(shard) for shard in shards] == [[PREVIOUS] * 3] * 2
         with WriteLoad([to_proxy] * 4) as load:
             for step in range(6):
                 shard = shards[step % 2]

@@ -509,3 +509,17 @@ def test_links_can_close_while_a_connection_is_made(monkeypatch: pytest.MonkeyPa
             await a.links.close()
 
     run(test)
+
+
+def test_a_node_below_the_oldest_feature_level_is_refused(caplog: pytest.LogCaptureFixture) -> None:
+    async def test() -> None:
+        async with before_b() as a:
+            reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
+            writer.write(wire.hello("c", "b", 1, feature_level=3) + _vote(9))
+            await until(lambda: "only feature level 3" in caplog.text, "the node is refused")
+            await reader.read()
+            writer.close()
+            assert "Run version 0.4.0" in caplog.text
+            assert not a.mail
+
+    run(test)
