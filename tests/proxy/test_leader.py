@@ -75,5 +75,6 @@ def test_it_stays_ready_through_an_election(cluster: Cluster, proxy: VirtualProx
 def test_a_node_that_does_not_know_its_cluster_yet_names_the_members(cluster: Cluster) -> None:
     handlers = cluster.nodes["node1"].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
-    handlers["IRONKV|LEADER"] = lambda *args: [0, b"", *answer(*args)[2:5], b"0", []]  # type: ignore[index]
+    no_map = [0, b"", b"", 1]
+    handlers["IRONKV|LEADER"] = lambda *args: [0, b"", *answer(*args)[2:5], b"0", [], no_map]  # type: ignore[index]
     assert VirtualProxy(cluster).client().ask("INCR n") == [1]
