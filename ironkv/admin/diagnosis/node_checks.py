@@ -209,8 +209,7 @@ def _held_clients(node: NodeStatus) -> Iterator[Finding]:
         yield trouble(
             "scripts",
             f"{node.id} has run one script for {duration(ran_ms / 1000)}, and its clients get BUSY. Send it "
-            "SCRIPT KILL or FUNCTION KILL. If the script has written, use `RAFT TRANSFER id FORCE`, or "
-            "restart the node: nothing of the script takes effect",
+            "SCRIPT KILL or FUNCTION KILL: nothing of the script takes effect",
         )
     if (left_ms := node.number("paused_all_milliseconds")) > 0:
         yield trouble(

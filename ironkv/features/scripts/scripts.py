@@ -42,10 +42,6 @@ NO_DEBUGGER: Final = (
     "without a debugger"
 )
 _NO_ROOM: Final = "OOM this machine has too little free memory for the replies of this transaction: split it"
-_UNKILLABLE: Final = (
-    "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait "
-    "the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command."
-)
 
 
 class WantsDebugger(Gate):
@@ -189,15 +185,13 @@ class Scripts(Feature):
 
     @serves("SCRIPT|KILL", "FUNCTION|KILL")
     def kill(self, client: Client, args: Args) -> Reply:
-        """End the script call in the thread, if it has not written yet."""
+        """End the script call in the thread, also one that has written: its writes are only on a draft."""
         running = self.running
         kind = args[0].upper().decode()
         if running is None or running.end is not None:
             raise CommandError("NOTBUSY No scripts in execution right now.")
         if running.is_function != (kind == "FUNCTION"):
             raise CommandError(running.busy_error)
-        if running.has_written:
-            raise CommandError(_UNKILLABLE)
         self.runner.cancel(
             CommandError(f"ERR Error running script: Script killed by user with {kind} KILL...")
         )

@@ -29,6 +29,7 @@ LONG = "for i = 1, 16000000 do end "
 The host reads the clock once per millisecond of processor time, and each reading advances the clock by 2 ms.
 While a timer for processor time runs (`replication.peers.probes`), Linux counts this time in steps of 4 ms.
 """
+WRITE_AND_LOOP = "redis.call('set', 'a', 1) while true do end"
 
 
 def send_script(client: Client, text: str, *keys: str, command: str = "EVAL") -> None:
@@ -367,6 +368,45 @@ def test_a_long_script_can_be_killed(cluster: Cluster, leader: VirtualNode) -> N
     cluster.advance(1000)
     assert "Script killed by user with SCRIPT KILL" in client.take()[0]
     assert client.ask("SET a 1", "GET a") == [b"OK", b"1"]
+
+
+@pytest.mark.parametrize(
+    ("requests", "kind"),
+    [
+        ([["EVAL", WRITE_AND_LOOP, "0"]], "SCRIPT"),
+        ([["MULTI"], ["SET", "b", "1"], ["EVAL", WRITE_AND_LOOP, "0"], ["EXEC"]], "SCRIPT"),
+        ([["FCALL", "endless", "0"]], "FUNCTION"),
+    ],
+)
+def test_a_script_that_has_written_can_be_killed(
+    cluster: Cluster,
+    leader: VirtualNode,
+    monkeypatch: pytest.MonkeyPatch,
+    requests: list[list[str]],
+    kind: str,
+) -> None:
+    scripts = leader.features.scripts
+    client = leader.client()
+    library = f"#!lua name=loops\nredis.register_function('endless', function() {WRITE_AND_LOOP} end)"
+    for request in [["FUNCTION", "LOAD", library], *requests]:
+        client.raw(encode(request))
+        cluster.settle()
+    running = scripts.running
+    assert running is not None
+    assert running.context is not None
+    poll = running.context.poll
+
+    # A virtual thread runs in one piece, so no other client could send the command after the write.
+    def kill_after_the_write() -> None:
+        if running.has_written and running.end is None:
+            scripts.kill(client.connection, [kind.encode(), b"KILL"])
+        poll()
+
+    monkeypatch.setattr(running.context, "poll", kill_after_the_write)
+    cluster.advance(1000)
+    assert f"Script killed by user with {kind} KILL" in client.take()[-1]
+    assert client.ask("EXISTS a b", "SET a 2") == [0, b"OK"]
+    assert all_equal(cluster)
 
 
 def test_a_forced_transfer_ends_a_long_script(cluster: Cluster, leader: VirtualNode) -> None:

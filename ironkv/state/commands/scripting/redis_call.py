@@ -184,7 +184,7 @@ class Context(Struct):
     reads: ReadKeys | None = None
     """Keys that the script has read. None if the client does not track them."""
     has_written: bool = False
-    """Whether the script has called a write. SCRIPT KILL does not end such a script."""
+    """Whether the script has called a write."""
     effects: list[Item] = field(default_factory=list)
     measured: int = 0
     """Number of the first effects that `check_size` has seen."""
