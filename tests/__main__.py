@@ -63,6 +63,8 @@ NIGHT = {
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
     "an upgrade, and an hour with every feature": (sys.executable, "-m", "tests.long_run"),
     "an upgrade, and an hour with shards": (sys.executable, "-m", "tests.long_run", "--shards"),
+    "an hour of partitions, with shards": (sys.executable, "-m", "tests.partitions", "--shards"),
+    "an hour of partitions, with JSON, indexes and a feed": (sys.executable, "-m", "tests.partitions"),
     "long tests, benchmarks, upgrades and time limits": ("tools/test", "-m", "nightly"),
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),

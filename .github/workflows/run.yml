@@ -58,7 +58,7 @@ jobs:
           name: coverage
           path: build/coverage/html
       - uses: actions/upload-artifact@v4
-        if: ${{ !cancelled() && startsWith(inputs.campaign, 'an upgrade, and an hour') }}
+        if: ${{ !cancelled() && contains(inputs.campaign, 'an hour') }}
         with:
           name: ${{ inputs.campaign }}
           path: build/long-run

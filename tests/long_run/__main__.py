@@ -51,6 +51,8 @@ def _record(directory: Path, options: argparse.Namespace) -> None:
         signal.signal(signal.SIGUSR1, lambda *_: run.cut_short.set())
         try:
             run.run()
+        except CannotRun:
+            raise
         except Exception:
             recorder.violation(f"the run cannot go on: {traceback.format_exc()}")
         run.check_logs()

@@ -14,6 +14,7 @@ import time
 import traceback
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from itertools import count
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -39,11 +40,16 @@ REFUSALS: Final = ("MISCONF", "EXECABORT", "UNBLOCKED")
 
 
 class Endpoint(NamedTuple):
-    """A node or a proxy on the loopback interface."""
+    """A node or a proxy. No two have the same port."""
 
     name: str
     port: int
     timeout_s: float
+    host: str = "127.0.0.1"
+
+    def connect(self, access: Access) -> Client:
+        """Connect with the login of `access`. Raises OSError."""
+        return replace(access, host=self.host, port=self.port).connect(timeout=self.timeout_s)
 
 
 class NotDone(Exception):
@@ -118,7 +124,7 @@ class Connections:
         began = time.monotonic()
         try:
             if endpoint not in self._open:
-                self._open[endpoint] = self._access.connect(port=endpoint.port, timeout=endpoint.timeout_s)
+                self._open[endpoint] = endpoint.connect(self._access)
             return self._open[endpoint].pipeline(commands)
         except (OSError, ProtocolFault) as error:
             self._disconnect(endpoint)

@@ -26,6 +26,7 @@ from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
 from ironkv.testing import Node, NodeSet, free_ports, wait_for
 from ironkv.testing.workspace import Workspace
 from tests.admin.archive.helpers import Ran, ironkv
+from tests.chaos.network import Network
 from tests.long_run.clients import LIMIT_S, Endpoint
 from tests.long_run.recording import DETAIL, Recorder
 from tests.sizes.campaign import MAXMEMORY, MEMORY_MB
@@ -44,6 +45,11 @@ class CannotRun(Exception):
     """A machine that lacks something which the run needs."""
 
 
+def host_number(node_id: str) -> int:
+    """Return the number of a node's host in the network: 0 for `node1`."""
+    return int(node_id.removeprefix("node")) - 1
+
+
 class ProxyProgram(BackgroundProgram):
     """`ironkv proxy` with TLS on both sides, on a port that it keeps across restarts."""
 
@@ -58,11 +64,21 @@ class ProxyProgram(BackgroundProgram):
 
 
 class Deployment:
-    """All nodes and proxies. They end with `stack`. Other threads may use `measure` and the endpoints."""
+    """All nodes and proxies. They end with `stack`. Other threads may use `measure` and the endpoints.
+
+    With a `network`, each node runs on a host of its own, and this process must have entered the hub.
+    """
 
     def __init__(
-        self, stack: contextlib.ExitStack, recorder: Recorder, duration_s: float, *, is_sharded: bool
+        self,
+        stack: contextlib.ExitStack,
+        recorder: Recorder,
+        duration_s: float,
+        *,
+        is_sharded: bool,
+        network: Network | None = None,
     ) -> None:
+        self._network = network
         self._recorder = recorder
         self._duration_s = duration_s
         self._is_sharded = is_sharded
@@ -71,11 +87,8 @@ class Deployment:
         stack.callback(self._workspace.delete)
         self._disks = stack.enter_context(contextlib.ExitStack())
         stack.callback(self.kill_all)
-        self._previous_code = self.directory / "previous"
-        if not history.extract(PREVIOUS_COMMIT, self._previous_code):
-            raise CannotRun(f"this clone lacks the commit {PREVIOUS_COMMIT} (git fetch --unshallow)")
         certificates = MountedSecret(self.directory / "tls")
-        certificates.renew(trustme.CA())
+        certificates.renew(trustme.CA(), more_hosts=network.addresses if network else ())
         self._tls = certificates.files
         self._password = secrets.token_hex(16)
         self._secret = secrets.token_hex(16)
@@ -108,7 +121,8 @@ class Deployment:
         """Run a command line of `ironkv` as the administrator, at the leader of the first shard."""
         files = self._tls
         tls = ("--tls", "--cacert", files.authority, "--cert", files.certificate, "--key", files.key)
-        return ironkv(*words, *tls, "-a", self._password, "-p", self.first.wait_for_leader(LIMIT_S).port)
+        leader = self.first.wait_for_leader(LIMIT_S)
+        return ironkv(*words, *tls, "-a", self._password, "-h", leader.host, "-p", leader.port)
 
     def sharding_status(self) -> shards.ShardingStatus:
         with self.first.follow_leader(LIMIT_S) as first:
@@ -142,7 +156,16 @@ class Deployment:
         if has_features and self._is_sharded:
             settings["server"]["on_follower_write"] = "redirect"
             settings["cluster"]["sharded"] = True
-        return node_file(node_id, members, settings)
+        if self._network is None:
+            return node_file(node_id, members, settings)
+        addresses = self._network.addresses
+        settings["server"]["bind"] = addresses[host_number(node_id)]
+        text = node_file(node_id, members, settings)
+        for name, _, _ in members:
+            text = text.replace(
+                f'{name}"\nhost = "127.0.0.1', f'{name}"\nhost = "{addresses[host_number(name)]}'
+            )
+        return text
 
     def start_shard(self, name: str, *, is_previous_version: bool) -> NodeSet:
         """Start a new cluster of three nodes. Clients learn of them only by `announce`."""
@@ -151,14 +174,18 @@ class Deployment:
         self._members[name] = [(node_id, *free_ports(2)) for node_id in ids]
         environment = dict(workspace.environment)
         if is_previous_version:  # the rest of the path still supplies `tests`
-            environment["PYTHONPATH"] = f"{self._previous_code}{os.pathsep}{environment['PYTHONPATH']}"
+            previous_code = self.directory / "previous"
+            if not history.extract(PREVIOUS_COMMIT, previous_code):
+                raise CannotRun(f"this clone lacks the commit {PREVIOUS_COMMIT} (git fetch --unshallow)")
+            environment["PYTHONPATH"] = f"{previous_code}{os.pathsep}{environment['PYTHONPATH']}"
         nodes = []
         for node_id in ids:
             text = self._node_file(name, node_id, has_features=not is_previous_version)
+            prefix = self._network.inside(host_number(node_id)) if self._network else ()
             node = Node(
                 workspace.configure(node_id, text),
                 workspace.directory,
-                command=(sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"),
+                command=(*prefix, sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"),
                 environment=environment,
                 process_group=workspace.process_group,
             )
@@ -172,7 +199,9 @@ class Deployment:
         return self.shards[name]
 
     def announce(self, shard: NodeSet) -> None:
-        self.node_endpoints += [Endpoint(node.id, node.port, NODE_TIMEOUT_S) for node in shard.nodes]
+        self.node_endpoints += [
+            Endpoint(node.id, node.port, NODE_TIMEOUT_S, node.host) for node in shard.nodes
+        ]
 
     def upgrade(self, node: Node) -> None:
         """Restart a node of the first shard with the present version, and the same settings."""

@@ -62,13 +62,16 @@ class Faults:
 
     def _dealt(self) -> Iterator[Fault]:
         """Yield all faults in a random order, again and again. So each quarter has the same mix."""
-        deck: list[Fault] = [
+        deck = self._deck()
+        while True:
+            yield from self._chance.sample(deck, len(deck))
+
+    def _deck(self) -> list[Fault]:
+        return [
             self._kill_leader, self._kill_leader, self._kill_majority, self._kill_follower_for_long,
             self._freeze_leader, self._freeze_leader, self._freeze_follower,
             self._fill_disk_of_leader, self._fill_all_disks, self._kill_proxy, self._freeze_proxy,
         ]  # fmt: skip
-        while True:
-            yield from self._chance.sample(deck, len(deck))
 
     def _begin(self, family: str, victims: Sequence[BackgroundProgram], leader: Node) -> None:
         """Record a fault. With shards, most faults hit a move that has just begun."""

@@ -25,6 +25,7 @@ from ironkv.state.tables import feature_level
 from ironkv.storage.snapshots.store import Manifest
 from ironkv.testing import NodeSet, wait_for
 from tests.admin.archive.helpers import Ran, ironkv, mark_of, restore, state_of
+from tests.chaos.network import Network
 from tests.long_run import values
 from tests.long_run.clients import LIMIT_S, CheckingClient, Connections, Endpoint, FeedChecker, start_thread
 from tests.long_run.deployment import FIRST, Deployment
@@ -45,11 +46,19 @@ ALARMING: Final = re.compile(r"Traceback \(most recent|CRITICAL|MemoryError|inte
 class LongRun:
     """One run. A violation is recorded, and the run goes on if it can; otherwise AssertionError is raised."""
 
-    def __init__(self, stack: contextlib.ExitStack, recorder: Recorder, options: argparse.Namespace) -> None:
+    def __init__(
+        self,
+        stack: contextlib.ExitStack,
+        recorder: Recorder,
+        options: argparse.Namespace,
+        network: Network | None = None,
+    ) -> None:
         self._recorder = recorder
         self._options = options
         self._chance = Random(options.seed)
-        self.deployment = Deployment(stack, recorder, 60 * options.minutes, is_sharded=options.shards)
+        self.deployment = Deployment(
+            stack, recorder, 60 * options.minutes, is_sharded=options.shards, network=network
+        )
         self._clients: list[CheckingClient] = []
         self._feed: FeedChecker | None = None
         self._threads: list[threading.Thread] = []
@@ -79,9 +88,12 @@ class LongRun:
 
     def _start_previous_version(self) -> None:
         self._stage(f"three nodes of {PREVIOUS_VERSION} start")
-        deployment = self.deployment
-        first = deployment.start_shard(FIRST, is_previous_version=True)
+        first = self.deployment.start_shard(FIRST, is_previous_version=True)
         self._wait_for_version(PREVIOUS_VERSION, PREVIOUS_LEVEL)
+        self._start_clients(first)
+
+    def _start_clients(self, first: NodeSet) -> None:
+        deployment = self.deployment
         first.write("ACL", "SETUSER", USER, "on", f">{PASSWORD}", "~app:*", "+@all", "-@admin", "-@dangerous")
         deployment.announce(first)
         for number in range(CLIENTS):
@@ -133,6 +145,10 @@ class LongRun:
         for node in deployment.first.nodes:
             self._stage(f"{node.id} restarts with an archive")
             deployment.switch_features_on(node)
+        self._use_all_features()
+
+    def _use_all_features(self) -> None:
+        deployment = self.deployment
         self._stage("two proxies start")
         deployment.start_proxy()
         deployment.start_proxy()
@@ -212,17 +228,22 @@ class LongRun:
         expected = {STREAM, *(key.name for key in keys if key.step)}
         unchecked = {key.name for key in keys if key.is_spoiled or key.step_in_doubt == 1}
         time.sleep(2 * values.SHORT_LIFE_MS / 1000)
-        found = [name.decode() for shard in deployment.shards.values() for name in shard.write("KEYS", "*")]
+        found = self._stored_keys()
         if wrong := (expected ^ {*found}) - unchecked:
             self._recorder.violation(f"these keys are missing or should not exist: {sorted(wrong)[:20]}")
         if len(found) != len({*found}):
             self._recorder.violation("some keys are in two shards")
-        for node in deployment.nodes:
-            with deployment.login(USER, PASSWORD).connect(port=node.port) as connection:
+        for endpoint in deployment.node_endpoints:
+            patient = endpoint._replace(timeout_s=LIMIT_S)
+            with patient.connect(deployment.login(USER, PASSWORD)) as connection:
                 (reply,) = connection.pipeline([("GET", "of another application")])
             if not str(reply).startswith("NOPERM"):
-                self._recorder.violation(f"{node.id} answers a forbidden read with {reply!r}")
+                self._recorder.violation(f"{endpoint.name} answers a forbidden read with {reply!r}")
         self._recorder.event(NOTE, f"{len(found):,} keys are checked, after {dict(self._counts())}")
+
+    def _stored_keys(self) -> list[str]:
+        shards = self.deployment.shards.values()
+        return [name.decode() for shard in shards for name in shard.write("KEYS", "*")]
 
     def _check_restore(self) -> None:
         """Require that all nodes of each shard, and its restore from the archive, have the same digest."""

@@ -28,14 +28,21 @@ class MountedSecret:
             (path / name).symlink_to(f"..data/{name}")
         self.files = tls.Files(*(str(path / name) for name in ("tls.crt", "tls.key", "ca.crt")))
 
-    def renew(self, issuer: trustme.CA, *trusted: trustme.CA, host: str = "127.0.0.1", **options: Any) -> int:
+    def renew(
+        self,
+        issuer: trustme.CA,
+        *trusted: trustme.CA,
+        host: str = "127.0.0.1",
+        more_hosts: Sequence[str] = (),
+        **options: Any,
+    ) -> int:
         """Replace all files at once, and return the expiry of the new certificate."""
         self._version += 1
         folder = self.path / f"..{self._version}"
         folder.mkdir()
         end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=90, seconds=self._version)
         options = {"not_after": end, **options}
-        made = issuer.issue_cert(host, **options)
+        made = issuer.issue_cert(host, *more_hosts, **options)
         (folder / "tls.crt").write_bytes(b"".join(each.bytes() for each in made.cert_chain_pems))
         (folder / "tls.key").write_bytes(made.private_key_pem.bytes())
         (folder / "tls.key").chmod(0o600)
