@@ -33,7 +33,7 @@ from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.packing import ELEMENTS_MAX, readable
 from ironkv.state.types.stream_blocks import ID_MAX
-from ironkv.state.types.stream_groups import GROUP_BYTES, PENDING_BYTES
+from ironkv.state.types.stream_groups import PENDING_BYTES
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import Value
 
@@ -117,17 +117,16 @@ def _long_number(db: Database, args: Args) -> Cost:
 
 @allocation_of("XREADGROUP")
 def _pending_entries(db: Database, args: Args) -> Cost:
-    """Count the entries that become pending, and new consumers."""
+    """Count the entries that become pending. A new consumer is free, so a full node still serves groups."""
     request = parse_read(args)
+    if request.noack:
+        return FREE
     memory = 0
     for key, times in Counter(request.keys).items():
         stream = _stored(db, key)
         if type(stream) is Stream and (group := stream.groups.get(request.group or b"")) is not None:
-            if request.consumer not in group.consumers:
-                memory += GROUP_BYTES + len(request.consumer)
-            if not request.noack:
-                new = min(len(stream), times * (request.maximum or len(stream)))
-                if new > ELEMENTS_MAX:
-                    new = min(new, stream.entries.count_near(group.last_id, ID_MAX))
-                memory += PENDING_BYTES * new
+            new = min(len(stream), times * (request.maximum or len(stream)))
+            if new > ELEMENTS_MAX:
+                new = min(new, stream.entries.count_near(group.last_id, ID_MAX))
+            memory += PENDING_BYTES * new
     return Cost(0, memory)
