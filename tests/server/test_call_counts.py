@@ -28,7 +28,7 @@ FORWARDED_CALLS = 204
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 APPLICATIONS = {
     "cache": 26, "sessions": 65, "rate limiter": 166, "queue": 88,
-    "leaderboard": 53, "events": 61, "counters": 141, "locks": 170,
+    "leaderboard": 53, "events": 82, "counters": 185, "locks": 199,
 }  # fmt: skip
 """Calls per operation of multiplexing clients, on a single node."""
 GROWTH = 1.15

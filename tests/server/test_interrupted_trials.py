@@ -22,6 +22,7 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.search.indexer import indexer_of
 from ironkv.state.tables.feature_level import LEVEL
+from ironkv.state.types.packing import readable
 from tests.profiles import in_turn
 from tests.server.tried_requests import Tried, tried_requests
 
@@ -109,7 +110,7 @@ def try_until(keyspace: Keyspace, args: Args, last: Step | None) -> Counter[tupl
 
 def contents(keyspace: Keyspace) -> list[bytes | None]:
     values = (keyspace.database(0).look_at(key) for key in (b"ka", b"kb"))
-    return [None if value is None else payload.dump(value) for value in values]
+    return [None if value is None else payload.dump(readable(value)) for value in values]
 
 
 def later_replies(keyspace: Keyspace, args: Args) -> list[object]:

@@ -22,6 +22,9 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.writer import string
 from ironkv.state.types.json import selectors, text
+from ironkv.state.types.json.effort import Effort
+from ironkv.state.types.json.path_parser import compile_path
+from ironkv.state.types.json.paths import DocumentReader
 from tests.state.commands.local import Local
 from tests.state.rdb.test_hostile import sealed
 
@@ -291,8 +294,10 @@ def test_a_regular_expression_is_charged_with_the_size_of_its_program() -> None:
     db = holding('["a"]').keyspace.database(0)
 
     def work(letters: str) -> int:
-        args = [b"JSON.GET", b"k", f'$[?(@=~"[{letters}]{{50}}")]'.encode()]
-        return cost_of_state(find(args), Sizes(db, 10**10), args).work
+        effort = Effort()
+        path = compile_path(f'$[?(@=~"[{letters}]{{50}}")]'.encode())
+        path.find(DocumentReader(db.find(b"k"), effort))
+        return effort.work_ns
 
     different = "".join(chr(0x10000 + 1_031 * number) for number in range(400))
     assert work(different) > 5 * work(different[0] * 400)
