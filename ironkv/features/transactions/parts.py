@@ -128,9 +128,8 @@ class Read(Unlogged):
                 reply = reads.execute(self._client, command, db, self.args, now_ms)
             else:
                 read = partial(reads.execute, self._client, command, db, self.args, now_ms)
-                # A query may take any time, whatever its estimate says. FT.INFO indexes documents, too, and
-                # the timer of an extraction works only on the event loop.
-                is_long = command.uses_index or work_ns > LONG_READ_NS or len(self.args) > LONG_READ_WORDS
+                # A query may take any time, whatever its estimate says.
+                is_long = command.queries_index or work_ns > LONG_READ_NS or len(self.args) > LONG_READ_WORDS
                 reply = self._run(context, read, is_long)
         except CommandError as error:
             return error.as_reply()

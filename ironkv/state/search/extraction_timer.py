@@ -1,7 +1,7 @@
 """Extraction timer: ends the extraction of a document that has taken too much processor time.
 
 Every node extracts the values of each document for each index, and does so again after each start. Limits
-bound the work that can be counted, and a document beyond them is left out on all nodes alike. This timer is
+bound the work that can be counted, and a document beyond them is left out on every node. This timer is
 for the work that no count has foreseen. Its verdict may differ between nodes, so it must not decide about one
 document: two replicas would then give different results. It breaks the whole index on this node instead.
 
