@@ -19,7 +19,13 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.deletion import delete
-from ironkv.state.commands.search.schema import ELEMENT_BYTES, checked_word, parse_alter, parse_create
+from ironkv.state.commands.search.schema import (
+    ELEMENT_BYTES,
+    LongPaths,
+    checked_word,
+    parse_alter,
+    parse_create,
+)
 from ironkv.state.commands.search.views import catalog_of, definition_of, no_such_index
 from ironkv.state.commands.table import WRITE, Args, allocation_of, command, cost_of_arguments, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
@@ -51,7 +57,16 @@ def _store(db: Database, definitions: dict[bytes, IndexDefinition], aliases: dic
 # -- indexes
 
 
-@command("FT.CREATE", -2, WRITE, f"{_WRITE} denyoom", check=parse_create)
+def _preview(args: Args) -> IndexDefinition:
+    """Parse FT.CREATE before its trial, where nothing would bound the time. Raises CommandError."""
+    return parse_create(args, LongPaths.SKIP)
+
+
+def _long_paths(db: Database) -> LongPaths:
+    return LongPaths.COMPILE if db.keyspace.limits is None else LongPaths.REFUSE
+
+
+@command("FT.CREATE", -2, WRITE, f"{_WRITE} denyoom", check=_preview)
 def ft_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Create an index.
 
@@ -59,7 +74,7 @@ def ft_create(db: Database, args: Args, now_ms: int) -> Reply:
     [SCORE score] [STOPWORDS numwords stopword [stopword ...]] [SKIPINITIALSCAN] SCHEMA field [AS name]
     (TEXT | TAG | NUMERIC | GEO | VECTOR algorithm count attribute [attribute ...]) [SORTABLE] [field ...]
     """
-    definition = parse_create(args)
+    definition = parse_create(args, _long_paths(db))
     catalog = catalog_of(db)
     if db.index != INDEXED_DATABASE:
         raise CommandError("Cannot create index on db != 0")
@@ -78,7 +93,7 @@ def ft_alter(db: Database, args: Args, now_ms: int) -> Reply:
     """
     catalog = catalog_of(db)
     before = definition_of(db, args[1])
-    after = replace(before, fields=parse_alter(args, before.on, before.fields))
+    after = replace(before, fields=parse_alter(args, before.on, before.fields, _long_paths(db)))
     _store(db, catalog.definitions | {after.name: after}, catalog.aliases)
     return OK
 
@@ -161,7 +176,7 @@ def ft_aliasdel(db: Database, args: Args, now_ms: int) -> Reply:
 
 @prefixes_of("FT.CREATE")
 def _created_prefixes(catalog: IndexCatalog, args: Args) -> tuple[Sequence[bytes], int]:
-    return parse_create(args).prefixes, users.READ
+    return _preview(args).prefixes, users.READ
 
 
 @prefixes_of("FT.DROPINDEX")
@@ -187,7 +202,7 @@ cost_of_arguments(5_000, "FT.CREATE", "FT.ALTER")
 
 @allocation_of("FT.CREATE")
 def _cost_of_create(db: Database, args: Args) -> Cost:
-    definition = parse_create(args)
+    definition = _preview(args)
     if db.keyspace.tables.indexes.get(definition.name) is not None:
         return Cost()
     return _cost_of_contents(db, definition, definition.fields)
@@ -196,7 +211,7 @@ def _cost_of_create(db: Database, args: Args) -> Cost:
 @allocation_of("FT.ALTER")
 def _cost_of_alter(db: Database, args: Args) -> Cost:
     definition = definition_of(db, args[1])
-    return _cost_of_contents(db, definition, parse_alter(args, definition.on, ()))
+    return _cost_of_contents(db, definition, parse_alter(args, definition.on, (), LongPaths.SKIP))
 
 
 def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequence[IndexField]) -> Cost:

@@ -7,10 +7,11 @@ As in Redis, the error texts have no `ERR`. https://redis.io/docs/latest/command
 from __future__ import annotations
 
 from collections.abc import Collection
+from enum import Enum, auto
 from math import isfinite
 from typing import Any, Final
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.resp.quoting import c_text
 from ironkv.state.commands.arguments import integer, real
 from ironkv.state.commands.table import Args
@@ -30,6 +31,9 @@ LISTED_MAX: Final = 1024
 """Maximum prefixes, and maximum stop words, of an index."""
 WORD_BYTES_MAX: Final = 4096
 """Maximum bytes of a name, a path, a prefix or a stop word."""
+PATH_BYTES_MAX: Final = 256
+PATHS_BYTES_MAX: Final = 32 << 10
+"""Maximum bytes of one JSON path in a client's definition, and of all paths of an index together."""
 DIMENSIONS_MAX: Final = 65_536
 
 LANGUAGES: Final = (
@@ -59,10 +63,24 @@ _TUNING_OF: Final = {
 """Options of each algorithm that are accepted and change nothing, because every search is exact."""
 
 
+class LongPaths(Enum):
+    """What the parser does with JSON paths beyond their limits. Compiling 1,000 of them can take seconds."""
+
+    REFUSE = auto()
+    """For a client's write on the leader's draft."""
+    COMPILE = auto()
+    """For a logged write, which may come from an older version or from the source of a migration."""
+    SKIP = auto()
+    """For code that looks at a request before its trial. `check` must not refuse what a log may contain."""
+
+
 class _SchemaReader:
     """The arguments that are not parsed yet. `what` names an argument in the error if it is wrong."""
 
-    def __init__(self, args: Args, start: int) -> None:
+    def __init__(self, args: Args, start: int, long_paths: LongPaths) -> None:
+        self.long_paths = long_paths
+        self.path_bytes = 0
+        """Bytes of the JSON paths that the index has so far."""
         self._args = args
         self._position = start
 
@@ -143,9 +161,9 @@ def _unsupported(what: str) -> CommandError:
     return CommandError(f"ERR IronKV does not support {what}")
 
 
-def parse_create(args: Args) -> IndexDefinition:
+def parse_create(args: Args, long_paths: LongPaths = LongPaths.COMPILE) -> IndexDefinition:
     """Parse FT.CREATE. Raises CommandError."""
-    reader = _SchemaReader(args, 1)
+    reader = _SchemaReader(args, 1, long_paths)
     name = reader.word("the name of the index")
     given: dict[str, Any] = {"on": DocumentType.HASH, "prefixes": (b"",), "options": ()}
     while not reader.skip(b"SCHEMA"):
@@ -191,9 +209,12 @@ def _parse_index_option(reader: _SchemaReader, given: dict[str, Any]) -> None:
         raise CommandError(f"Unknown argument `{c_text(word)}`")
 
 
-def parse_alter(args: Args, on: DocumentType, present: tuple[IndexField, ...]) -> tuple[IndexField, ...]:
+def parse_alter(
+    args: Args, on: DocumentType, present: tuple[IndexField, ...], long_paths: LongPaths = LongPaths.COMPILE
+) -> tuple[IndexField, ...]:
     """Parse FT.ALTER and return the fields `present` and the new ones. Raises CommandError."""
-    reader = _SchemaReader(args, 2)
+    reader = _SchemaReader(args, 2, long_paths)
+    reader.path_bytes = sum(len(each.identifier) for each in present)
     reader.skip(b"SKIPINITIALSCAN")
     if not reader.skip(b"SCHEMA"):
         raise CommandError("ALTER must be followed by SCHEMA")
@@ -230,12 +251,7 @@ def _parse_field(reader: _SchemaReader, on: DocumentType) -> IndexField:
         raise CommandError(f"Invalid field type for field `{c_text(name)}`")
     field_type = FieldType(type_word)
     if on is DocumentType.JSON:
-        try:
-            compile_path(identifier)
-        except CommandError:
-            raise CommandError(
-                f"Invalid JSONPath '{c_text(identifier)}' in attribute '{c_text(name)}'"
-            ) from None
+        _check_path(reader, identifier, name)
     given = _parse_field_options(reader, field_type)
     if given.get("no_index") and given.get("index_missing"):
         raise CommandError(f"Field cannot be defined with both `NOINDEX` and `INDEXMISSING` `{c_text(name)}`")
@@ -248,6 +264,23 @@ def _parse_field(reader: _SchemaReader, on: DocumentType) -> IndexField:
     ):
         given["unnormalized"] = True
     return IndexField(identifier, name, field_type, **given)
+
+
+def _check_path(reader: _SchemaReader, path: bytes, name: bytes) -> None:
+    """Raise CommandError if the JSON path of a field is malformed, or too long."""
+    reader.path_bytes += len(path)
+    if len(path) > PATH_BYTES_MAX or reader.path_bytes > PATHS_BYTES_MAX:
+        if reader.long_paths is LongPaths.SKIP:
+            return
+        if reader.long_paths is LongPaths.REFUSE:
+            raise LimitExceeded(
+                f"ERR the JSON paths of an index may have {PATH_BYTES_MAX} bytes each and {PATHS_BYTES_MAX} "
+                f"bytes together, and the path of the field `{c_text(name[:128])}` exceeds that"
+            )
+    try:
+        compile_path(path)
+    except CommandError:
+        raise CommandError(f"Invalid JSONPath '{c_text(path)}' in attribute '{c_text(name)}'") from None
 
 
 def _parse_field_options(reader: _SchemaReader, field_type: FieldType) -> dict[str, Any]:
