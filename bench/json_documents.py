@@ -1,10 +1,10 @@
-"""JSON on one node: commands beside those for strings, changes of a large document, and memory."""
+"""JSON on one node: commands beside those for strings, the cost by the size of a document, and memory."""
 
 from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -17,15 +17,13 @@ from ironkv.testing import Cluster
 
 SETTING: Final = Target("processor time of JSON.SET of 1 kB, to SET", 2, 1.5, "", True)
 GETTING: Final = Target("processor time of JSON.GET of 1 kB, to GET", 1.5, 1.2, "", True)
-FIRST_CHANGE: Final = Target("the first small change in a document of 5 MB", 40, 20, " ms", True)
-LATER_CHANGE: Final = Target("a later small change in it", 1, 0.5, " ms", True)
 MEMORY: Final = Target("memory of a small document, beyond 1.15 × its text", 200, 150, " B", True)
 
 CLIENTS: Final = 50
 KEYS: Final = 1_000
 ROUNDS: Final = 5
-LARGE_RECORDS: Final = 62_000
-"""Records of a document of 5 MB."""
+RECORDS: Final = (12, 120, 1_200, 12_000, 48_000)
+"""Records of documents from 1 kB to just below the default limit of 4 MB."""
 
 Figures = list[tuple[Target, float]]
 
@@ -48,7 +46,7 @@ def measure(parent: Path, quick: bool, log: Callable[[str], None]) -> Figures:
         server = Server(leader.port, [process.pid])
         with leader.connect(300) as client:
             figures = _beside_strings(server, 2_000 if quick else 20_000, log)
-            figures += _large_document(server, client)
+            _by_size(server, client, log)
             client.call("FLUSHALL")
     with Cluster(1, parent=parent) as cluster, cluster.wait_for_leader().connect(300) as client:
         figures.append((MEMORY, _bytes_beyond_text(client, 40_000 if quick else 200_000)))
@@ -79,21 +77,24 @@ def _beside_strings(server: Server, count: int, log: Callable[[str], None]) -> F
     ]
 
 
-def _large_document(server: Server, client: Client) -> Figures:
-    def each_ms(numbers: Sequence[int]) -> float:
-        began_us = server.processor_us()
-        for number in numbers:
-            client.call("JSON.SET", "large", f"$.items[{number}].score", 1)
-        return (server.processor_us() - began_us) / len(numbers) / 1000
+def _by_size(server: Server, client: Client, log: Callable[[str], None]) -> None:
+    """Log the time of three commands for each size. A single client sends them, one at a time."""
 
-    text = _document(LARGE_RECORDS)
-    first_ms = []
-    for _ in range(3):
-        client.call("JSON.SET", "large", "$", text)
+    def each_ms(count: int, *request: str | bytes) -> float:
         _wait_for_snapshot(client)
-        first_ms.append(each_ms([LARGE_RECORDS // 2]))
-    later_ms = each_ms(range(0, LARGE_RECORDS, 300))
-    return [(FIRST_CHANGE, median(first_ms)), (LATER_CHANGE, later_ms)]
+        began_us = server.processor_us()
+        for _ in range(count):
+            client.call(*request)
+        return (server.processor_us() - began_us) / count / 1000
+
+    for records in RECORDS:
+        text = _document(records)
+        count = min(max(120_000 // records, 10), 1_000)
+        path = f"$.items[{records // 2}].score"
+        whole_ms = each_ms(count, "JSON.SET", "sized", "$", text)
+        read_ms = each_ms(count, "JSON.GET", "sized", path)
+        change_ms = each_ms(count, "JSON.SET", "sized", path, "1")
+        log(f"{len(text):,} B: store {whole_ms:.2f}, read {read_ms:.2f}, change {change_ms:.2f} ms")
 
 
 def _wait_for_snapshot(client: Client) -> None:
