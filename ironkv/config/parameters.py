@@ -349,6 +349,7 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "tls.min_version": OneOf("tls.min_version"),
     "limits.max_write_work_ms": Changeable("limits.max_write_work_ms"),
     "limits.max_read_work_ms": Changeable("limits.max_read_work_ms"),
+    "limits.max_json_document_bytes": MemorySize("limits.max_json_document_bytes"),
     "limits.max_proposal_bytes": MemorySize("limits.max_proposal_bytes"),
     "limits.max_name_bytes": MemorySize("limits.max_name_bytes"),
     "raft.priority": Changeable("raft.priority"),

@@ -231,6 +231,7 @@ class LimitsSection(Struct):
     max_write_work_ms: Natural = 5_000
     max_read_work_ms: Natural = 3_000
     max_name_bytes: Annotated[Size, Meta(ge=64, le=512 << 20)] = 1 << 10
+    max_json_document_bytes: Annotated[Size, Meta(ge=1, le=512 << 20)] = 4 << 20
     max_kept_reply: Annotated[Size, Meta(ge=0, le=16 << 20)] = 2 << 20
     max_proposal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 30)] = 64 << 20
 
@@ -336,6 +337,7 @@ LIVE: Final = frozenset(
         "limits.max_write_work_ms",
         "limits.max_read_work_ms",
         "limits.max_name_bytes",
+        "limits.max_json_document_bytes",
         "limits.maxmemory",
         "limits.maxmemory_policy",
         "limits.maxmemory_policy_by_db",

@@ -74,7 +74,11 @@ class Server:
         group.events.flush.subscribe(self._flush)
         group.cron.every(1.0, self._sample)
         self.live_settings.apply_and_watch(
-            self._limit_work, "limits.max_write_work_ms", "limits.max_read_work_ms", "limits.max_name_bytes"
+            self._set_limits,
+            "limits.max_write_work_ms",
+            "limits.max_read_work_ms",
+            "limits.max_json_document_bytes",
+            "limits.max_name_bytes",
         )
         slow_log = [name for name in LIVE if name.startswith("slowlog.")]
         self.live_settings.apply_and_watch(
@@ -94,10 +98,12 @@ class Server:
         self.statistics.sample(self.group.cron.now_s)
         self.group.stats.sample(clock.wall_s(), self.statistics.commands_processed)
 
-    def _limit_work(self) -> None:
+    def _set_limits(self) -> None:
         given = self.settings.limits
         limits = self.admission.limits
         limits.write_ns = 1_000_000 * given.max_write_work_ms or UNKNOWN
         limits.read_ns = 1_000_000 * given.max_read_work_ms or UNKNOWN
-        limits.of_writes = WriteLimits(name_bytes=given.max_name_bytes)
+        limits.of_writes = WriteLimits(
+            name_bytes=given.max_name_bytes, json_document_bytes=given.max_json_document_bytes
+        )
         self.admission.forget()

@@ -45,6 +45,7 @@ WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
+JSON_LIMITS: Final = ("tests/state/commands/json/test_limits.py",)
 BROKEN_INDEXES: Final = ("tests/features/search/test_broken_indexes.py",)
 JSON: Final = ("tests/state/commands/json",)
 ROWS: Final = ("tests/rows/test_rows.py",)
@@ -1968,6 +1969,20 @@ PLANTS: Final = (
         "        self._first_seen_s = None\n",
         "",
         BROKEN_INDEXES,
+    ),
+    Plant(
+        "a JSON text is decoded before its size is checked",
+        "state/commands/json/size_limit.py",
+        "    check_size(db, key, sum(map(len, texts)), is_sent=True)\n",
+        "",
+        JSON_LIMITS,
+    ),
+    Plant(
+        "the check of FT.CREATE refuses paths that an old log may contain",
+        "state/commands/search/definitions.py",
+        "parse_create(args, LongPaths.SKIP)",
+        "parse_create(args, LongPaths.REFUSE)",
+        JSON_LIMITS,
     ),
     Plant(
         "ACL rules may name JSON commands below their feature level",

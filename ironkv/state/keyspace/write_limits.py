@@ -21,6 +21,8 @@ from ironkv.errors import LimitExceeded
 class WriteLimits(Struct, frozen=True):
     """Limits that handlers check. `Server` builds them from the settings."""
 
+    json_document_bytes: int = 4 << 20
+    """Maximum size of a JSON document (`commands.json.size_limit`)."""
     name_bytes: int = 1_024
     """Maximum length of a name that the state repeats: that of a consumer, a consumer group or a user."""
 

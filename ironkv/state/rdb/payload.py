@@ -14,7 +14,7 @@ from typing import Final
 
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt
-from ironkv.state.rdb.formats.numbers import HASH_VALKEY, VERSION
+from ironkv.state.rdb.formats.numbers import HASH_VALKEY, VERSION, VERSION_VALKEY
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import string
 from ironkv.state.rdb.values import encode, version_for
@@ -68,19 +68,24 @@ def with_deadlines_in_range(payload: bytes) -> bytes:
     return payload
 
 
+def open_value(payload: bytes) -> tuple[int, ByteSource]:
+    """Return the type number of a whole payload, and a source that stands at its value. Raises Corrupt."""
+    source = ByteSource(payload[:-_FOOTER])
+    kind = source.byte()
+    if kind == KEY_METADATA and _version_of(payload) < VERSION_VALKEY:
+        skip_key_metadata(source)
+        kind = source.byte()
+    return kind, source
+
+
 def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> Value:
     """Return the value of a payload, which `is_whole` must have checked. Raises Corrupt.
 
     Code that applies an entry must pass the cluster's feature level (see `values.find_decoder`). For
     `clamps`, see `hash_type.hash_of_valkey`.
     """
-    source = ByteSource(payload[:-_FOOTER])
-    values = ValueReader(_version_of(payload), clamps=clamps, level=level)
-    kind = source.byte()
-    if kind == KEY_METADATA and not values.is_valkey:
-        skip_key_metadata(source)
-        kind = source.byte()
-    value = values.read(kind, source)
+    kind, source = open_value(payload)
+    value = ValueReader(_version_of(payload), clamps=clamps, level=level).read(kind, source)
     if not source.is_at_end():
         raise Corrupt("extra bytes after the value")
     return value

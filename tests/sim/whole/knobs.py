@@ -234,6 +234,7 @@ SETTINGS: Final[Table] = {
     "limits.max_write_work_ms": (0, 2_000),
     "limits.max_read_work_ms": (0, 500),
     "journal.max_archive_backlog": (0,),
+    "limits.max_json_document_bytes": (55, 62),
 }
 """Settings of the nodes, as `section.name`."""
 

@@ -7,6 +7,7 @@ from typing import Final, TypeAlias
 
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Reply
+from ironkv.state.commands.json.size_limit import check_size
 from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.json.document import JsonDocument
@@ -117,9 +118,11 @@ def reply_for_each(nodes: list[Node], kind: int, answer: Callable[[Node], Reply]
 class DocumentEditor(DocumentReader):
     """A document while one write searches it, and builds its next root."""
 
-    __slots__ = ()
+    __slots__ = ("_db", "_key")
 
-    def __init__(self, db: Database, document: JsonDocument) -> None:
+    def __init__(self, db: Database, key: bytes, document: JsonDocument) -> None:
+        self._db = db
+        self._key = key
         is_limited = db.keyspace.limits is not None
         super().__init__(document, Effort.limited(document.size) if is_limited else Effort())
 
@@ -135,14 +138,29 @@ class DocumentEditor(DocumentReader):
         self, locations: Sequence[Location], change: NodeChange, *, outer_first: bool = False
     ) -> Node | None:
         """Return the root after these changes, as `editing.edited` does. Raises CommandError."""
-        return edited(self.root, locations, change, self.effort, outer_first=outer_first)
+        growth = 0
+
+        def counted_change(position: int, old: Node | None) -> Node | None:
+            # A value of 1 MB at each of 400 matches must be refused before the new root is built. Later
+            # matches may still shrink by the whole old root, so only the growth counts here.
+            nonlocal growth
+            new = change(position, old)
+            growth += len(new or b"") - len(old or b"")
+            check_size(self._db, self._key, growth)
+            return new
+
+        return edited(self.root, locations, counted_change, self.effort, outer_first=outer_first)
 
 
 def store(db: Database, key: bytes, root: Node | None, event: bytes) -> None:
-    """Store a document and keep the key's deadline, or delete the key if there is no root."""
+    """Store a document and keep the key's deadline, or delete the key if there is no root.
+
+    Raises LimitExceeded, and then changes nothing.
+    """
     if root is None:
         db.remove(key)
     else:
+        check_size(db, key, len(root))
         db.update(key, JsonDocument(root))
     db.notify(event, key)
 
@@ -163,7 +181,7 @@ def change_matches(
     `elements` or `suffix` is what the change adds to each match. Return the reply for each match, which is
     null for one of another kind, and the locations of the others by their positions among the replies.
     """
-    editor = DocumentEditor(db, existing_document(db, key))
+    editor = DocumentEditor(db, key, existing_document(db, key))
     matches = path.find(editor)
     suitable = {at: location for at, (location, node) in enumerate(matches) if kind_of(node) in kinds}
     positions = list(suitable)

@@ -26,6 +26,7 @@ from ironkv.state.commands.json.access import (
     reply_for_each,
     wrong_kind,
 )
+from ironkv.state.commands.json.size_limit import parse_values
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.json.effort import Effort
@@ -79,7 +80,7 @@ def _all_or_outermost(path: JsonPath, changed: tuple[list[Reply], dict[int, Loca
 def json_arrappend(db: Database, args: Args, now_ms: int) -> Reply:
     """Append values to arrays, and return their lengths: JSON.ARRAPPEND key path value [value ...]."""
     path = compile_path(args[2])
-    values = [canonical(text) for text in args[3:]]
+    values = parse_values(db, args[1], *args[3:])
 
     def append(array: Node) -> tuple[Node, Reply]:
         elements = open_array(array)
@@ -100,7 +101,7 @@ def json_arrinsert(db: Database, args: Args, now_ms: int) -> Reply:
     """Insert values in front of an index: JSON.ARRINSERT key path index value [value ...]."""
     path = compile_path(args[2])
     index = integer(args[3])
-    values = [canonical(text) for text in args[4:]]
+    values = parse_values(db, args[1], *args[4:])
 
     def insert(array: Node) -> tuple[Node, Reply]:
         elements = open_array(array)

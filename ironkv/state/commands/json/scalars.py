@@ -27,6 +27,7 @@ from ironkv.state.commands.json.access import (
     reply_for_each,
     wrong_kind,
 )
+from ironkv.state.commands.json.size_limit import parse_values
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.json.nodes import BOOLEANS, NUMBERS, STRING, Node, kind_of
@@ -128,7 +129,7 @@ def _check_strappend(args: Args) -> None:
 def json_strappend(db: Database, args: Args, now_ms: int) -> Reply:
     """Append a JSON string to strings, and return their bytes: JSON.STRAPPEND key [path] string."""
     path = optional_path(args[:-1])
-    suffix = canonical(args[-1])
+    (suffix,) = parse_values(db, args[1], args[-1])
 
     def append(node: Node) -> tuple[Node, Reply]:
         if suffix[0] != STRING:

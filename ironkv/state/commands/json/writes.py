@@ -15,6 +15,7 @@ from ironkv.state.commands.json.access import (
     optional_path,
     store,
 )
+from ironkv.state.commands.json.size_limit import check_size, parse_values
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.json.document import JsonDocument
@@ -22,7 +23,7 @@ from ironkv.state.types.json.editing import merged, outermost
 from ironkv.state.types.json.nodes import ARRAY, NUMBERS, OBJECT, Location, Node, kind_of
 from ironkv.state.types.json.path_parser import compile_path
 from ironkv.state.types.json.paths import JsonPath
-from ironkv.state.types.json.text import canonical, decode
+from ironkv.state.types.json.text import decode
 
 NOT_AT_ROOT: Final = "ERR new objects must be created at the root"
 _EMPTY_CONTAINERS: Final = (b"[]", b"{}")
@@ -93,7 +94,7 @@ def json_set(db: Database, args: Args, now_ms: int) -> Reply:
     condition = _parse_condition(args)
     path = compile_path(args[2])
     document = find_document(db, args[1])
-    value = canonical(args[3])
+    (value,) = parse_values(db, args[1], args[3])
     if condition == b"XX" and document is None:
         return None
     if path.is_root:
@@ -103,7 +104,7 @@ def json_set(db: Database, args: Args, now_ms: int) -> Reply:
         return OK
     if document is None:
         raise CommandError(NOT_AT_ROOT)
-    editor = DocumentEditor(db, document)
+    editor = DocumentEditor(db, args[1], document)
     targets = _find_targets(editor, path, condition)
     if not targets.locations:
         return None
@@ -128,16 +129,17 @@ def json_mset(db: Database, args: Args, now_ms: int) -> Reply:
     for key, path_text, text in zip(args[1::3], args[2::3], args[3::3], strict=True):
         path = compile_path(path_text)
         original = find_document(db, key)
-        value = canonical(text)
+        (value,) = parse_values(db, key, text)
         root: Node | None = value
         if not path.is_root:
             if original is None:
                 raise CommandError(NOT_AT_ROOT)
-            targets = _find_targets(DocumentEditor(db, original), path)
+            targets = _find_targets(DocumentEditor(db, key, original), path)
             if not targets.locations:
                 continue
-            root = _with_value(DocumentEditor(db, changed.get(key, original)), targets, value)
+            root = _with_value(DocumentEditor(db, key, changed.get(key, original)), targets, value)
         assert root is not None
+        check_size(db, key, len(root))  # before the first document is stored
         changed[key] = JsonDocument(root)
         changed_keys.append(key)
     for key in changed_keys:
@@ -153,10 +155,10 @@ def json_merge(db: Database, args: Args, now_ms: int) -> Reply:
     """
     path = compile_path(args[2])
     document = find_document(db, args[1])
-    text = canonical(args[3])
+    (text,) = parse_values(db, args[1], args[3])
     root: Node | None = text
     if document is not None:
-        editor = DocumentEditor(db, document)
+        editor = DocumentEditor(db, args[1], document)
         targets = _find_targets(editor, path)
         if not targets.locations:
             return None
@@ -193,7 +195,7 @@ def json_del(db: Database, args: Args, now_ms: int) -> Reply:
     if path.is_root:
         store(db, args[1], None, b"json.del")
         return 1
-    editor = DocumentEditor(db, document)
+    editor = DocumentEditor(db, args[1], document)
     locations = outermost(location for location, _ in path.find(editor))
     if locations:
         root = editor.edited(locations, lambda _, old: None)
@@ -205,7 +207,7 @@ def json_del(db: Database, args: Args, now_ms: int) -> Reply:
 def json_clear(db: Database, args: Args, now_ms: int) -> Reply:
     """Empty arrays and objects, set numbers to 0, and return how many changed: JSON.CLEAR key [path]."""
     path = optional_path(args)
-    editor = DocumentEditor(db, existing_document(db, args[1]))
+    editor = DocumentEditor(db, args[1], existing_document(db, args[1]))
     locations = [
         location
         for location, node in path.find(editor)

@@ -9,6 +9,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, integer
 from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.json.size_limit import check_size
 from ironkv.state.commands.streams.stream_ids import check_names
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
@@ -16,6 +17,8 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
+from ironkv.state.types.definitions.json_type import encoded_size
+from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.streams import Stream
 
 
@@ -109,12 +112,16 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     if not payload.is_whole(args[3]):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     try:
+        if db.keyspace.limits is not None:
+            check_size(db, key, encoded_size(*payload.open_value(args[3])), is_sent=True)
         value = payload.load(args[3], level=db.keyspace.feature_level)
     except Corrupt:
         raise CommandError("ERR Bad data format") from None
     if type(value) is Stream:
         for name, group in value.groups.items():
             check_names(db, name, max(group.consumers, key=len, default=b""))
+    if type(value) is JsonDocument:
+        check_size(db, key, value.size)
     deadline_ms = options.deadline_ms(now_ms)
     if deadline_ms is not None and deadline_ms > INT64_MAX:
         raise _invalid_ttl()

@@ -44,6 +44,16 @@ def _read_string(source: ByteSource) -> bytes:
     return data
 
 
+def encoded_size(kind: int, source: ByteSource) -> int:
+    """Return the bytes of a document's text or CBOR without decoding it; 0 for a value of another type.
+
+    `kind` is the value's type number in RDB, and the source stands behind that number. Raises Corrupt.
+    """
+    if kind != MODULE_2 or ModuleId.from_number(source.length()) not in (AS_TEXT, AS_CBOR):
+        return 0
+    return source.skip_string(0)[1] if source.length() == modules.STRING else 0
+
+
 def _read_text(source: ByteSource) -> JsonDocument:
     try:
         return JsonDocument(canonical(_read_string(source)))

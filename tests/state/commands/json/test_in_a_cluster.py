@@ -69,6 +69,7 @@ def test_a_new_leader_tries_a_path_on_the_documents_that_it_has_not_applied_yet(
 
 
 def test_a_value_for_many_matches_needs_room_for_all(leader: VirtualNode) -> None:
+    leader.client().ask("CONFIG SET limits.max_json_document_bytes 512mb")
     client = leader.client()
     used = int(client.ask("INFO memory")[0].partition(b"used_memory:")[2].split()[0])
     client.ask(f"JSON.SET k $ [{'0,' * 999}0]", f"CONFIG SET maxmemory {used + 100_000_000}")
