@@ -32,6 +32,8 @@ from ironkv.cli.online.migrate import PASSWORD, source_login
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
 from ironkv.resp.quoting import quoted
+from ironkv.state.commands.json.large_documents import LargeDocuments
+from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
@@ -173,6 +175,8 @@ def _into_cluster(options: argparse.Namespace) -> int:
             for item in _items(options, contents, report, lambda: todo.keys):
                 todo.add(item)
             todo.flush()
+            if todo.too_large.count:
+                raise Refused(str(todo.too_large))
             todo.load(contents.libraries)
             catalog = _with_saved_aliases(catalog, contents)
             different = index_copy.create(cluster, catalog, replace=options.replace)
@@ -195,6 +199,8 @@ def _into_directories(options: argparse.Namespace) -> int:
     nodes: dict[str, Path] = options.into
     machine = StateMachine()
     expired = 0
+    large = LargeDocuments()
+    default_limit = WriteLimits().json_document_bytes
     skipped = Skipped()
     machine.keyspace.advance(time.time_ns() // 1_000_000)
     with output.progress(options.quiet) as report, _opened(options, skipped, report) as contents:
@@ -204,6 +210,9 @@ def _into_directories(options: argparse.Namespace) -> int:
                 expired += 1
             else:
                 machine.keyspace.database(item.db).restore(item.key, item.value, item.deadline_ms)
+                large.add_if_above(default_limit, item.db, item.key, item.value)
+    if large.count:  # the new nodes have no settings yet, and load a document of any size
+        print(f"warning: {large}, or these documents cannot grow", file=sys.stderr)
     try:
         load_libraries(machine, contents.libraries)
     except CommandError as error:

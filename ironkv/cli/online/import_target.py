@@ -19,6 +19,7 @@ from ironkv.admin.client.cluster_client import ClusterClient, CommandAttempts
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
+from ironkv.state.commands.json.large_documents import LargeDocuments, is_too_large
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.numbers import VERSION_72
@@ -90,6 +91,8 @@ class Import:
         """Skipped keys with a deadline of 0 or less, because RESTORE reads 0 as no deadline."""
         self.libraries = 0
         """Function libraries that were loaded."""
+        self.too_large = LargeDocuments()
+        """Documents that the cluster has refused. The import must fail if there are any."""
         self._cluster = cluster
         self._replace = replace
         self._batch: list[tuple[file.RdbKey, bytes]] = []
@@ -156,6 +159,9 @@ class Import:
         for each, reply in zip(batch, run_batch(self._cluster, self._db, commands), strict=True):
             if isinstance(reply, ErrorReply) and reply.code == "BUSYKEY":
                 there.append(each)
+            elif is_too_large(reply):
+                item = each[0]
+                self.too_large.add(item.db, item.key, type_of(item.value).length(item.value))
             elif isinstance(reply, ErrorReply):
                 raise Refused(f"key {each[0].key!r} in database {self._db}: {reply}")
             else:

@@ -33,12 +33,15 @@ from ironkv.cli.online.import_target import run_batch
 from ironkv.cli.online.migration_lock import lock, locked_nodes
 from ironkv.cli.online.sentinel_source import MigrationSource
 from ironkv.cli.online.source_fence import SourceFence, confirm, raised
+from ironkv.state.commands.json.large_documents import LargeDocuments, is_too_large
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.tables.indexes import INDEXED_DATABASE
 from ironkv.state.tables.registry import Tables
 from ironkv.state.types.definitions import stream_rdb
+from ironkv.state.types.definitions.json_type import encoded_size
+from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.streams import Stream
 
 MARK: Final = b"ironkv:migration"
@@ -144,6 +147,8 @@ class ScanCopy:
         """Database and key of each stream that had consumer groups when it was copied."""
         self._libraries: bytes | None = None
         """Function libraries as they were last copied."""
+        self._too_large = LargeDocuments()
+        """Documents that the cluster has refused. `catch_up` then fails, so there is no switch."""
         version = info(source.call("INFO", "server")).get("redis_version", "0")
         self._has_deadlines = int(version.partition(".")[0]) >= 7
 
@@ -184,7 +189,10 @@ class ScanCopy:
                 return
 
     def catch_up(self, *, to_the_end: bool = False) -> None:
-        """Copy changed keys until few are left, or none. Raises OSError if the source changes too fast."""
+        """Copy changed keys until few are left, or none.
+
+        Raises OSError if the source changes too fast, or if any document so far was too large.
+        """
         give_up = time.monotonic() + CATCH_UP_S
         self._changes.receive()
         if to_the_end:
@@ -195,9 +203,11 @@ class ScanCopy:
                 self._copy(database, keys)
             self._changes.receive()
             if not to_the_end and len(self._changes) <= NEAR_KEYS:
-                return
+                break
             if time.monotonic() > give_up:
                 raise OSError("the source changes faster than the tool can copy. Try again at a quiet time")
+        if self._too_large.count:
+            raise OSError(str(self._too_large))
 
     def copy_functions(self) -> None:
         """Give the cluster the function libraries that the source has now. Raises OSError."""
@@ -238,7 +248,11 @@ class ScanCopy:
                 value = payload.with_deadlines_in_range(value)
                 commands.append([b"RESTORE", key, b"%d" % deadline_ms, value, b"REPLACE", b"ABSTTL"])
                 size += len(value)
-            _write(self._cluster, database, commands)
+            for command, reply in zip(commands, run_batch(self._cluster, database, commands), strict=True):
+                if is_too_large(reply):
+                    self._too_large.add(database, command[1], _document_size(command[3]))
+                else:
+                    _check_reply(database, command, reply)
             self._at_once = (
                 min(2 * self._at_once, BATCH_KEYS) if size < BATCH_BYTES else self._at_once // 2 or 1
             )
@@ -253,6 +267,13 @@ def _libraries_of(source: Client) -> bytes | None:
     if memory.get("number_of_libraries", "0") != "0":  # Redis 6 has no such field
         raise OSError(f"the source has function libraries, and refuses FUNCTION DUMP ({dumped})")
     return None
+
+
+def _document_size(dumped: bytes) -> int:
+    """Return the limit that a document needs. Its CBOR may be shorter or longer than its text."""
+    value = payload.load(dumped)
+    assert isinstance(value, JsonDocument)
+    return max(value.size, encoded_size(*payload.open_value(dumped)))
 
 
 def _has_groups(dumped: bytes) -> bool:
@@ -377,9 +398,13 @@ def _write(cluster: ClusterClient, database: int, commands: list[list[Any]]) -> 
     """Run commands and return their replies. Raises OSError if one fails."""
     replies = run_batch(cluster, database, commands)
     for command, reply in zip(commands, replies, strict=True):
-        if isinstance(reply, ErrorReply):
-            raise OSError(f"{command[0].decode()} {command[1]!r} in database {database}: {reply}")
+        _check_reply(database, command, reply)
     return replies
+
+
+def _check_reply(database: int, command: list[Any], reply: object) -> None:
+    if isinstance(reply, ErrorReply):
+        raise OSError(f"{command[0].decode()} {command[1]!r} in database {database}: {reply}")
 
 
 @contextlib.contextmanager

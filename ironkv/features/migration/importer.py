@@ -278,7 +278,8 @@ class RedisImporter(Feature, ReplyReceiver):
         if not self._trouble:  # else this is one of many attempts, and the log already has the reason
             log.info("following the Redis server %s from offset %d", state.address, state.offset)
         port = self.settings.server.port
-        link = SourceLink(state, context, port, secrets.token_bytes(8), self._post, self._has_ended)
+        limit = self.settings.limits.max_json_document_bytes
+        link = SourceLink(state, context, port, secrets.token_bytes(8), self._post, self._has_ended, limit)
         self._link = link
         try:
             threading.Thread(target=link.run, name="migration", daemon=True).start()
@@ -432,9 +433,10 @@ class RedisImporter(Feature, ReplyReceiver):
     def _memory_of(self, link: SourceLink, received: Received) -> int | None:
         """Return the bytes that a part may add, if the machine has that much memory.
 
-        Return None if the part has to wait, or if it does not fit and the migration has been stopped. The
-        source has already acknowledged these writes to its clients, so a single one cannot be refused. And a
-        part that exhausts the memory after it is logged would take down every replica.
+        Return None if the part has to wait, or if the migration has been stopped for a lack of memory or for
+        a JSON document above the limit. The source has already acknowledged these writes to its clients, so a
+        single one cannot be refused. And a part that exhausts the memory after it is logged would take down
+        every replica.
 
         For plain writes, a cheap upper bound is tried first. If it is too high, or if there are other writes,
         the part runs on a draft, which shows its real size.
@@ -449,7 +451,9 @@ class RedisImporter(Feature, ReplyReceiver):
         if received.kind in (EffectKind.FOLLOW, EffectKind.COMMANDS) and state is not None:
             # The database is out of date while earlier parts are in flight. That does no harm: only the
             # draft uses it, which waits until those parts are applied.
-            writes = PartWrites(received.values[3], state.database)
+            writes = PartWrites(
+                received.values[3], state.database, self.settings.limits.max_json_document_bytes
+            )
             cost = writes.of_requests
         if not (writes and writes.depend_on_state) and admission.machine_holds(cost):
             return cost.memory
@@ -467,7 +471,7 @@ class RedisImporter(Feature, ReplyReceiver):
         admission.before_run()
         if writes is not None and writes.trial(self.keyspace, admission, take):
             return taken
-        self._after(link, NO_MEMORY, True)
+        self._after(link, str(writes.too_large) if writes and writes.too_large.count else NO_MEMORY, True)
         return None
 
     def _write(

@@ -14,9 +14,12 @@ from ironkv.state.commands.admin import source_commands
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.model import Cost, cost_of_request
 from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter, WriteRoom
+from ironkv.state.commands.json.large_documents import LargeDocuments
+from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import TABLE, Args, Command
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.slots import slot_of
 
 
 class _Machine:
@@ -40,7 +43,10 @@ class PartWrites:
     `database` is the one that is selected at the start of the part.
     """
 
-    def __init__(self, items: Sequence[Args | int], database: int) -> None:
+    def __init__(self, items: Sequence[Args | int], database: int, document_bytes_max: int) -> None:
+        self.too_large = LargeDocuments()
+        """JSON documents of more than `document_bytes_max` bytes that the `trial` has met."""
+        self._document_bytes_max = document_bytes_max
         self._items = items
         self._database = database
         self.depend_on_state = False
@@ -68,7 +74,7 @@ class PartWrites:
         """Run the writes on a draft. All earlier parts must have been applied to `keyspace`.
 
         `take` is called with the cost of each request before it runs, and at the end with the measured rest.
-        Return False as soon as `take` does, or if the memory runs out.
+        Return False as soon as `take` does, if the memory runs out, or if a document is `too_large`.
         """
         meter = WriteMeter(Limits(of_writes=None), _Machine(room))
         with closing(Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)) as draft:
@@ -94,6 +100,12 @@ class PartWrites:
                 return not str(refused).startswith("OOM")
             except Exception:
                 break
+            for key in {*keys_of(row, args)}:
+                self.too_large.add_if_above(
+                    self._document_bytes_max, index, key, db.values[slot_of(key)].get(key)
+                )
+            if self.too_large.count:
+                return False
             if draft.packing_due:
                 draft.pack_oldest()
         return True

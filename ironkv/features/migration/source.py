@@ -35,6 +35,7 @@ from ironkv.features.migration import stream as replication_stream
 from ironkv.features.migration.stream import ReplicationStream, Unusable
 from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.commands.admin.memory import KEY_BYTES, SAMPLES, footprint
+from ironkv.state.commands.json.large_documents import LargeDocuments
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import file, payload
@@ -208,13 +209,14 @@ class SourceLink:
         token: bytes,
         post: Callable[[SourceLink, Received], None],
         ended: Callable[[SourceLink, str, bool], None],
+        document_bytes_max: int,
     ) -> None:
         """Prepare a link that continues the migration from `state`.
 
         `post` is called with each part. `ended` is called once, with the reason for the end and whether a new
         link would fail as well. Both are called in the thread. `port` is this node's client port, which the
         source shows in its list of replicas. `token` identifies the new transfer, if one turns out to be
-        needed.
+        needed. A JSON document of more than `document_bytes_max` bytes in the transfer ends the migration.
         """
         self.state = state
         self.token = state.token
@@ -224,6 +226,7 @@ class SourceLink:
         self._new_token = token
         self._post = post
         self._ended = ended
+        self._document_bytes_max = document_bytes_max
         self._free = threading.Semaphore(PARTS_MAX)
         # Parts are in flight while these two counts differ. The thread writes only the first, and the event
         # loop only the second, so they need no lock.
@@ -467,8 +470,12 @@ class SourceLink:
         parts: list[Any] = []
         records: list[Any] = []
         database = -1
+        too_large = LargeDocuments()
         for index, key, value, deadline_ms in keys:
             self._key_begins = self.received
+            too_large.add_if_above(self._document_bytes_max, index, key, value)
+            if too_large.count:  # the rest of the transfer is read only to name all such documents
+                continue
             if index != database:
                 database = _known_database(index)
                 records = []
@@ -494,6 +501,8 @@ class SourceLink:
                 size = 0
                 memory = 0
                 database = -1
+        if too_large.count:
+            raise Unusable(str(too_large))
         if count:
             self._give(Received(EffectKind.KEYS, [total, parts], size, memory=memory))
         return total + count

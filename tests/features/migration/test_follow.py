@@ -264,4 +264,7 @@ def test_exception_in_the_trial_of_a_part_stops_no_node(
     monkeypatch.setattr(source_commands, "apply", fail)
     room = SimpleNamespace(fits=lambda *_: True, process_bytes=lambda: 0)
     for name in (b"APPEND", b"SET"):
-        assert PartWrites([[name, b"k", b"x"]], 0).trial(Replica().keyspace, room, lambda cost: True) is fits
+        assert (
+            PartWrites([[name, b"k", b"x"]], 0, 100).trial(Replica().keyspace, room, lambda cost: True)
+            is fits
+        )

@@ -133,7 +133,7 @@ def transfer(source: ScriptedRedis) -> tuple[list[Received], tuple[str, bool]]:
             link.close()
 
     state = Migration(1, "127.0.0.1", source.port)
-    SourceLink(state, None, 7000, TOKEN, receive, lambda _, *end: ends.append(end)).run()
+    SourceLink(state, None, 7000, TOKEN, receive, lambda _, *end: ends.append(end), 1 << 20).run()
     return parts, ends[0]
 
 

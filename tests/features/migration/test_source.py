@@ -45,7 +45,7 @@ class Play:
         threading.Thread(target=self._serve, daemon=True).start()
         default = Migration(1, "127.0.0.1", port, "me", "secret")
         self.link = SourceLink(
-            default if state is None else state, None, 7000, b"token678", self._post, self._ended
+            default if state is None else state, None, 7000, b"token678", self._post, self._ended, MB
         )
         if state is not None:
             object.__setattr__(self.link.state, "port", port)
