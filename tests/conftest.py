@@ -29,6 +29,8 @@ gc.set_threshold(50_000, 20, 20)
 
 fork_server.install()
 
+pytest_plugins = ["tests.recording", "tests.state.commands.oracle"]
+
 SLOW = (
     "state/rdb", "sim", "applications", "members", "clients", "cluster", "cli", "chaos", "node", "server",
     "replication", "features", "storage", "deploy", "state/lua", "state/machine",
@@ -42,7 +44,7 @@ FEWER_EXAMPLES: dict[str, Callable[[int], int]] = {
 """Number of examples of a profile, given the usual number."""
 SEEDS_PART = 4
 """These profiles run the first of so many parts of a test's parameter `seed`, if that is a range."""
-CHEAP = {"oracle", "collect_garbage"}
+CHEAP = {"collect_garbage"}
 """Fixtures that each worker may start for itself."""
 
 

@@ -93,6 +93,7 @@ def test_keys_are_shown_at_the_requested_index(builder: Builder, capsys: pytest.
     assert "out of reach" in capsys.readouterr().err
 
 
+@pytest.mark.system
 def test_real_redis_accepts_the_commands_of_a_dump(builder: Builder) -> None:
     fill(builder)
     library = b"#!lua name=lib\nredis.register_function('f', function() return 'here' end)"

@@ -1,4 +1,4 @@
-"""Virtual nodes (`tests.node.virtual`) and a redis-server, for the tests of features."""
+"""Virtual nodes (`tests.node.virtual`) for the tests of features."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import pytest
 from tests.features.session import Session
 from tests.node.conftest import cluster, leader, make_cluster  # noqa: F401
 from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.state.commands.conftest import _without_keys_of_other_tests, oracle  # noqa: F401
 
 
 @pytest.fixture

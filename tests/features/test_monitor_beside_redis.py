@@ -13,7 +13,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Maker, clusters
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 
 SCRIPT = (
     "redis.call('set',KEYS[1],ARGV[1]);redis.pcall('get');redis.call('select',1);"
@@ -22,12 +22,6 @@ SCRIPT = (
 READS = "return{redis.call('get',KEYS[1])}"
 """Scripts without spaces, because `Beside` splits lines at them."""
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function(keys) return redis.call('get', keys[1]) end)"
-
-
-@pytest.fixture(scope="module")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
 
 
 @pytest.fixture(scope="module")

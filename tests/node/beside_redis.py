@@ -12,6 +12,7 @@ import hiredis
 
 from ironkv.admin.client.connection import encode
 from tests.node.virtual import Client, Error, VirtualNode
+from tests.recording import exchange
 from tests.state.commands.oracle import Oracle
 
 TURNS = 8
@@ -22,25 +23,40 @@ class RedisClient:
     """The part of `virtual.Client` that the tests use, connected to Redis."""
 
     def __init__(self, oracle: Oracle) -> None:
-        self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.connect(str(oracle.path))
-        self._socket.setblocking(False)
+        self._socket: Any = None
         self._reader = hiredis.Reader(replyError=Error)
+        exchange(b"connect", lambda: self._connect(oracle))
+
+    def _connect(self, oracle: Oracle) -> None:
+        path = oracle.path
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.connect(str(path))
+        self._socket.setblocking(False)
 
     def raw(self, data: bytes) -> None:
-        self._socket.sendall(data)
+        exchange(data, lambda: self._socket.sendall(data))
 
-    def take(self) -> list[Any]:
+    def _receive(self) -> bytes:
+        received = b""
         with contextlib.suppress(BlockingIOError):
             while data := self._socket.recv(1 << 20):
-                self._reader.feed(data)
+                received += data
+        return received
+
+    def received(self) -> bytes:
+        """Return the bytes that have arrived since the last call."""
+        return exchange(b"receive", self._receive)
+
+    def take(self) -> list[Any]:
+        self._reader.feed(self.received())
         recovering = []
         while (reply := self._reader.gets()) is not False:
             recovering.append(f"-{reply}" if isinstance(reply, Error) else reply)
         return recovering
 
     def close(self) -> None:
-        self._socket.close()
+        if self._socket is not None:
+            self._socket.close()
 
 
 class Beside:
@@ -79,7 +95,7 @@ class Beside:
     def wait(self, ms: float) -> tuple[dict[str, Any], dict[str, Any]]:
         """Let time pass on both sides, and return the new replies."""
         self._node.cluster.advance(ms)
-        time.sleep(ms / 1000)
+        exchange(b"wait %f ms" % ms, lambda: time.sleep(ms / 1000))
         return self._told()
 
     def _told(self) -> tuple[dict[str, Any], dict[str, Any]]:

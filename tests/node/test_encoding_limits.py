@@ -19,15 +19,9 @@ from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.encoding_limits import DEFAULT, EncodingLimits
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.state.commands.local import Local
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "25"))
-
-
-@pytest.fixture(scope="module")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
 
 
 @pytest.fixture(autouse=True)

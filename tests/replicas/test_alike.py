@@ -28,7 +28,7 @@ from ironkv.state.commands.scripting.effects import EFFECTS, LIBRARIES, SCRIPT
 from ironkv.state.commands.table import Route, find
 from ironkv.state.machine import entry_codec
 from tests.state.commands.compare import MEANINGS, agree, written_out
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 from tests.state.commands.strategies import GROUPS, geo, hash_fields, hyperloglog, newer, sorting
 from tests.state.commands.strategies.common import Args, spoiled
 
@@ -135,12 +135,6 @@ def replicas() -> Iterator[list[Process]]:
             each.close()
 
 
-@pytest.fixture(scope="module")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
-
-
 class Log:
     """Log entries as a leader builds them: only writes that have passed their check."""
 
@@ -199,6 +193,7 @@ def _is_plain(args: list[bytes]) -> bool:
     return args[0].upper() not in MEANINGS
 
 
+@pytest.mark.system
 @settings(
     max_examples=EXAMPLES,
     deadline=None,

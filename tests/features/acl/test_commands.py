@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
 
 import pytest
 
@@ -11,15 +10,8 @@ from ironkv.state.commands.acl.rules import CATEGORIES
 from ironkv.state.commands.table import commands
 from tests.features.session import Session
 from tests.node.virtual import VirtualNode
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
-
-
-@pytest.fixture(scope="module")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
-
 
 RULES = """
 on off nopass resetpass reset resetkeys resetchannels allkeys allchannels allcommands nocommands

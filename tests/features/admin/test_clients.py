@@ -16,7 +16,6 @@ def fields(line: bytes) -> dict[str, str]:
 
 
 def test_client_info_has_the_fields_and_order_of_redis(session: Session, oracle: Oracle) -> None:
-    oracle.ask([b"SELECT", b"0"])  # other tests share this connection
     theirs = fields(meaning(oracle.ask([b"CLIENT", b"INFO"])))
     ours = fields(session.do("CLIENT INFO"))
     assert set(ours) <= set(theirs)

@@ -18,16 +18,10 @@ from ironkv.state.slots import slot_of
 from ironkv.state.types.packing import readable
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode, clusters
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "25"))
 STEPPED_DOWN = "-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
-
-
-@pytest.fixture(scope="module")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
 
 
 @pytest.fixture(scope="module")

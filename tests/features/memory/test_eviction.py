@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import accumulate
 from typing import Any
 
@@ -19,7 +19,7 @@ from ironkv.state.tables.migration import Migration
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.profiles import chosen
 from tests.state.commands.compare import meaning
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 
 BASE = 50 << 20
 KEY_BYTES = 500
@@ -84,12 +84,6 @@ def installed_gauge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Gauge:
     for node in cluster.nodes.values():
         node.features.memory.counted.empty = 0
     return gauge
-
-
-@pytest.fixture
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
 
 
 def limit(cluster: Cluster, policy: str, *more: str, keys: int = KEYS) -> None:

@@ -12,19 +12,13 @@ from ironkv.admin.client.connection import encode
 from ironkv.state.keyspace import slot_codec
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Maker, clusters
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 
 WRITES = "redis.call('set',KEYS[1],1);return(1)"
 DELETES_FIRST = "redis.call('del',KEYS[1]);redis.call('set',KEYS[1],7);return(redis.call('get',KEYS[1]))"
 CATCHES = "local(t)=redis.pcall('set',KEYS[1],1);return(t.err)"
 READS = "return(redis.call('get',KEYS[1]))"
 """Scripts without spaces, because `Beside` splits lines at them."""
-
-
-@pytest.fixture(scope="module")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
 
 
 @pytest.fixture(scope="module")

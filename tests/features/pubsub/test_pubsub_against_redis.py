@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import io
 import random
-import socket
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ironkv.admin.client.connection import encode
+from tests.node.beside_redis import RedisClient
 from tests.node.virtual import Client, Cluster, Maker
-from tests.state.commands.oracle import running_oracle
+from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning, read_reply
 
 CLIENTS = 4
@@ -23,41 +21,21 @@ STEPS = 250
 class Theirs:
     """Connections to a redis-server."""
 
-    def __init__(self, path: Path) -> None:
-        self._sockets = [self._connect(path) for _ in range(CLIENTS)]
-        self._control = self._connect(path)
-        self._control.sendall(encode(["FLUSHALL"]))
-        assert self._control.recv(100) == b"+OK\r\n"
-
-    def _connect(self, path: Path) -> socket.socket:
-        connection = socket.socket(socket.AF_UNIX)
-        connection.settimeout(10)
-        connection.connect(str(path))
-        return connection
+    def __init__(self, oracle: Oracle) -> None:
+        self._oracle = oracle
+        self._clients = [RedisClient(oracle) for _ in range(CLIENTS)]
+        oracle.ask([b"PING"])  # by its reply, Redis has accepted the connections
 
     def step(self, who: int, words: list[bytes]) -> list[bytes]:
         """Send a command and return what each connection receives."""
-        self._sockets[who].sendall(encode(words))
+        self._clients[who].raw(encode(words))
         for _ in range(2):  # messages may be written after the first reply, but before the second
-            self._control.sendall(encode(["PING"]))
-            assert self._control.recv(100) == b"+PONG\r\n"
-        return [self._available(each) for each in self._sockets]
-
-    def _available(self, connection: socket.socket) -> bytes:
-        connection.setblocking(False)
-        found = b""
-        try:
-            while data := connection.recv(65536):
-                found += data
-        except BlockingIOError:
-            pass
-        finally:
-            connection.settimeout(10)
-        return found
+            self._oracle.ask([b"PING"])
+        return [client.received() for client in self._clients]
 
     def close(self) -> None:
-        for each in (*self._sockets, self._control):
-            each.close()
+        for client in self._clients:
+            client.close()
 
 
 class Ours:
@@ -75,12 +53,6 @@ class Ours:
 
     def _since(self, client: Client, place: int) -> bytes:
         return bytes(client.transport.sent[place:])
-
-
-@pytest.fixture(scope="module")
-def redis() -> Iterator[Path]:
-    with running_oracle() as oracle:
-        yield oracle.path
 
 
 @pytest.fixture
@@ -171,10 +143,10 @@ def _command(chance: random.Random) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_random_commands_of_several_clients(cluster: Cluster, redis: Path, seed: int) -> None:
+def test_random_commands_of_several_clients(cluster: Cluster, oracle: Oracle, seed: int) -> None:
     chance = random.Random(seed)
     ours = Ours(cluster)
-    theirs = Theirs(redis)
+    theirs = Theirs(oracle)
     done: list[Any] = []
     queueing: set[int] = set()
     try:

@@ -5,22 +5,15 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.features.pubsub.test_pubsub_against_redis import CLIENTS, Ours, Theirs, _replies
 from tests.node.virtual import Cluster, Maker
-from tests.state.commands.oracle import running_oracle
+from tests.state.commands.oracle import Oracle
 
 STEPS = 200
-
-
-@pytest.fixture(scope="module")
-def redis() -> Iterator[Path]:
-    with running_oracle() as oracle:
-        yield oracle.path
 
 
 @pytest.fixture
@@ -33,8 +26,8 @@ def cluster(make_cluster: Maker) -> Cluster:
 class Both:
     """The same clients of both servers."""
 
-    def __init__(self, cluster: Cluster, redis: Path) -> None:
-        self.sides: tuple[Any, ...] = Ours(cluster), Theirs(redis)
+    def __init__(self, cluster: Cluster, oracle: Oracle) -> None:
+        self.sides: tuple[Any, ...] = Ours(cluster), Theirs(oracle)
         self.done: list[str] = []
         self._ids = [
             [int(side.step(who, [b"CLIENT", b"ID"])[who][1:]) for who in range(CLIENTS)]
@@ -69,8 +62,8 @@ def _without_ids(data: bytes, ids: list[int], is_id: bool) -> bytes:
 
 
 @pytest.fixture
-def both(cluster: Cluster, redis: Path) -> Iterator[Both]:
-    both = Both(cluster, redis)
+def both(cluster: Cluster, oracle: Oracle) -> Iterator[Both]:
+    both = Both(cluster, oracle)
     yield both
     both.close()
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Maker, clusters
-from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.oracle import Oracle
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "30"))
 
@@ -32,12 +32,6 @@ steps = st.lists(
     min_size=1,
     max_size=25,
 )
-
-
-@pytest.fixture(scope="module")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as running:
-        yield running
 
 
 @pytest.fixture(scope="module")

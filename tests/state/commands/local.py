@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 
 from ironkv.errors import CommandError
@@ -15,6 +14,7 @@ from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import Command, Handler, Route, find
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.state.tables import feature_level
+from tests import recording
 
 MALFORMED = (
     "ERR syntax error",
@@ -43,7 +43,7 @@ class Local:
         self.context = Context()
         """Context of the last command. All commands share its Lua state."""
         self.now_ms = now_ms
-        """Clock in milliseconds. None means the real clock."""
+        """Clock in milliseconds. None means the time of Redis."""
 
     @property
     def db(self) -> Database:
@@ -65,7 +65,7 @@ class Local:
         return self.reply(text.encode().split())
 
     def _run(self, args: list[bytes]) -> Reply:
-        now_ms = time.time_ns() // 1_000_000 if self.now_ms is None else self.now_ms
+        now_ms = recording.now_ms() if self.now_ms is None else self.now_ms
         self.context = Context(lua=self.context.lua)
         row = find(args)
         if row.check is not None:

@@ -183,7 +183,7 @@ def test_command_list_by_category_is_that_of_redis(oracle: Oracle, category: str
     args = [b"COMMAND", b"LIST", b"FILTERBY", b"ACLCAT", category.encode()]
     theirs = set(meaning(oracle.ask(args)))
     known = {row.lower_name.encode() for row in rows()}
-    in_redis = {name for name in known if meaning(oracle.ask([b"COMMAND", b"INFO", name]))[0] is not None}
+    in_redis = known & set(meaning(oracle.ask([b"COMMAND", b"LIST"])))
     ours = set(meaning(Local().ask(args)))
     assert ours & in_redis == theirs & known
 

@@ -61,7 +61,7 @@ ARBITRARY: Final = frozenset(
 UNORDERED: Final = frozenset(b"KEYS SMEMBERS SINTER SUNION SDIFF HKEYS HVALS".split())
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def redis() -> Iterator[tuple[Oracle, Listener]]:
     with running_oracle() as oracle:
         oracle.ask([b"CONFIG", b"SET", b"notify-keyspace-events", b"EAnoc"])

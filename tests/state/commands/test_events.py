@@ -37,7 +37,7 @@ CHOOSING = frozenset((b"SPOP",))
 """Commands that choose random members, so that Redis and IronKV choose different ones."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="class")  # see `oracle`
 def listener() -> Iterator[tuple[Oracle, Listener]]:
     with running_oracle() as oracle:
         oracle.ask([b"CONFIG", b"SET", b"notify-keyspace-events", b"EAnoc"])

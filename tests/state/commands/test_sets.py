@@ -173,6 +173,7 @@ for entry in range(1, 600):
 """
 
 
+@pytest.mark.system
 def test_replicas_with_other_hash_seeds_are_equal() -> None:
     digests = set()
     for seed in chosen(("0", "1", "4711"), in_ci=("0", "1")):

@@ -1,4 +1,4 @@
-"""One redis-server for all tests of RDB data, and clusters for imports."""
+"""Clusters for imports."""
 
 from __future__ import annotations
 
@@ -8,13 +8,6 @@ from pathlib import Path
 import pytest
 
 from ironkv.testing import Cluster
-from tests.state.commands.oracle import Oracle, running_oracle
-
-
-@pytest.fixture(scope="session")
-def oracle() -> Iterator[Oracle]:
-    with running_oracle() as server:
-        yield server
 
 
 @pytest.fixture

@@ -38,7 +38,7 @@ def _contents(path: Path) -> Local:
     return local
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def directory(oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[Any, Any]]:
     """Return a copy of a real append-only directory, with a base and later commands, and its contents."""
     chance = Random(11)
@@ -82,6 +82,7 @@ def directory(oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> tuple
     return copy, found
 
 
+@pytest.mark.system
 def test_directory_of_redis_is_read(directory: tuple[Path, dict[Any, Any]]) -> None:
     path, expected = directory
     assert is_append_only(path)
@@ -106,6 +107,7 @@ def test_directory_of_redis_is_read(directory: tuple[Path, dict[Any, Any]]) -> N
     assert reading.incomplete_bytes == 0
 
 
+@pytest.mark.system
 def test_an_incomplete_last_command_is_ignored_as_redis_does(
     directory: tuple[Path, dict[Any, Any]], tmp_path: Path
 ) -> None:
@@ -120,6 +122,7 @@ def test_an_incomplete_last_command_is_ignored_as_redis_does(
     assert not any(item.key == b"half" for item in reading)
 
 
+@pytest.mark.system
 def test_a_part_alone_is_refused(directory: tuple[Path, dict[Any, Any]]) -> None:
     for part in directory[0].glob("*.[ar]*f"):
         with pytest.raises(Corrupt, match="import its directory"):

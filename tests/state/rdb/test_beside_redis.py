@@ -35,6 +35,7 @@ def _made_alike(oracle: Oracle, local: Local, commands: list[list[bytes]]) -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("maker", MAKERS)
 @pytest.mark.parametrize("size", SIZES)
+@pytest.mark.system
 def test_payloads_are_exchanged_with_redis(oracle: Oracle, maker: Any, size: int) -> None:
     for seed in range(scaled(4, in_ci=2)):
         local = Local()
@@ -80,7 +81,7 @@ def _all_of(oracle: Oracle) -> dict[tuple[int, bytes], list[Any]]:
     return found
 
 
-@pytest.fixture(scope="module", params=[b"yes", b"no"], ids=["compressed", "plain"])
+@pytest.fixture(params=[b"yes", b"no"], ids=["compressed", "plain"])
 def saved(oracle: Oracle, request: pytest.FixtureRequest) -> tuple[bytes, dict[tuple[int, bytes], list[Any]]]:
     """Return a file that Redis saved, and its contents."""
     chance = Random(7)
@@ -118,6 +119,7 @@ def _all_of_local(local: Local) -> dict[tuple[int, bytes], list[Any]]:
     return found
 
 
+@pytest.mark.system
 def test_file_of_redis_is_read(saved: tuple[bytes, dict[tuple[int, bytes], list[Any]]]) -> None:
     data, expected = saved
     reading = file.read(io.BytesIO(data))
@@ -128,6 +130,7 @@ def test_file_of_redis_is_read(saved: tuple[bytes, dict[tuple[int, bytes], list[
     assert reading.offset == len(data)
 
 
+@pytest.mark.system
 def test_redis_reads_a_file_of_ironkv(saved: tuple[bytes, dict[tuple[int, bytes], list[Any]]]) -> None:
     data, expected = saved
     out = io.BytesIO()
@@ -136,6 +139,7 @@ def test_redis_reads_a_file_of_ironkv(saved: tuple[bytes, dict[tuple[int, bytes]
         assert _all_of(other) == expected
 
 
+@pytest.mark.system
 def test_a_file_without_a_checksum_is_read(saved: tuple[bytes, dict[tuple[int, bytes], list[Any]]]) -> None:
     data, expected = saved  # Redis writes zeros with `rdbchecksum no`
     assert len(list(file.read(io.BytesIO(data[:-8] + bytes(8))))) == len(expected)

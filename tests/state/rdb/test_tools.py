@@ -68,6 +68,7 @@ def _json(capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
 
 
 @pytest.mark.slow
+@pytest.mark.system
 def test_file_is_imported_into_a_node_and_exported_again(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -134,6 +135,7 @@ def test_import_outlives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.system
 def test_redis_cli_fetches_the_state_from_any_node(cluster: Cluster, tmp_path: Path) -> None:
     program = ANY_REDIS.require().program("cli")
     source = _many_keys()
