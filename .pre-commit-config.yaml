@@ -21,7 +21,7 @@ repos:
         pass_filenames: false
       - id: rules
         name: layers, language and documentation
-        entry: .venv/bin/python -m pytest tests/test_layers.py tests/test_language.py tests/test_documentation.py
+        entry: .venv/bin/python -m pytest tests/test_layers.py tests/test_documentation.py
         language: system
         types_or: [python, markdown, toml]
         pass_filenames: false

@@ -1,4 +1,4 @@
-"""Test runner of `tools/test`: the whole suite in parallel, a quick part of it, or the nightly campaigns.
+"""Test runner of `tools/test`: some tiers of the suite in parallel, or the nightly campaigns.
 
 No process that a test starts outlives the run, however the run ends. Orphaned processes become children of
 this one (PR_SET_CHILD_SUBREAPER), and it kills them at the end. Only Linux supports this.
@@ -26,11 +26,13 @@ PR_SET_CHILD_SUBREAPER = 36
 GRACE_S = 15
 """Seconds that an interrupted pytest has to unmount disks and to remove network namespaces."""
 
-PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations=5", "--durations-min=5")
-WORKERS = 5 * (os.cpu_count() or 1) // 2
-"""More workers than cores, because most tests wait for timers, disks and elections."""
-EACH_CHANGE = ("-n", str(WORKERS), "-m", "not nightly and not slow")
-WHOLE_SUITE = ("-n", str(WORKERS), "-m", "not nightly")
+PYTEST = (sys.executable, "-m", "pytest", "-rfE")
+IN_PARALLEL = ("-n", str(os.cpu_count() or 1))
+"""One worker for each core. The suite computes, so more workers would only starve its real nodes."""
+EACH_CHANGE = (*IN_PARALLEL, "--tiers=logic,lint,smoke", "-m", "not nightly and not slow")
+WHOLE_SUITE = (*IN_PARALLEL, "--tiers=logic,lint,smoke,system", "-m", "not nightly")
+LIVE_REDIS = {"IRONKV_LIVE_REDIS": "1"}
+"""Environment in which the tests of commands ask a real Redis instead of its recorded answers."""
 QUICK = (
     "tests/state/commands", "tests/state/keyspace", "tests/state/types", "tests/raft", "tests/resp",
     "tests/state/lua",
@@ -147,14 +149,14 @@ def kill_all() -> None:
 
 
 def measure_coverage(runner: Runner, words: list[str]) -> int:
-    """Run all tests, or pytest with `words`, and report the branches that all their processes have taken.
+    """Run the tests of each change, or pytest with `words`, and report the branches that they have taken.
 
     A failed test is no error here, because time limits may not hold in the slower, traced processes.
     """
     coverage = (sys.executable, "-m", "coverage")
     pytest = (*coverage, "run", *PYTEST[1:])
     shutil.rmtree(COVERAGE, ignore_errors=True)
-    runner.run([*pytest, *(words or WHOLE_SUITE)])
+    runner.run([*pytest, *(words or EACH_CHANGE)])
     for step in (["combine"], ["json", "-o", f"{COVERAGE}/all.json"], ["html", "-d", f"{COVERAGE}/html"]):
         if status := runner.run([*coverage, *step, "--quiet"]):
             return status
@@ -176,17 +178,23 @@ def main(words: list[str]) -> int:
         case []:
             statuses = [runner.run([*PYTEST, *EACH_CHANGE])]
         case ["--all"]:
-            statuses = [runner.run([*PYTEST, *WHOLE_SUITE])]
+            statuses = [runner.run([*PYTEST, *WHOLE_SUITE], LIVE_REDIS)]
         case ["--coverage", *rest]:
             statuses = [measure_coverage(runner, rest)]
         case ["--campaigns"]:
             print(json.dumps([*NIGHT]))
             return 0
         case ["--quick", *rest]:
-            short_tests = ["-m", "not nightly and not slow", "-k", f"not ({' or '.join(LONG)})"]
+            short_tests = [
+                "--tiers=logic,lint",
+                "-m",
+                "not nightly and not slow",
+                "-k",
+                f"not ({' or '.join(LONG)})",
+            ]
             statuses = [
                 runner.run(
-                    [*PYTEST, "-n", str(os.cpu_count()), *short_tests, *QUICK, *rest],
+                    [*PYTEST, *IN_PARALLEL, *short_tests, *QUICK, *rest],
                     {"IRONKV_EXAMPLES": "10", "HYPOTHESIS_PROFILE": "quick"},
                 )
             ]

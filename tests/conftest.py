@@ -1,17 +1,17 @@
-"""Shared pytest hooks: hypothesis profiles, distribution over workers, and cleanup after each test."""
+"""Shared pytest hooks: profiles, tiers, time limits, distribution over workers, cleanup, and the summary."""
 
 from __future__ import annotations
 
 import gc
 import logging
 import os
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import fork_server, process_state
+from tests import fork_server, process_state, tiers
 from tests.profiles import PROFILE
 
 # No deadlines: slowness of a busy machine is not a failure.
@@ -28,15 +28,12 @@ settings.load_profile(PROFILE)
 gc.set_threshold(50_000, 20, 20)
 
 fork_server.install()
+tiers.install()
 
 pytest_plugins = ["tests.recording", "tests.state.commands.oracle"]
 
-SLOW = (
-    "state/rdb", "sim", "applications", "members", "clients", "cluster", "cli", "chaos", "node", "server",
-    "replication", "features", "storage", "deploy", "state/lua", "state/machine",
-)  # fmt: skip
-"""Folders with the longest tests. With several workers these tests run first: a long test at the end would
-keep one worker busy while the others idle. Tests of other folders are distributed by whole files."""
+ORDER = ("smoke", "system", "speed", "lint", "logic")
+"""Order of the tiers with several workers. A long test at the end would leave the other workers idle."""
 FEWER_EXAMPLES: dict[str, Callable[[int], int]] = {
     "ci": lambda usual: max(-(-usual // 10), min(usual, 5)),
     "quick": lambda usual: min(usual, 10),
@@ -48,23 +45,44 @@ CHEAP = {"collect_garbage"}
 """Fixtures that each worker may start for itself."""
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--tiers",
+        type=lambda text: text.split(","),
+        help="run only the tests of these tiers, such as logic,lint",
+    )
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Run tests that share a cluster in one worker (`--dist loadgroup`), and all others in any worker."""
+    """Choose the tests, give each its time limit, and divide them among the workers."""
+    if wanted := config.getoption("tiers"):
+        if unknown := set(wanted) - set(ORDER):
+            raise pytest.UsageError(f"no tier is named {unknown.pop()!r}: choose from {', '.join(ORDER)}")
+        deselect(config, items, lambda item: tiers.tier_of(item) not in wanted)
     if PROFILE in FEWER_EXAMPLES:
         for function in {getattr(item, "function", None) for item in items}:
             reduce_examples(function, FEWER_EXAMPLES[PROFILE])
         for machine in {item.cls for item in items if item.name == "runTest"}:  # of hypothesis.stateful
             fewer = FEWER_EXAMPLES[PROFILE](machine.settings.max_examples)
             machine.settings = settings(machine.settings, max_examples=fewer)
-        config.hook.pytest_deselected(items=[item for item in items if has_later_seed(item)])
-        items[:] = [item for item in items if not has_later_seed(item)]
+        deselect(config, items, has_later_seed)
+    for item in items:
+        if not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(tiers.time_limit_s(item, PROFILE)))
     if not hasattr(config, "workerinput"):
         return
     for item in items:
         shared = shared_by(item)
         if shared is not None:
             item.add_marker(pytest.mark.xdist_group(shared))
-    items.sort(key=lambda item: rank(folder_of(item)))
+    items.sort(key=lambda item: ORDER.index(tiers.tier_of(item)))
+
+
+def deselect(
+    config: pytest.Config, items: list[pytest.Item], is_unwanted: Callable[[pytest.Item], bool]
+) -> None:
+    config.hook.pytest_deselected(items=[item for item in items if is_unwanted(item)])
+    items[:] = [item for item in items if not is_unwanted(item)]
 
 
 def pytest_collection_finish() -> None:
@@ -101,22 +119,40 @@ def has_later_seed(item: pytest.Item) -> bool:
 
 
 def shared_by(item: pytest.Item) -> str | None:
-    """Return a name for what this test shares with others: its file, or a fixture of several files."""
+    """Return the name of the group whose tests run in one worker, in turn, or None if any worker will do.
+
+    All smoke tests are one group, so that their nodes never compete with those of another test. System tests
+    that share a cluster are a group, which starts that cluster once. Other tests are grouped by file.
+    """
+    tier = tiers.tier_of(item)
+    if tier == "smoke":
+        return tier
     fixtures = item._fixtureinfo.name2fixturedefs  # type: ignore[attr-defined]
     ours = [f[-1] for name, f in fixtures.items() if f[-1].baseid.startswith("tests") and name not in CHEAP]
-    if folder_of(item) not in SLOW or any(fixture.scope == "module" for fixture in ours):
+    if tier != "system" or any(fixture.scope == "module" for fixture in ours):
         return f"{item.path.parent.name}/{item.path.stem}"
     return next((fixture.argname for fixture in ours if fixture.scope in ("package", "session")), None)
 
 
-def folder_of(item: pytest.Item) -> str:
-    """Return the folder directly below tests/ or tests/state/ that has this test."""
-    parts = item.path.relative_to(Path(__file__).parent).parts
-    return "/".join(parts[:2]) if parts[0] == "state" else parts[0]
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
+    """Fail a logic test whose fixtures reach outside."""
+    with tiers.kept_inside(item):
+        yield
 
 
-def rank(folder: str) -> int:
-    return SLOW.index(folder) if folder in SLOW else len(SLOW)
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Fail a logic test that reaches outside."""
+    with tiers.kept_inside(item):
+        yield
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Print one line for each reason to skip tests, such as a missing program."""
+    reasons = Counter(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
+    for reason, count in reasons.most_common():
+        terminalreporter.write_line(f"{count:>4} skipped: {reason.removeprefix('Skipped: ')}")
 
 
 @pytest.hookimpl(wrapper=True)

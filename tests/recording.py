@@ -201,6 +201,11 @@ def now_ms() -> int:
     return _real_ms() if _current is None else _current.now_ms()
 
 
+def asks_real_redis(item: pytest.Item) -> bool:
+    """Return whether a real Redis may stand in for the recording of a test in this run."""
+    return RECORDS or (LIVE and _path_of(item.path).exists())
+
+
 # -- hooks of pytest
 
 

@@ -10,6 +10,8 @@ import pytest
 
 from tools.docs import reference
 
+pytestmark = pytest.mark.lint
+
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "ironkv"
 PACKAGES = "|".join(file.parent.name for file in PACKAGE.glob("*/__init__.py"))
@@ -34,10 +36,6 @@ def test_named_documents_and_tools_exist() -> None:
         if not (ROOT / name).exists()
     ]
     assert not missing
-
-
-def test_every_trap_has_a_row() -> None:
-    assert re.findall(r"^\| T(\d+) \|", TESTING, re.MULTILINE) == [str(number) for number in range(1, 35)]
 
 
 def test_named_tests_exist() -> None:

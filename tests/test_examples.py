@@ -131,6 +131,7 @@ class Terminal:
             self.run(f"ironkv cluster stop --dir {pid_file.parent.name}")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "page",
     [pytest.param(page, marks=pytest.mark.nightly) if installs_packages(page) else page for page in PAGES],

@@ -34,6 +34,7 @@ def test_no_test_looks_for_a_program_itself() -> None:
     assert [name for name in searching if not name.startswith(CAMPAIGNS)] == []
 
 
+@pytest.mark.system
 def test_chaos_run_without_iptables_ends_at_once() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.chaos"], cwd=ROOT, env={**os.environ, HIDDEN: "iptables"},

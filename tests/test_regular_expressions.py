@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.lint
+
 PACKAGE = Path(__file__).resolve().parents[1] / "ironkv"
 POSSESSIVE_GROUP = re.compile(r"(?:(?<!\\)\)|%[bs])(?:[*+?]|\{[\d,]+\})\+|\(\?>(?!\.\*\?)")
 """A possessive quantifier behind a group or an inserted pattern, or an atomic group other than `(?>.*?…)`.

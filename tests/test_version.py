@@ -34,24 +34,28 @@ def checkout(tmp_path: Path) -> Path:
     return tree
 
 
+@pytest.mark.system
 def test_checkout(checkout: Path) -> None:
     for step in ("pack-refs --all", "commit --allow-empty -qm second", "checkout -q --detach HEAD~"):
         git(checkout, *step.split())
         assert find_commit(checkout / "ironkv") == git(checkout, "rev-parse", "HEAD"), step
 
 
+@pytest.mark.system
 def test_linked_work_tree(checkout: Path, tmp_path: Path) -> None:
     git(checkout, "worktree", "add", "--quiet", "../other")
     git(tmp_path / "other", "commit", "--allow-empty", "-qm", "second")
     assert find_commit(tmp_path / "other" / "ironkv") == git(tmp_path / "other", "rev-parse", "HEAD")
 
 
+@pytest.mark.system
 def test_archive(checkout: Path, tmp_path: Path) -> None:
     git(checkout, "archive", "--output", "../all.tar", "HEAD")
     subprocess.run(["tar", "-xf", "all.tar"], cwd=tmp_path, check=True)
     assert find_commit(tmp_path / "ironkv") == git(checkout, "rev-parse", "HEAD")
 
 
+@pytest.mark.system
 def test_copy_inside_another_repository_has_no_commit(checkout: Path) -> None:
     shutil.copytree(checkout / "ironkv", checkout / "vendor" / "ironkv")
     assert find_commit(checkout / "vendor" / "ironkv") == ""

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from ironkv.testing import Cluster
 from tests.applications import campaign, catalog
 from tests.profiles import scaled
 from tests.programs import NODE
+
+pytestmark = pytest.mark.system
 
 
 def test_job_queues_behind_the_proxy_notice_no_kill(tmp_path: Path) -> None:

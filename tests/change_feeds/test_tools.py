@@ -24,6 +24,8 @@ from ironkv.testing import Cluster, wait_for
 from tests.change_feeds import campaign
 from tests.cli.test_shards import settings as shard_settings
 
+pytestmark = pytest.mark.system
+
 GUIDE = Path(__file__).parents[2] / "docs/guides/change-feed.md"
 EXAMPLES = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", GUIDE.read_text(), re.DOTALL))
 
@@ -99,6 +101,7 @@ def test_example_of_a_watcher_that_continues(cluster: Cluster, tmp_path: Path) -
         assert [line(), line()] == ["config:b = 2", "config:a = None"]
 
 
+@pytest.mark.smoke
 def test_watch_prints_changes_and_gaps(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     watch = ["watch", "w:", "--port", str(cluster.nodes[0].port)]
     assert main(watch) != 0
@@ -118,6 +121,7 @@ def test_watch_prints_changes_and_gaps(cluster: Cluster, capsys: pytest.CaptureF
     assert (gap["gap"], changed["fields"], deleted["type"]) == (True, {"f": "b"}, "none")
 
 
+@pytest.mark.smoke
 def test_a_reader_from_0_0_reports_only_later_gaps(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(change_feeds, "BLOCK_MS", 1)
     cluster.write("CHANGEFEED", "CREATE", "whole", "PREFIX", "o:", "MAXLEN", 1)

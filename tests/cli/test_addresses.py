@@ -42,6 +42,7 @@ def test_a_data_directory_may_have_the_option() -> None:
     assert parse(["verify", "--dir", "a", "--dir", "b"]).directories == [Path("a"), Path("b")]
 
 
+@pytest.mark.system
 def test_a_local_cluster_by_its_directory(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     here = ["--dir", str(tmp_path)]
     port = port_for_a_cluster()

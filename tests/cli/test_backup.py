@@ -19,6 +19,8 @@ from ironkv.errors import Fault
 from ironkv.testing import Cluster, Node, wait_for
 from tests.write_load import WriteLoad
 
+pytestmark = pytest.mark.system
+
 CALM = {"raft": {"election_timeout_ms": 1_000}}
 
 
@@ -179,6 +181,7 @@ def test_missing_record_is_detected_despite_valid_checksums(file: Path, tmp_path
     assert main(["backup", str(file), "--verify"]) == 0
 
 
+@pytest.mark.smoke
 def test_invalid_arguments_and_occupied_directories_are_refused(file: Path, tmp_path: Path) -> None:
     into = ["--into", f"n={tmp_path / 'x'}"]
     assert main(["restore", str(tmp_path / "nowhere"), "--cluster", "c2", *into]) == 66

@@ -151,6 +151,7 @@ def test_unknown_and_incomplete_arguments(name: str, run: Run, port: int) -> Non
             assert run(*name.split())[0] == exit_status.USAGE
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "reply",
     [
@@ -185,6 +186,7 @@ def test_a_server_that_is_no_node(reply: bytes, run: Run) -> None:
             serving.join()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("words", "status", "text"),
     [
@@ -248,6 +250,7 @@ def test_ctrl_c_during_the_imports(monkeypatch: pytest.MonkeyPatch) -> None:
     assert main(["status"]) == exit_status.INTERRUPTED
 
 
+@pytest.mark.system
 def test_closed_standard_streams(port: int) -> None:
     command = f'"$0" -m ironkv.cli members remove n1 -p {port} <&- >&-'
     done = subprocess.run(["sh", "-c", command, sys.executable], capture_output=True, text=True, check=False)

@@ -14,6 +14,8 @@ from ironkv.config.sources import load
 from ironkv.storage.origins import Origin, write_origins
 from tests.cli.ports import port_for_a_cluster
 
+pytestmark = pytest.mark.system
+
 
 @pytest.mark.parametrize("count", [1, 5])
 def test_nodes_have_every_second_port(count: int, tmp_path: Path) -> None:
@@ -53,6 +55,7 @@ def test_the_directory_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert ClusterDirectory.find(Path("given")).path == tmp_path / "given"
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(("continued_ms", "is_new"), [(None, False), (0, True), (1, False)])
 def test_restored_cluster_gets_a_secret_and_a_token_at_its_first_start(
     tmp_path: Path, continued_ms: int | None, is_new: bool

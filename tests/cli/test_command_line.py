@@ -42,6 +42,7 @@ def imports_of(*words: str) -> set[str]:
     return {*subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stderr.split()}
 
 
+@pytest.mark.system
 def test_help_imports_almost_nothing() -> None:
     """This keeps it within 150 ms, which a test on a busy machine cannot measure."""
     modules = imports_of("--help")
@@ -54,6 +55,7 @@ def test_help_imports_almost_nothing() -> None:
         assert "dataclasses" not in modules
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("verb", ["status", "stop"])
 def test_a_local_cluster_is_shown_and_stopped_without_installed_packages(verb: str, tmp_path: Path) -> None:
     (tmp_path / "config").mkdir()
@@ -108,6 +110,7 @@ def test_a_node_is_named_as_for_redis_cli(
     assert (found.host, found.port, found.user, found.password, found.context is not None) == expected
 
 
+@pytest.mark.system
 def test_a_broken_connection_is_not_taken_for_a_closed_stdout() -> None:
     """BrokenPipeError ends a subcommand with status 0, which would hide a failed backup."""
     with socket.create_server(("127.0.0.1", 0)) as server, Client(*server.getsockname()) as client:
@@ -116,6 +119,7 @@ def test_a_broken_connection_is_not_taken_for_a_closed_stdout() -> None:
             client.call("PING")
 
 
+@pytest.mark.smoke
 def test_bash_completes_subcommands_and_options(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["completion", "bash"]) == 0
     script = capsys.readouterr().out

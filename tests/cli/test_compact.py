@@ -34,6 +34,7 @@ def silent(doing: str, done: float) -> None:
     pass
 
 
+@pytest.mark.smoke
 def test_compaction_folds_the_log_and_frees_disk_space(
     builder: Builder, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -60,6 +61,7 @@ def test_compaction_folds_the_log_and_frees_disk_space(
 STEPS = ("clear", "snapshots", "journal", "verify", "swap snapshots", "swap journal", "tidy")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("at", STEPS)
 def test_interruption_at_any_step_loses_nothing(builder: Builder, at: str) -> None:
     fill(builder)
@@ -113,6 +115,7 @@ def test_directory_in_use_and_missing_directories_are_refused(builder: Builder, 
     assert main(["compact", str(tmp_path)]) == 66
 
 
+@pytest.mark.system
 def test_empty_log_has_nothing_to_fold(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
     path = builder.stop()
     assert main(["compact", str(path)]) == 0

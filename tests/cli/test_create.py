@@ -41,6 +41,7 @@ def failing(step: str, number: int, error: BaseException, monkeypatch: pytest.Mo
     monkeypatch.setattr(create, step, instead)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("step", STEPS)
 def test_directory_after_a_crash_is_complete_or_refused(
     builder: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str

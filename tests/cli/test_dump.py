@@ -22,12 +22,15 @@ from tests.cli.conftest import Builder, fill
 from tests.state.commands.oracle import running_oracle
 from tests.state.commands.wire import meaning
 
+pytestmark = pytest.mark.system
+
 
 def told(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     assert main(["dump", *list(words)]) == 0
     return capsys.readouterr().out
 
 
+@pytest.mark.smoke
 def test_overview_has_node_journal_snapshots_and_state(
     builder: Builder, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -172,6 +175,7 @@ def test_dump_does_not_change_the_directory(builder: Builder, capsys: pytest.Cap
         assert slot_codec.digest_of_keyspace(node.state().keyspace)
 
 
+@pytest.mark.smoke
 def test_deadlines_of_hash_fields_are_shown(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
     builder.write("HSET h a 1 b 2 c 3", "HPEXPIREAT h 1900000000000 FIELDS 2 a b", "HPEXPIRE h 1 FIELDS 1 c")
     builder.write("SET x y")

@@ -24,6 +24,7 @@ def volume(tmp_path: Path) -> Iterator[Path]:
         yield data
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("tool", ["restore", "recover", "import"])
 def test_tools_work_on_a_mount_point(tool: str, builder: Builder, volume: Path, tmp_path: Path) -> None:
     fill(builder)

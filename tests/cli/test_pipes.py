@@ -31,6 +31,7 @@ def feed(monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=Pipe(data), isatty=lambda: False))
 
 
+@pytest.mark.smoke
 def test_backup_verify_and_restore(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
@@ -48,6 +49,7 @@ def test_backup_verify_and_restore(
         assert json.loads(capsysbinary.readouterr().out)["digest"] == made["digest"]
 
 
+@pytest.mark.smoke
 def test_export_and_import(
     builder: Builder,
     tmp_path: Path,
@@ -63,6 +65,7 @@ def test_export_and_import(
     assert imported["written"] + imported["expired"] == json.loads(report)["keys"] > 30
 
 
+@pytest.mark.system
 def test_a_reader_that_ends_early_is_a_failure(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
     fill(builder)
     reading, writing = os.pipe()

@@ -16,6 +16,7 @@ from ironkv.testing.workspace import wait_until_loaded
 from tests.cli.conftest import Builder, fill
 
 
+@pytest.mark.system
 def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
     with Cluster(3, settings={"server": {"failover_timeout_ms": 1_200}}) as cluster:
         leader = cluster.wait_for_leader()
@@ -69,6 +70,7 @@ def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
         cluster.nodes += lost
 
 
+@pytest.mark.system
 def test_possibly_committed_entries_are_kept(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     builder = Builder(tmp_path / "old", "n1", ("n1", "n2", "n3"))
     builder.write("SET a 1")
@@ -86,6 +88,7 @@ def test_possibly_committed_entries_are_kept(tmp_path: Path, capsys: pytest.Capt
     assert "is not empty" in capsys.readouterr().err
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("typed", "status"), [("c2\n", 0), ("yes\n", 1), ("", 1)])
 def test_recovery_needs_a_typed_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, typed: str, status: int
@@ -105,6 +108,7 @@ def test_recovery_needs_a_typed_confirmation(
     assert (tmp_path / "new").exists() == (status == 0)
 
 
+@pytest.mark.system
 def test_damaged_directory_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     builder = Builder(tmp_path / "old", "n1", ("n1", "n2", "n3"))
     fill(builder)
@@ -129,6 +133,7 @@ def flipped(whole: bytes, part: str) -> bytes:
     return whole.replace(word, word[:-1] + b"_")
 
 
+@pytest.mark.system
 def test_failed_verification_removes_the_new_directory(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -155,6 +160,7 @@ def test_json_output_needs_yes_instead_of_a_question(
     assert (styled.out, "--yes" in styled.err) == ("", True)
 
 
+@pytest.mark.system
 def test_invalid_sources_and_cluster_names_are_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

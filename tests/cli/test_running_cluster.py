@@ -19,6 +19,8 @@ from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority
 
+pytestmark = pytest.mark.system
+
 PASSWORD = "a long password of this test"
 Ctl = Callable[..., tuple[int, str, str]]
 
@@ -70,6 +72,7 @@ def test_status_is_the_same_from_all_nodes(ctl: Ctl, cluster: Cluster) -> None:
         assert str(node.port) in text
 
 
+@pytest.mark.smoke
 def test_commands_need_the_password(ctl: Ctl, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDISCLI_AUTH", "another")
     status, out, err = ctl("status")
@@ -116,6 +119,7 @@ def test_the_address_of_a_running_member_is_not_given_to_another(ctl: Ctl, clust
     assert (status, "is the address of node2" in err) == (1, True)
 
 
+@pytest.mark.smoke
 def test_member_is_removed_and_added_again(ctl: Ctl, cluster: Cluster) -> None:
     ctl("members", "transfer", "node1")
     gone = cluster["node3"]
@@ -137,6 +141,7 @@ def test_member_is_removed_and_added_again(ctl: Ctl, cluster: Cluster) -> None:
     assert "must be an integer from 1 to 65535" in err
 
 
+@pytest.mark.smoke
 def test_snapshots_are_taken_on_one_or_all_nodes(ctl: Ctl) -> None:
     status, text, _ = ctl("snapshot")
     assert status == 0
@@ -157,6 +162,7 @@ def test_ironkv_backup_accepts_the_backup(ctl: Ctl, tmp_path: Path) -> None:
     assert ctl("backup", file, "--force", "--leader")[0] == 0
 
 
+@pytest.mark.smoke
 def test_doctor_reports_a_healthy_cluster_as_fine(ctl: Ctl, tmp_path: Path) -> None:
     status, text, _ = ctl("doctor", "--json", "--data-dir", tmp_path)
     found = json.loads(text)
@@ -194,6 +200,7 @@ def test_status_can_be_watched_as_json(ctl: Ctl, cluster: Cluster) -> None:
         watching.send_signal(signal.SIGINT)
 
 
+@pytest.mark.smoke
 def test_status_and_doctor_report_a_lost_node(ctl: Ctl, cluster: Cluster) -> None:
     """`status --watch` shows the loss at once, and the doctor reports it later."""
     ctl("members", "transfer", "node2")

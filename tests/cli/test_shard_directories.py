@@ -175,6 +175,7 @@ def listed(log: Log, *more: object) -> set[str]:
     }
 
 
+@pytest.mark.system
 def test_keys_that_arrive_or_are_left_over_are_neither_shown_nor_exported(pair: Pair, tmp_path: Path) -> None:
     one = pair.until("released").one
     two = pair.two
@@ -192,6 +193,7 @@ def test_keys_that_arrive_or_are_left_over_are_neither_shown_nor_exported(pair: 
     assert f"0-{A - 1},{A + 1}-16383" in ironkv("dump", one.path).out
 
 
+@pytest.mark.smoke
 def test_log_shows_the_steps_but_gives_them_to_no_other_server(
     pair: Pair, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
@@ -204,11 +206,13 @@ def test_log_shows_the_steps_but_gives_them_to_no_other_server(
     assert b"SHARD" not in capsysbinary.readouterr().out
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("stage", "owner"), [("frozen", "one"), ("imported", "two"), ("served", "two")])
 def test_directories_of_all_shards_are_restored_together(pair: Pair, stage: str, owner: str) -> None:
     pair.until(stage).assert_restored(pair.restore(pair.path / "shards"), owner)
 
 
+@pytest.mark.system
 def test_slots_between_the_cuts_come_from_the_source_before_it_released_them(
     pair: Pair, tmp_path: Path
 ) -> None:
@@ -224,6 +228,7 @@ def test_slots_between_the_cuts_come_from_the_source_before_it_released_them(
     assert "warning: two: its archive ends with" in ran.err
 
 
+@pytest.mark.smoke
 def test_files_between_which_a_slot_has_moved_are_refused(pair: Pair, tmp_path: Path) -> None:
     entries = pair.until("swept").entries
     folder = tmp_path / "files"
@@ -241,6 +246,7 @@ def test_files_between_which_a_slot_has_moved_are_refused(pair: Pair, tmp_path: 
     pair.assert_restored(pair.restore(folder), "two")
 
 
+@pytest.mark.system
 def test_one_shard_alone_needs_a_decision(pair: Pair, tmp_path: Path) -> None:
     one = pair.until("released").one
     new = tmp_path / "new"
@@ -277,6 +283,7 @@ def test_large_key_of_an_import_is_built_in_its_own_slot(key: bytes) -> None:
     assert slot_of(temporary_name(key)) == slot_of(key)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("is_trimmed", [False, True])
 def test_logs_that_version_0_3_has_archived_are_ordered_by_their_uploads(
     pair: Pair, tmp_path: Path, is_trimmed: bool

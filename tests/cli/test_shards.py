@@ -53,6 +53,7 @@ def settings(name: str, secret: str = "s" * 32, mode: str = "redirect") -> Secti
     }
 
 
+@pytest.mark.system
 def test_a_cluster_that_cannot_be_a_shard_is_told_all_steps(ctl: Ctl) -> None:
     with Cluster(1) as cluster, Server() as other, redis.Redis.from_url(cluster.url, db=3) as client:
         client.set("key", "through the proxy")
@@ -64,6 +65,7 @@ def test_a_cluster_that_cannot_be_a_shard_is_told_all_steps(ctl: Ctl) -> None:
         assert document(ctl("shards", "--json", "-p", other.port))["shards"] == []
 
 
+@pytest.mark.system
 def test_a_cluster_is_not_joined_if_that_would_remove_its_password(ctl: Ctl) -> None:
     """The new cluster has the password in its log. The first shard's users, which have none, replace that."""
     without = {**settings("b"), "server": {"on_follower_write": "redirect"}}
@@ -74,6 +76,7 @@ def test_a_cluster_is_not_joined_if_that_would_remove_its_password(ctl: Ctl) -> 
         assert "the same server.requirepass: b/node1 has `none`" in err
 
 
+@pytest.mark.smoke
 def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
         at = ("-u", a.nodes[0].url)
@@ -276,6 +279,7 @@ def test_a_rebalance_survives_a_lost_reply_and_the_death_of_the_leader(
     assert [each.slot_count for each in cluster.status().shards] == [8192, 8192]
 
 
+@pytest.mark.system
 def test_a_member_that_is_loading_is_passed_over(cluster: ShardedCluster) -> None:
     class Loading(socketserver.BaseRequestHandler):
         def handle(self) -> None:
@@ -292,12 +296,14 @@ def test_a_member_that_is_loading_is_passed_over(cluster: ShardedCluster) -> Non
         serving.join()
 
 
+@pytest.mark.smoke
 def test_other_subcommands_know_of_the_other_shards(ctl: Ctl, cluster: ShardedCluster) -> None:
     at = ("-p", cluster.nodes[-1].port)
     assert len(document(ctl("snapshot", "--all", "--json", *at))) == 6
     assert "members of shard2" in ctl("members", *at)[1]
 
 
+@pytest.mark.smoke
 def test_a_change_fails_if_its_moves_are_cancelled(
     ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -393,6 +399,7 @@ def test_a_local_cluster_gives_up_its_shards(ctl: Ctl, tmp_path: Path) -> None:
         gc.collect()
 
 
+@pytest.mark.system
 def test_only_new_shards_get_a_proxy_without_being_asked(tmp_path: Path) -> None:
     port = port_for_a_cluster()
     plain = ClusterDirectory(tmp_path / "plain")
@@ -405,6 +412,7 @@ def test_only_new_shards_get_a_proxy_without_being_asked(tmp_path: Path) -> None
     assert proxy.port >= port + 1000
 
 
+@pytest.mark.smoke
 def test_local_shards_prefer_leaders_at_different_positions(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path)
     directory.create(port_for_a_cluster(), 3, shards=2)

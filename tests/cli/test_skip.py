@@ -26,6 +26,8 @@ from ironkv.storage.codec import checksum_of
 from ironkv.testing import Cluster, Server, wait_for
 from tests.cli.conftest import STAMP_MS, Builder
 
+pytestmark = pytest.mark.system
+
 POISON = msgpack.packb((99, STAMP_MS, [[b"SET", b"of", b"the future"]]))
 """Batch with a format version that does not exist."""
 

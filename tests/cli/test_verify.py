@@ -12,6 +12,8 @@ from ironkv.cli.__main__ import main
 from ironkv.storage import codec
 from tests.cli.conftest import Builder, fill
 
+pytestmark = pytest.mark.system
+
 
 def damage(path: Path, table: bytes, place: int, flip: int) -> None:
     """Flip a bit of the record at position `place` of a table."""
@@ -24,6 +26,7 @@ def damage(path: Path, table: bytes, place: int, flip: int) -> None:
             txn.put(key, bytes(spoiled))
 
 
+@pytest.mark.smoke
 def test_undamaged_directory_passes(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
     fill(builder)
     path = builder.stop()

@@ -21,6 +21,8 @@ from tests.clients.failover import LIBRARIES, NodeWriter, PythonWriter
 from tests.profiles import in_turn
 from tests.programs import ANY_REDIS, NODE
 
+pytestmark = pytest.mark.system
+
 CALM = {"raft": {"election_timeout_ms": 1_000}}
 
 

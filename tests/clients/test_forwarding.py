@@ -13,6 +13,8 @@ import redis
 from ironkv.testing import Cluster, Node, wait_for
 from tests.clients.test_finding_the_leader import CALM
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def forwarding(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

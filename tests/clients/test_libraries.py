@@ -17,6 +17,8 @@ from tests.clients.crew import Crew
 from tests.profiles import chosen, scaled
 from tests.programs import NODE
 
+pytestmark = pytest.mark.system
+
 # The slowest programs start first, and the others run beside them.
 PYTHON = (
     "celery_tasks", "dramatiq_tasks", "rq_queue", "redis_py", "redis_py_asyncio", "django_cache",

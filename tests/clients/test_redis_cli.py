@@ -15,6 +15,8 @@ from tests.clients.crew import run
 from tests.profiles import scaled
 from tests.programs import ANY_REDIS
 
+pytestmark = pytest.mark.system
+
 DATABASE = 14
 BENCHMARK_DATABASE = 15
 STRINGS = 1_000

@@ -11,6 +11,8 @@ from ironkv.testing import Cluster
 from tests.clients.conftest import programs
 from tests.clients.crew import run
 
+pytestmark = pytest.mark.system
+
 
 @pytest.mark.parametrize("name", ["redis_py_search", "redisvl_search"])
 def test_program_succeeds_at_a_follower(name: str, cluster: Cluster, tmp_path: Path) -> None:

@@ -15,6 +15,8 @@ from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server
 from tests.proxy_process import running_proxy
 from tests.server.long_reads import is_ended
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def default_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -11,6 +11,8 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
 
+pytestmark = pytest.mark.system
+
 SETTINGS = {"raft": {"election_timeout_ms": 1_000}, "cluster": {"compare_every_s": 2}}
 COMMAND = (sys.executable, "-m", "tests.cluster.differing_node")
 

@@ -20,6 +20,8 @@ from tests.profiles import scaled
 from tests.server.test_tls import Authority
 from tests.write_load import REST_S
 
+pytestmark = pytest.mark.system
+
 COMMAND = (sys.executable, "-m", "tests.cluster.crashing_node")
 CRASH = "return 'crash'"
 HANG = "return 'hang'"

@@ -6,9 +6,13 @@ import shutil
 import time
 from pathlib import Path
 
+import pytest
+
 from ironkv.testing import Cluster, Server, wait_for
 from tests.profiles import scaled
 from tests.write_load import WriteLoad
+
+pytestmark = pytest.mark.system
 
 
 def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: Cluster) -> None:
@@ -25,6 +29,7 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: Cluste
                     assert earlier.check(client) == []
 
 
+@pytest.mark.smoke
 def test_a_restart_keeps_data_and_deadlines(cluster: Cluster) -> None:
     values = {f"key:{i}".encode(): bytes([i, 0, 13, 10]) * 50 for i in range(200)}
     with cluster.connect_to_leader() as client:
@@ -59,6 +64,7 @@ def test_keys_that_expire_while_all_nodes_are_down_are_deleted(cluster: Cluster)
     wait_for(gone_everywhere, "brief is gone, lasting is not")
 
 
+@pytest.mark.smoke
 def test_single_node_keeps_acknowledged_writes_after_sigkill(tmp_path: Path) -> None:
     with Server(parent=tmp_path) as node:
         with WriteLoad.on([node], writers=16) as load:

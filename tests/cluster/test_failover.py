@@ -13,7 +13,10 @@ from tests.cluster.conftest import CALM
 from tests.profiles import chosen
 from tests.write_load import WriteLoad
 
+pytestmark = pytest.mark.system
 
+
+@pytest.mark.smoke
 def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     with WriteLoad.on(cluster.nodes) as load:

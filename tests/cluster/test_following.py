@@ -12,6 +12,8 @@ from ironkv.admin.local.nodes import FOLLOWER, LEADER
 from ironkv.testing import Cluster, NodeSet
 from tests.cluster.conftest import CALM, REJECTING, VERY_CALM
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

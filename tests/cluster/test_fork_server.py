@@ -14,7 +14,10 @@ from ironkv.admin.local.processes import Process
 from ironkv.testing import Cluster, wait_for
 from tests.fork_server import ROOT, ForkedProcess
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the fork server needs Linux")
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.skipif(sys.platform != "linux", reason="the fork server needs Linux"),
+]
 INTERRUPTED = """
 import os, signal, sys
 from pathlib import Path

@@ -16,6 +16,8 @@ from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.small_disk import fill_completely, small_disk
 
+pytestmark = pytest.mark.system
+
 SIZE_MB = 48
 RESERVE_MB = 4
 SETTINGS = {

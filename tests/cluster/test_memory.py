@@ -11,6 +11,8 @@ from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server, wait_for
 from tests.profiles import chosen, scaled
 
+pytestmark = pytest.mark.system
+
 MB = 1 << 20
 COUNT = 24_000
 TEXT = "v" * 400

@@ -22,6 +22,8 @@ from tests.features.migration.workload import VOLATILE_S, Load, differences, fil
 from tests.profiles import scaled
 from tests.server.test_tls import Authority
 
+pytestmark = pytest.mark.system
+
 KEYS = 30_000
 """Keys before the load begins. The transfer takes long enough to kill a leader in its middle."""
 RATE = scaled(5_000, in_ci=500)

@@ -21,6 +21,8 @@ from tests.features.migration.workload import Load, fill
 from tests.profiles import scaled
 from tests.programs import Release
 
+pytestmark = pytest.mark.system
+
 NO_PSYNC = ("--rename-command", "PSYNC", "", "--rename-command", "SYNC", "")
 KEYS = scaled(20_000, in_ci=10_000)
 RATE = 500

@@ -37,6 +37,8 @@ from tests.features.migration.watched_source import (
 )
 from tests.server.test_tls import Authority
 
+pytestmark = pytest.mark.system
+
 SETTINGS = CALM | {
     "server": {"requirepass": PASSWORD, "sentinel_discovery": "open"},
     "cluster": {"secret": "the secret of the cluster"},
@@ -149,6 +151,7 @@ def know_the_leader(source: WatchedSource) -> bool:
     return all("slave_priority:0" in repr(each) for each in source.tell_sentinels("INFO-CACHE", MASTER))
 
 
+@pytest.mark.smoke
 def test_the_guide(source: WatchedSource, cluster: Cluster) -> None:
     first, *others = source.servers
     leader = cluster.wait_for_leader()
@@ -317,6 +320,7 @@ def test_celery_needs_only_the_new_addresses(source: WatchedSource, cluster: Clu
     subprocess.run([sys.executable, program, url], env=os.environ | {"MASTER_NAME": MASTER}, check=True)
 
 
+@pytest.mark.smoke
 def test_new_address_must_be_of_the_same_source(tmp_path: Path) -> None:
     with (
         running_source(tmp_path / "one") as one,

@@ -17,6 +17,8 @@ from tests.admin.archive.helpers import Ran, ironkv
 from tests.cli.test_shard_directories import state_of
 from tests.features.migration.source_server import PASSWORD, SourceServer, running_source
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SourceServer]:
@@ -54,6 +56,7 @@ def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
     assert "does not follow" in restored.err
 
 
+@pytest.mark.smoke
 def test_abort_is_refused_during_a_switch_and_reports_a_fence(
     source: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +199,7 @@ def after_pause(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object], *
     monkeypatch.setattr(scan_source, "raised", interrupted)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("mode", ["replica", "scan"])
 @pytest.mark.parametrize("moment", ["early", "late", "too late"])
 def test_source_that_can_only_be_paused_loses_no_write_silently(
@@ -246,6 +250,7 @@ def test_scan_notices_a_flush_behind_a_reset_of_the_statistics(
     assert "CONFIG RESETSTAT" in ran.out
 
 
+@pytest.mark.smoke
 def test_scan_ends_although_the_source_publishes_misses(
     ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,6 +259,7 @@ def test_scan_ends_although_the_source_publishes_misses(
     assert (switch(ours, theirs, "scan").status, ours.call("DBSIZE")) == (0, 0)
 
 
+@pytest.mark.smoke
 def test_scan_keeps_the_functions_of_the_cluster_and_an_abort_deletes_those_of_the_source(
     ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -272,6 +278,7 @@ def test_scan_keeps_the_functions_of_the_cluster_and_an_abort_deletes_those_of_t
     assert ours.call("FUNCTION", "LIST") == []
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("mode", ["replica", "scan"])
 def test_abort_without_the_password_of_the_source_is_refused_during_a_switch(
     ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str

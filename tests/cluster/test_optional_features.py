@@ -68,6 +68,7 @@ def test_node_writes_restarts_and_reads_back(tmp_path: Path, name: str) -> None:
                 assert flushed.count(str((node.data_dir / "journal" / file).stat().st_ino)) >= count
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "take_away",
     [

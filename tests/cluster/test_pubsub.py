@@ -10,6 +10,8 @@ import redis
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, wait_for
 
+pytestmark = pytest.mark.system
+
 TIMEOUT_S = 20.0
 
 

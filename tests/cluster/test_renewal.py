@@ -23,6 +23,8 @@ from tests.features.migration.source_server import PASSWORD, running_source
 from tests.system.test_certificates import MountedSecret
 from tests.write_load import Pattern, WriteLoad
 
+pytestmark = pytest.mark.system
+
 OLD = {
     "CLUSTER_SECRET": "the old secret of the nodes", "SERVER_REQUIREPASS": "old password",
     "HTTP_TOKEN": "old-token",

@@ -12,6 +12,8 @@ import pytest
 from ironkv.admin.client.connection import Client, ErrorReply, Reply
 from ironkv.testing import Cluster, wait_for
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -95,6 +95,7 @@ def checkout(tmp_path: Path) -> Checkout:
     return Checkout(tmp_path)
 
 
+@pytest.mark.system
 def test_second_run_installs_and_prints_nothing(checkout: Checkout) -> None:
     first = checkout.venv()
     assert first.returncode == 0, first
@@ -104,12 +105,14 @@ def test_second_run_installs_and_prints_nothing(checkout: Checkout) -> None:
     assert checkout.installed() == 1
 
 
+@pytest.mark.system
 def test_development_tools_are_installed_only_once(checkout: Checkout) -> None:
     for words in ((), ("dev",), ("dev",), ()):
         assert checkout.venv(*words).returncode == 0
     assert checkout.installed() == 2
 
 
+@pytest.mark.system
 def test_changed_requirements_are_installed(checkout: Checkout) -> None:
     assert checkout.venv().returncode == 0
     with (checkout.directory / "constraints.txt").open("a") as constraints:
@@ -118,6 +121,7 @@ def test_changed_requirements_are_installed(checkout: Checkout) -> None:
     assert checkout.installed() == 2
 
 
+@pytest.mark.system
 def test_interrupted_installation_starts_over(checkout: Checkout) -> None:
     checkout.python(install='kill -9 "$PPID"; exit 1')
     assert checkout.venv().returncode != 0
@@ -128,6 +132,7 @@ def test_interrupted_installation_starts_over(checkout: Checkout) -> None:
     assert checkout.venv().stderr == ""
 
 
+@pytest.mark.system
 def test_concurrent_runs_install_once(checkout: Checkout) -> None:
     checkout.python(install="sleep 0.5")
     command = [checkout.directory / "tools" / "venv"]
@@ -138,6 +143,7 @@ def test_concurrent_runs_install_once(checkout: Checkout) -> None:
     assert checkout.installed() == 1
 
 
+@pytest.mark.system
 def test_missing_venv_module_is_reported_with_its_package(checkout: Checkout) -> None:
     checkout.python(has_venv=False)
     refused = checkout.venv()
@@ -146,6 +152,7 @@ def test_missing_venv_module_is_reported_with_its_package(checkout: Checkout) ->
     assert not (checkout.directory / ".venv").exists()
 
 
+@pytest.mark.system
 def test_system_python_is_preferred(checkout: Checkout) -> None:
     usable = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
     if subprocess.run(["/usr/bin/env", "-i", "/usr/bin/python3", "-c", usable], check=False).returncode:
@@ -154,6 +161,7 @@ def test_system_python_is_preferred(checkout: Checkout) -> None:
     assert checkout.venv("python").stdout == "python3\n", "unless another is asked for"
 
 
+@pytest.mark.system
 def test_an_old_python_is_refused(checkout: Checkout) -> None:
     checkout.python(is_old=True)
     refused = checkout.venv()
@@ -161,6 +169,7 @@ def test_an_old_python_is_refused(checkout: Checkout) -> None:
     assert "IronKV needs Python 3.11 or newer, and python3 is" in refused.stderr
 
 
+@pytest.mark.system
 def test_missing_network_is_reported(checkout: Checkout) -> None:
     checkout.python(install="echo 'NewConnectionError: Network is unreachable'; exit 1")
     refused = checkout.venv()

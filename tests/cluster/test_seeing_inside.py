@@ -10,6 +10,8 @@ import pytest
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, wait_for
 
+pytestmark = pytest.mark.system
+
 SLOW_SCRIPT = "local n = 0 for i = 1, 3000000 do n = n + i end return n"
 """A script that runs for some tens of milliseconds on any machine."""
 

@@ -35,6 +35,7 @@ def run(
     )
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("section", "key", "value"),
     [
@@ -59,12 +60,14 @@ def test_invalid_setting_is_reported_and_creates_no_data(
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.system
 def test_invalid_setting_in_the_environment_is_reported(tmp_path: Path) -> None:
     done = run(cwd=tmp_path, environment={"IRONKV_SERVER_PORT": "many"})
     assert done.returncode != 0
     assert "port" in (done.stdout + done.stderr).lower()
 
 
+@pytest.mark.system
 def test_missing_config_file_is_reported(tmp_path: Path) -> None:
     done = run("--config", "nowhere.toml", cwd=tmp_path)
     assert done.returncode != 0
@@ -108,6 +111,7 @@ def test_redis_conf_starts_a_node_with_its_files_and_addresses(tmp_path: Path) -
     assert not {"pid", "socket"} & {each.name for each in directory.iterdir()}
 
 
+@pytest.mark.system
 def test_a_dump_of_redis_must_be_imported_and_port_0_is_a_free_port(tmp_path: Path) -> None:
     (tmp_path / "d").mkdir()
     dump = b"REDIS0009\xfe\x00\x00\x03key\x04kept\xff" + bytes(8)
@@ -146,6 +150,7 @@ def test_the_file_that_redis_would_load_is_named(
     assert f"`ironkv import {tmp_path / named} --into" in capsys.readouterr().err
 
 
+@pytest.mark.system
 def test_only_an_abandoned_unix_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("file").touch()

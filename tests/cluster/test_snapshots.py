@@ -16,6 +16,8 @@ from ironkv.testing import Cluster, Node, wait_for
 from tests.profiles import scaled
 from tests.write_load import WriteLoad
 
+pytestmark = pytest.mark.system
+
 BUSY = {
     "raft": {"election_timeout_ms": 1_000},
     "snapshot": {

@@ -100,6 +100,7 @@ def test_only_new_clusters_get_a_generated_secret(script: Script, monkeypatch: p
     assert not secret.exists()
 
 
+@pytest.mark.system
 def test_nodes_keep_the_generated_secret_beside_a_node_elsewhere(script: Script) -> None:
     assert script.run("start").returncode == 0
     leader = script.cluster.wait_for_leader()
@@ -110,6 +111,7 @@ def test_nodes_keep_the_generated_secret_beside_a_node_elsewhere(script: Script)
         assert client.call("CONFIG", "GET", "cluster.secret_file")[1].endswith(b"cluster.secret")
 
 
+@pytest.mark.system
 def test_a_leader_without_a_file_is_named(script: Script) -> None:
     script.cluster.start()
     leader = script.cluster.wait_for_leader()
@@ -120,6 +122,7 @@ def test_a_leader_without_a_file_is_named(script: Script) -> None:
     assert time.monotonic() - began < lifecycle.START_TIMEOUT
 
 
+@pytest.mark.smoke
 def test_start_status_test_logs_and_stop_work(script: Script) -> None:
     assert script.run("status").returncode == 1
     assert script.run("test").returncode == 1
@@ -187,6 +190,7 @@ def test_preferred_node_leads_after_start_and_forward_overrides_the_files(tmp_pa
         script.cluster.close()
 
 
+@pytest.mark.system
 def test_restart_keeps_the_data(script: Script) -> None:
     script.cluster.start()
     pids = script.pids()
@@ -197,6 +201,7 @@ def test_restart_keeps_the_data(script: Script) -> None:
     assert script.cluster.write("GET", "kept") == b"yes"
 
 
+@pytest.mark.system
 def test_status_reports_stopped_nodes_and_start_restarts_them(script: Script) -> None:
     script.cluster.start()
     script.nodes[2].kill()
@@ -210,6 +215,7 @@ def test_status_reports_stopped_nodes_and_start_restarts_them(script: Script) ->
     assert mended.stdout.count("is already running") == 2
 
 
+@pytest.mark.system
 def test_status_fails_while_a_removed_node_is_running(script: Script) -> None:
     script.cluster.start()
     leader = script.cluster.wait_for_leader()
@@ -221,6 +227,7 @@ def test_status_fails_while_a_removed_node_is_running(script: Script) -> None:
     assert f"{leader.id} leads, and {removed.id} does not follow" in shown.stdout
 
 
+@pytest.mark.system
 def test_status_waits_for_a_new_leader_after_a_crash(
     script: Script, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -235,6 +242,7 @@ def test_status_waits_for_a_new_leader_after_a_crash(
     assert "leads, and not all nodes are up" in shown
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("which", ["port", "cluster_port"])
 def test_port_in_use_is_reported_with_its_process(script: Script, which: str) -> None:
     port = getattr(script.nodes[1].settings, which)
@@ -247,6 +255,7 @@ def test_port_in_use_is_reported_with_its_process(script: Script, which: str) ->
     assert script.pids() == [None, None, None], "nothing was started"
 
 
+@pytest.mark.system
 def test_process_with_a_reused_pid_is_not_killed(script: Script) -> None:
     bystander = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     try:
@@ -264,6 +273,7 @@ def test_process_with_a_reused_pid_is_not_killed(script: Script) -> None:
         bystander.communicate()
 
 
+@pytest.mark.system
 def test_node_that_does_not_stop_in_time_is_killed(script: Script) -> None:
     script.cluster.start()
     script.nodes[0].pause()  # SIGTERM stays pending, so the node cannot exit by itself
@@ -273,6 +283,7 @@ def test_node_that_does_not_stop_in_time_is_killed(script: Script) -> None:
     assert script.pids() == [None, None, None]
 
 
+@pytest.mark.system
 def test_node_that_exits_at_once_is_reported_with_its_log(script: Script) -> None:
     config = script.nodes[0].settings.config
     config.write_text(config.read_text().replace("[cluster]", "[cluster]\nnonsense = 1", 1))
@@ -282,6 +293,7 @@ def test_node_that_exits_at_once_is_reported_with_its_log(script: Script) -> Non
     assert "nonsense" in started.stderr
 
 
+@pytest.mark.system
 def test_start_reports_a_node_that_ends_meanwhile(script: Script) -> None:
     """A running node may be about to exit, because an earlier `start` gave it a wrong setting."""
     first, *others = script.nodes
@@ -330,6 +342,7 @@ def test_commands_work_on_a_cluster_with_a_password(with_password: Script) -> No
     assert script.run("test", password="tahini").returncode == 0
 
 
+@pytest.mark.smoke
 def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
     mine = Authority(tmp_path / "authority").files("node1")
     files = {"cert_file": mine.certificate, "key_file": mine.key, "ca_cert_file": mine.authority}
@@ -374,6 +387,7 @@ def test_checks_pass_in_every_on_follower_write_mode(tmp_path: Path, mode: str) 
         assert whole.returncode == 0, whole
 
 
+@pytest.mark.system
 def test_comprehensive_check_fails_fast_without_a_leader(script: Script) -> None:
     script.run("start", "node1")
     whole = subprocess.run(
@@ -389,6 +403,7 @@ def test_comprehensive_check_fails_fast_without_a_leader(script: Script) -> None
     assert "Traceback" not in whole.stderr
 
 
+@pytest.mark.system
 def test_help_is_shown_and_invalid_arguments_are_rejected(script: Script) -> None:
     assert "Start the stopped nodes" in script.run("help").stdout
     assert script.run().returncode == 0
@@ -407,6 +422,7 @@ def test_process_is_distinguished_from_a_later_one_with_its_pid() -> None:
     assert "python" in command_line(os.getpid()).lower()
 
 
+@pytest.mark.system
 def test_a_zombie_is_not_alive() -> None:
     child = subprocess.Popen([sys.executable, "-c", ""], stdin=subprocess.DEVNULL)
     process = Process.seen(child.pid)
@@ -416,6 +432,7 @@ def test_a_zombie_is_not_alive() -> None:
         child.wait()
 
 
+@pytest.mark.smoke
 def test_process_that_holds_a_port_is_found() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         port = listening.getsockname()[1]
@@ -458,6 +475,7 @@ def test_start_waits_while_a_node_loads_and_reports_it(
     assert 40 < len(list(slow.percents)) < 50, "it waits for progress, and gives up soon without any"
 
 
+@pytest.mark.system
 def test_status_shows_the_progress_of_a_loading_node(
     capsys: pytest.CaptureFixture[str], script: Script
 ) -> None:
@@ -469,6 +487,7 @@ def test_status_shows_the_progress_of_a_loading_node(
     assert "there is no leader yet: node1 is loading, 62 %, 9 s left" in out
 
 
+@pytest.mark.system
 def test_status_shows_the_proxy_above_the_verdict(capsys: pytest.CaptureFixture[str], script: Script) -> None:
     node = script.nodes[0]
     proxy = status.ProxyRow(LocalProxy(7006, node, node.directory), 1, is_up=True)

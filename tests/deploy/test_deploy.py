@@ -122,12 +122,14 @@ def test_monitoring_services_use_existing_files() -> None:
     )
 
 
+@pytest.mark.system
 def test_dockerfile_passes_hadolint() -> None:
     hadolint = Path(sys.executable).with_name("hadolint")
     done = subprocess.run([hadolint, DOCKER / "Dockerfile"], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (0, "")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", sorted(each.name for each in UNIT.parent.glob("*.service")))
 def test_systemd_accepts_the_unit_and_its_restrictions(tmp_path: Path, name: str) -> None:
     analyze = SYSTEMD_ANALYZE.require()
@@ -150,6 +152,7 @@ def test_cleaning_one_systemd_unit_deletes_no_data_of_other_nodes() -> None:
     assert directories.split() == ["ironkv/%i", "ironkv/%i.members"]
 
 
+@pytest.mark.system
 def test_install_guide_puts_three_shards_on_three_machines(tmp_path: Path) -> None:
     """The guide's commands run with another directory, and the unit's command line reads their files."""
     guide = (ROOT / "docs" / "guides" / "install.md").read_text()
@@ -172,6 +175,7 @@ def test_install_guide_puts_three_shards_on_three_machines(tmp_path: Path) -> No
     assert leaders == ["shard1-node1", "shard2-node2", "shard3-node3"]
 
 
+@pytest.mark.system
 def test_node_notifies_the_service_manager_when_it_is_ready(tmp_path: Path) -> None:
     """The test receives the messages as systemd does for `Type=notify`."""
     path = tmp_path / "notify"

@@ -13,6 +13,8 @@ from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.programs import HAPROXY
 
+pytestmark = pytest.mark.system
+
 CONFIG = Path(__file__).resolve().parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 BALANCED = {"server": {"on_follower_write": "forward"}, "http": {"enabled": True, "token": "of the console"}}
 

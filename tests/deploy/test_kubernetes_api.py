@@ -13,6 +13,8 @@ from tests.deploy.chart import CHART, helm
 from tests.deploy.kubernetes_api import KubernetesApi
 from tests.deploy.test_kubernetes import REQUIRED
 
+pytestmark = pytest.mark.system
+
 SECRET = "/api/v1/namespaces/prod/secrets/ironkv"
 VALUES = {"image": REQUIRED["image"]}
 

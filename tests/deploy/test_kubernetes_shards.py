@@ -123,6 +123,7 @@ def test_values_that_do_not_work_with_shards_are_refused(values: dict[str, Any],
         objects(REQUIRED | {"shards": 2} | values)
 
 
+@pytest.mark.system
 def test_restored_shards_start_only_after_their_job() -> None:
     library = helm()
     values = REQUIRED | REDIRECT | {"shards": 2, "founders": 1}

@@ -14,6 +14,8 @@ import pytest
 
 import ironkv
 
+pytestmark = pytest.mark.lint
+
 PACKAGE = Path(ironkv.__file__).parent
 BUILDERS = {
     "node/node.py": "Node",

@@ -14,6 +14,8 @@ from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.testing import Cluster, Node, wait_for
 from tests.write_load import WriteLoad
 
+pytestmark = pytest.mark.system
+
 NO_MEMBER = "CLUSTERDOWN this node is not a member of the cluster"
 
 

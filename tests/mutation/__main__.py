@@ -11,7 +11,11 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from importlib.util import cache_from_source
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.mutation.plants import CORE, PLANTS, SHARDS, STORIES, WHOLE, Plant
 
@@ -33,6 +37,15 @@ SUITES: dict[str, tuple[int, tuple[str, ...]]] = {
 """Maximum seconds and arguments of each suite. Other names of suites are files for pytest."""
 
 
+class Failure(NamedTuple):
+    """A failure of a suite, and the shortest run that repeats it."""
+
+    complaint: str
+    arguments: tuple[str, ...]
+    seconds: int
+    profile: str
+
+
 def planted(plant: Plant) -> dict[str, str]:
     """Return the text of each file with the bug. Raises SystemExit unless its text is found exactly once."""
     texts: dict[str, str] = {}
@@ -44,14 +57,14 @@ def planted(plant: Plant) -> dict[str, str]:
     return texts
 
 
-def ask(suite: str, place: Path) -> str | None:
-    """Run the suite. Return its first failure, or None."""
-    seconds, arguments = SUITES.get(suite) or (600, (*PYTEST, suite))
+def run(arguments: Sequence[str], seconds: int, profile: str, place: Path) -> Failure | None:
+    """Run Python with these arguments in a copy of the tree. Return the first failure, or None."""
     command = [
         "bash", "-c", f'ulimit -d {MEMORY // 1024}; exec "$@"', "mutate", sys.executable, *arguments,
     ]  # fmt: skip
-    environment = {**os.environ, "PYTHONPATH": str(place), "PYTHONDONTWRITEBYTECODE": "1"}
-    environment["HYPOTHESIS_PROFILE"] = "full"  # the profile of CI leaves out cases that a plant may need
+    environment = {**os.environ, "PYTHONPATH": str(place), "HYPOTHESIS_PROFILE": profile, "COLUMNS": "1000"}
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)
+    whole = Failure("", tuple(arguments), seconds, profile)
     with subprocess.Popen(
         command, cwd=place, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         start_new_session=True,
@@ -61,49 +74,103 @@ def ask(suite: str, place: Path) -> str | None:
         except subprocess.TimeoutExpired:
             os.killpg(process.pid, signal.SIGKILL)
             process.communicate()
-            return f"does not end within {seconds} s"
+            return whole._replace(complaint=f"does not end within {seconds} s")
     if process.returncode == 0:
         return None
-    complaint = re.search(r"^(FAILED .*|ERROR tests/.*|seed \d.*)$", said, re.MULTILINE)
+    if test := re.search(r"^(?:FAILED|ERROR) (tests/[\w/.]+::[\w:]+).*$", said, re.MULTILINE):
+        return Failure(test[0][:150], (*PYTEST, test[1]), seconds, profile)
+    seed = re.search(r"^seed \d.*$", said, re.MULTILINE)
     last_line = said.strip().rpartition("\n")[2] or f"exit status {process.returncode}"
-    return (complaint.group(1) if complaint else last_line)[:150]
+    return whole._replace(complaint=(seed[0] if seed else last_line)[:150])
 
 
-def judge(plant: Plant, place: Path, *, every: bool) -> bool:
-    """Return whether a suite fails. With `every`, run all suites, not only until one fails."""
-    caught = False
+def ask(suite: str, place: Path) -> Failure | None:
+    """Run the suite. Return its first failure, or None.
+
+    The short profile of CI catches most plants, but it leaves out cases that some of them need.
+    """
+    seconds, arguments = SUITES.get(suite) or (600, (*PYTEST, suite))
+    profiles = ("ci", "full") if "pytest" in arguments else ("full",)
+    return next(filter(None, (run(arguments, seconds, profile, place) for profile in profiles)), None)
+
+
+def judge(plant: Plant, place: Path, *, every: bool) -> list[Failure]:
+    """Return the failures of the plant's suites. With `every`, run all suites, not only until one fails."""
+    failures = []
     for suite in plant.suites:
-        complaint = ask(suite, place)
-        if complaint is not None:
-            caught = True
-            print(f"    {suite}: {complaint}", flush=True)
+        failure = ask(suite, place)
+        print(f"    {suite}: {failure.complaint if failure else 'notices nothing'}", flush=True)
+        if failure is not None:
+            failures.append(failure)
             if not every:
                 break
+    return failures
+
+
+def check_without_bugs(failures: list[Failure], place: Path) -> None:
+    """Raise SystemExit if a test that has caught a bug also fails without it: such a test proves nothing."""
+    tests: dict[str, set[str]] = {}
+    runs = set()
+    for _, arguments, seconds, profile in failures:
+        if "::" in arguments[-1]:
+            tests.setdefault(profile, set()).add(arguments[-1])
         else:
-            print(f"    {suite}: notices nothing", flush=True)
-    return caught
-
-
-def check_suites(suites: set[str]) -> None:
-    """Raise SystemExit if a suite fails without a bug: such a suite proves nothing."""
-    with tempfile.TemporaryDirectory(prefix="ironkv-mutate-") as directory:
-        copy(Path(directory))
-        for suite in sorted(suites):
-            complaint = ask(suite, Path(directory))
-            if complaint is not None:
-                sys.exit(f"{suite} complains without any bug: {complaint}")
-    print(f"nothing planted: {', '.join(sorted(suites))} notice nothing")
+            runs.add((arguments, seconds, profile))
+    runs |= {((*PYTEST, *sorted(names)), 3600, profile) for profile, names in tests.items()}
+    for arguments, seconds, profile in sorted(runs):
+        if failure := run(arguments, seconds, profile, place):
+            sys.exit(f"a test fails without any bug: {failure.complaint}")
+    print("nothing planted: the tests that have caught the bugs pass")
 
 
 def copy(place: Path) -> None:
+    """Copy the tree, and link the programs that the tests use."""
     for name in COPIED:
         source = ROOT / name
         if source.is_dir():
-            shutil.copytree(
-                source, place / name, ignore=shutil.ignore_patterns("__pycache__", "node_modules")
-            )
+            shutil.copytree(source, place / name, ignore=shutil.ignore_patterns("node_modules"))
         else:
             shutil.copy(source, place / name)
+    (place / "build").symlink_to(ROOT / "build")
+
+
+@contextmanager
+def written(texts: dict[str, str], place: Path) -> Iterator[None]:
+    """Replace files of the copied package during the block."""
+
+    def write(name: str, text: str) -> None:
+        path = place / "ironkv" / name
+        path.write_text(text)
+        # Python would take old bytecode for current if the size and the second of the change are equal.
+        Path(cache_from_source(str(path))).unlink(missing_ok=True)
+
+    before = {name: (place / "ironkv" / name).read_text() for name in texts}
+    for name, text in texts.items():
+        write(name, text)
+    try:
+        yield
+    finally:
+        for name, text in before.items():
+            write(name, text)
+        shutil.rmtree(place / ".hypothesis", ignore_errors=True)
+
+
+def plant_each(plants: list[Plant], place: Path, *, every: bool) -> list[str]:
+    """Plant the bugs one by one in a copy of the tree. Return the names of those that no suite notices."""
+    survivors = []
+    failures = []
+    for number, plant in enumerate(plants, 1):
+        started = time.monotonic()
+        print(f"{number}/{len(plants)} {plant.name} ({plant.file})", flush=True)
+        with written(planted(plant), place):
+            found = judge(plant, place, every=every)
+        failures += found
+        if not found:
+            survivors.append(plant.name)
+            print("    SURVIVES", flush=True)
+        print(f"    {time.monotonic() - started:.0f} s", flush=True)
+    check_without_bugs(failures, place)
+    return survivors
 
 
 def main() -> int:
@@ -116,28 +183,17 @@ def main() -> int:
     )
     asked = parser.parse_args()
     chosen = [plant for plant in PLANTS[asked.first - 1 :] if asked.only in plant.name]
-    if not asked.list:
-        check_suites({suite for plant in chosen for suite in plant.suites})
-    survivors = []
-    for number, plant in enumerate(chosen, 1):
-        started = time.monotonic()
-        print(f"{number}/{len(chosen)} {plant.name} ({plant.file})", flush=True)
-        texts = planted(plant)
-        if asked.list:
-            continue
-        with tempfile.TemporaryDirectory(prefix="ironkv-mutate-") as directory:
-            place = Path(directory)
-            copy(place)
-            for name, text in texts.items():
-                (place / "ironkv" / name).write_text(text)
-            if not judge(plant, place, every=asked.every):
-                survivors.append(plant.name)
-                print("    SURVIVES", flush=True)
-        print(f"    {time.monotonic() - started:.0f} s", flush=True)
-    if not asked.list:
-        print(f"{len(chosen) - len(survivors)} of {len(chosen)} are caught")
-        for name in survivors:
-            print(f"  survives: {name}")
+    if asked.list:
+        for number, plant in enumerate(chosen, 1):
+            planted(plant)
+            print(f"{number}/{len(chosen)} {plant.name} ({plant.file})")
+        return 0
+    with tempfile.TemporaryDirectory(prefix="ironkv-mutate-") as directory:
+        copy(Path(directory))
+        survivors = plant_each(chosen, Path(directory), every=asked.every)
+    print(f"{len(chosen) - len(survivors)} of {len(chosen)} are caught")
+    for name in survivors:
+        print(f"  survives: {name}")
     return 1 if survivors else 0
 
 

@@ -10,6 +10,8 @@ import pytest
 from tests.mutation.__main__ import ROOT, planted
 from tests.mutation.plants import PLANTS, Plant
 
+pytestmark = pytest.mark.lint
+
 
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.name)
 def test_every_bug_can_be_planted(plant: Plant) -> None:

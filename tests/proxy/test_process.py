@@ -130,6 +130,7 @@ def test_wrong_usage(words: str, complaint: str, capsys: pytest.CaptureFixture[s
     assert complaint in capsys.readouterr().err
 
 
+@pytest.mark.smoke
 def test_a_proxy_keeps_its_clients_when_its_cluster_gets_shards() -> None:
     [port] = free_ports(1)
     settings: Sections = {"server": {"on_follower_write": "redirect"}, "cluster": {"enabled": True}}

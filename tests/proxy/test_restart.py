@@ -23,7 +23,7 @@ from ironkv.testing import Server, free_ports, surroundings, wait_for
 from ironkv.version import full_version
 from tests.health.observers import tool
 
-pytestmark = pytest.mark.skipif(not handover.IS_SUPPORTED, reason="needs Linux")
+pytestmark = [pytest.mark.system, pytest.mark.skipif(not handover.IS_SUPPORTED, reason="needs Linux")]
 
 AS_SYSTEMD = """
 import fcntl, os, sys

@@ -13,6 +13,8 @@ from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, ShardedCluster, free_ports, wait_for
 from tests.server.test_tls import Authority
 
+pytestmark = pytest.mark.system
+
 KEYS = 3_000
 
 

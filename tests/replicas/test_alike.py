@@ -32,6 +32,8 @@ from tests.state.commands.oracle import Oracle
 from tests.state.commands.strategies import GROUPS, geo, hash_fields, hyperloglog, newer, sorting
 from tests.state.commands.strategies.common import Args, spoiled
 
+pytestmark = pytest.mark.system
+
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "30"))
 SEEDS = ("0", "1", "4711")
 OTHER_PROCESSOR = {

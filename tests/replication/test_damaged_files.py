@@ -223,6 +223,7 @@ def check_each_content_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogC
     caplog.set_level(logging.CRITICAL)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("size", "ending"),
     chosen(
@@ -249,6 +250,7 @@ def test_no_damaged_file_passes_for_complete(
     assert outcomes == {"complete", "stops", "recovers"} - ({"recovers"} if size == 1 else set())
 
 
+@pytest.mark.system
 def test_write_ahead_log_reveals_its_damage_without_the_mark(make_cluster: Maker) -> None:
     """The mark is not flushed, so a power cut may leave an old one."""
     history = live(make_cluster(3, snapshot=TAIL), "killed")
@@ -261,6 +263,7 @@ def test_write_ahead_log_reveals_its_damage_without_the_mark(make_cluster: Maker
         assert start(history) in ("complete", "stops"), damage
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("ending", ["killed", "stopped"])
 def test_earlier_copy_of_the_whole_journal_is_noticed(make_cluster: Maker, ending: str) -> None:
     history = live(make_cluster(3, snapshot=TAIL), ending)
@@ -269,6 +272,7 @@ def test_earlier_copy_of_the_whole_journal_is_noticed(make_cluster: Maker, endin
         assert start(history) == "stops"
 
 
+@pytest.mark.system
 def test_compaction_keeps_the_journal_comparable_with_its_mark(make_cluster: Maker) -> None:
     history = live(make_cluster(3, snapshot=TAIL), "killed")
     assert main(["compact", str(history.path)]) == 0
@@ -277,6 +281,7 @@ def test_compaction_keeps_the_journal_comparable_with_its_mark(make_cluster: Mak
     assert start(history) == "complete"
 
 
+@pytest.mark.system
 def test_operator_can_keep_what_is_left(make_cluster: Maker, tmp_path: Path) -> None:
     history = live(make_cluster(1, snapshot=TAIL), "killed")
     history.restore(history.files | {WAL: history.copies[-1][WAL]})

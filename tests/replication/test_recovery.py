@@ -306,6 +306,7 @@ def test_single_node_without_its_journal_refuses_to_start(make_cluster: Maker) -
     assert cluster.nodes["node1"].client().ask("GET key") == [b"1"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("size", [1, 3])
 def test_node_with_an_older_copy_of_its_journal_refuses_to_start(make_cluster: Maker, size: int) -> None:
     cluster = make_cluster(size, snapshot=TAIL).boot()
@@ -406,6 +407,7 @@ def test_damaged_snapshot_stops_the_node_with_instructions(make_cluster: Maker) 
     assert again.state_machine.applied >= applied
 
 
+@pytest.mark.system
 def test_node_can_be_stopped_while_it_loads(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node has only part of its state then, and must neither check nor record anything based on it."""
     cluster = make_cluster(1, snapshot=TAIL).boot()

@@ -45,16 +45,19 @@ def judge(redis: Path, log: list[str], *history: tuple[str, Any]) -> None:
     replay.judge(redis, [Entry(index=1, term=1, kind=EntryKind.BATCH, data=data)], operations)
 
 
+@pytest.mark.system
 def test_the_log_decides_about_an_unknown_write(redis: Path) -> None:
     judge(redis, ["SET s1 a"], ("SET s1 a", UNKNOWN), ("GET s1", None), ("GET s1", b"a"))
     judge(redis, [], ("SET s1 a", UNKNOWN), ("GET s1", None))
 
 
+@pytest.mark.system
 def test_a_model_answers_for_json_documents(redis: Path) -> None:
     sent = [("JSON.SET j1 $ [1,2]", b"OK"), ("RENAME j1 j2", b"OK"), ("JSON.NUMINCRBY j2 $[1:] 5", [7])]
     judge(redis, [command for command, _ in sent], *sent, ("JSON.MGET j1 j2 .", [None, b"[1,7]"]))
 
 
+@pytest.mark.system
 def test_a_write_without_an_entry_may_depend_on_a_key_that_an_odd_command_has_made(redis: Path) -> None:
     judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b NX", None))
     with pytest.raises(Violation, match="would not have answered"):
@@ -71,6 +74,7 @@ def test_a_stray_ex_makes_no_deadline_that_the_replay_cannot_compare(option: str
     assert all(LONG_S <= each < FAR_MS / 2000 for each in seconds)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("complaint", "log", "history"),
     [
@@ -101,6 +105,7 @@ def test_what_one_redis_could_not_do_is_rejected(
         judge(redis, log, *history)
 
 
+@pytest.mark.system
 def test_real_nodes_under_kills_answer_as_one_redis(redis: Path) -> None:
     """The nightly run has new seeds."""
     assert real_nodes.run(380144062870, 3, redis).compared > 0

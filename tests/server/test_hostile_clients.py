@@ -17,6 +17,8 @@ from ironkv.admin.client.connection import Client, encode
 from ironkv.testing import Cluster, Node, wait_for
 from tests.profiles import scaled
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 
 

@@ -100,6 +100,7 @@ def client(authority: Authority, files: tls.Files | None = None) -> ssl.SSLConte
     return context
 
 
+@pytest.mark.system
 def test_client_certificates_and_changes_of_tls_settings(tmp_path: Path, authority: Authority) -> None:
     stranger = Authority(tmp_path / "stranger")
     mine = authority.files("client.example")
@@ -144,6 +145,7 @@ def configure(port: int, name: str, value: str) -> bytes:
         return sock.recv(1000)
 
 
+@pytest.mark.system
 def test_unfinished_handshakes_do_not_exhaust_maxclients(tmp_path: Path, authority: Authority) -> None:
     """A connection counts from the moment it is accepted, not only after the TLS handshake."""
     files = authority.files("127.0.0.1")
@@ -165,6 +167,7 @@ def test_unfinished_handshakes_do_not_exhaust_maxclients(tmp_path: Path, authori
         assert answers(port, client(authority)), "who speaks TLS is served"
 
 
+@pytest.mark.system
 def test_rejected_clients_do_not_linger(tmp_path: Path, authority: Authority) -> None:
     """They neither read the error nor confirm the end of TLS."""
     files = authority.files("127.0.0.1")
@@ -184,6 +187,7 @@ def test_rejected_clients_do_not_linger(tmp_path: Path, authority: Authority) ->
         assert time.monotonic() - began < 15, "the event loop would wait for 30 s"
 
 
+@pytest.mark.smoke
 def test_a_pipeline_is_received_whole_over_tls(tmp_path: Path, authority: Authority) -> None:
     value = bytes(1_000_000)
     with (
@@ -249,6 +253,7 @@ def two() -> tuple[End, End]:
     return End("a", ports), End("b", ports)
 
 
+@pytest.mark.system
 def test_nodes_connect_over_tls(authority: Authority) -> None:
     async def test() -> None:
         a, b = two()
@@ -264,6 +269,7 @@ def test_nodes_connect_over_tls(authority: Authority) -> None:
     run(test)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("moment", ["call", "return"])
 def test_a_busy_heartbeat_amid_the_answer_to_a_probe_keeps_the_link(
     authority: Authority, caplog: pytest.LogCaptureFixture, moment: str
@@ -302,6 +308,7 @@ def test_a_busy_heartbeat_amid_the_answer_to_a_probe_keeps_the_link(
     assert "Fatal error" not in caplog.text
 
 
+@pytest.mark.system
 def test_a_node_certificate_for_another_name_is_rejected(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -317,6 +324,7 @@ def test_a_node_certificate_for_another_name_is_rejected(
     run(test)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("name", "is_accepted"),
     [("*.kv.example", True), ("*.other.example", False), ("a.kv.example", False), ("www.kv.example", False)],
@@ -349,6 +357,7 @@ async def call(port: int, context: ssl.SSLContext) -> None:
         writer.close()
 
 
+@pytest.mark.system
 def test_a_node_without_tls_tells_that_its_peer_uses_it(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -363,6 +372,7 @@ def test_a_node_without_tls_tells_that_its_peer_uses_it(
     run(test)
 
 
+@pytest.mark.system
 def test_nodes_reject_certificates_of_another_authority(
     tmp_path: Path, authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -380,6 +390,7 @@ def test_nodes_reject_certificates_of_another_authority(
     run(test)
 
 
+@pytest.mark.system
 def test_silent_connections_to_a_node_are_limited(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -35,6 +35,7 @@ def test_seeds_that_failed_before() -> None:
     simulate("--failed")
 
 
+@pytest.mark.smoke
 def test_a_few_seeds_have_no_violation() -> None:
     simulate("--first", "1", "--seeds", "3")
 

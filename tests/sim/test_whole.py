@@ -51,6 +51,7 @@ def test_seeds_that_failed_before() -> None:
     simulate("--failed", "--seeds", str(NEWEST))
 
 
+@pytest.mark.smoke
 def test_a_seed_has_no_violation() -> None:
     simulate("--first", SEED, "--seeds", "1")
 

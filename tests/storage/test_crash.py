@@ -11,6 +11,8 @@ import pytest
 
 from ironkv.storage.journal import Journal
 
+pytestmark = pytest.mark.system
+
 WRITE = """
 import random, sys
 from pathlib import Path
@@ -35,6 +37,7 @@ while True:
 """
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("seed", range(8))
 def test_durable_writes_survive_kill_9(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)

@@ -36,6 +36,7 @@ def test_a_directory_of_another_node_or_cluster_is_rejected(tmp_path: Path) -> N
     DataDirectory(tmp_path, "node1", "c").close()
 
 
+@pytest.mark.system
 def test_only_one_process_can_open_a_directory(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -56,6 +57,7 @@ def test_a_process_cannot_open_a_directory_twice(tmp_path: Path) -> None:
     first.close()
 
 
+@pytest.mark.system
 def test_a_directory_that_all_users_can_read_logs_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

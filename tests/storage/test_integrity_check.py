@@ -83,6 +83,7 @@ META = (16 + 128, PAGE + 16 + 128)
 """Offsets of the numbers of the newest two transactions."""
 
 
+@pytest.mark.system
 def test_a_node_reports_a_damaged_file_and_does_not_change_it(whole: Path, tmp_path: Path) -> None:
     path = damaged(whole, tmp_path / "data", "snapshots", lambda data: data[: 3 * PAGE])
     words = ["--node-id", "n1", "--data-dir", str(path), "--port", str(free_ports(1)[0])]

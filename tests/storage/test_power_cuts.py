@@ -25,6 +25,8 @@ from tests.node.virtual import Cluster
 from tests.profiles import scaled
 from tests.storage.lossy.disk import Disk, Step, compiled, recorded
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).resolve().parents[2]
 CUTS = int(os.environ.get("POWER_CUTS", scaled(20, in_ci=8)))
 """Number of power cuts per record."""

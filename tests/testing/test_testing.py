@@ -52,6 +52,7 @@ def test_examples_of_the_guide(example: str, request: pytest.FixtureRequest) -> 
     test(*map(request.getfixturevalue, test.__code__.co_varnames[: test.__code__.co_argcount]))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "leave", [Server.pause, Server.kill, lambda server: None], ids=["pause", "kill", "run"]
 )
@@ -64,6 +65,7 @@ def test_each_test_gets_an_empty_server(
     leave(ironkv_server)
 
 
+@pytest.mark.system
 def test_the_url_of_a_cluster_survives_the_death_of_its_leader(ironkv_cluster: Cluster) -> None:
     with redis.Redis.from_url(ironkv_cluster.url, socket_timeout=None) as client:
         id_ = client.client_id()
@@ -74,6 +76,7 @@ def test_the_url_of_a_cluster_survives_the_death_of_its_leader(ironkv_cluster: C
         assert client.client_id() == id_
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("kind", [Server, Cluster])
 def test_a_failed_start_is_reported_at_once_and_leaves_nothing(
     kind: type[Server | Cluster], tmp_path: Path
@@ -86,12 +89,14 @@ def test_a_failed_start_is_reported_at_once_and_leaves_nothing(
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.system
 def test_the_url_has_the_password(tmp_path: Path) -> None:
     password = 'a"b\\/@ é'
     server = Server(parent=tmp_path, settings={"server": {"requirepass": password}})
     assert redis.connection.parse_url(server.url)["password"] == password
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("end", ["killed", "returns"])
 def test_nothing_outlives_the_test_run(tmp_path: Path, end: str) -> None:
     command = [sys.executable, "-c", ABANDONING, str(tmp_path), end]
@@ -107,6 +112,7 @@ def test_nothing_outlives_the_test_run(tmp_path: Path, end: str) -> None:
         wait_for(lambda: not any(tmp_path.iterdir()), "the directory is deleted")
 
 
+@pytest.mark.system
 def test_the_plugin_is_registered_and_imports_nothing_else() -> None:
     assert importlib.metadata.entry_points(group="pytest11")["ironkv"].value == "ironkv.pytest_plugin"
     code = (

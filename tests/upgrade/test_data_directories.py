@@ -49,6 +49,7 @@ def test_each_entry_gives_the_same_digest(recorded: Path, name: str) -> None:
             assert digest_of_keyspace(machine.keyspace).hex() == digest, (entry.index, entry.data[:200])
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", [*MEMBERS, *SHARDS])
 def test_snapshot_and_later_entries_give_the_same_digest(recorded: Path, name: str) -> None:
     found = verify.check(recorded / name, lambda *_: None)
@@ -57,6 +58,7 @@ def test_snapshot_and_later_entries_give_the_same_digest(recorded: Path, name: s
     assert found.digest == digests_of(recorded, name)[-1]
 
 
+@pytest.mark.system
 def test_recording_has_all_tables_of_the_previous_version(recorded: Path) -> None:
     """Otherwise the tests above could pass without having met one of them."""
     tables: set[bytes] = set()

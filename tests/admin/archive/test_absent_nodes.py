@@ -19,6 +19,8 @@ from ironkv.admin.archive.source import NodeError, Source
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.admin.archive.helpers import at_owner, mark_of, start_uploader
 
+pytestmark = pytest.mark.system
+
 OF_SECOND = "a"
 """Key in a slot of the second of two shards."""
 
@@ -79,6 +81,7 @@ def test_source_does_not_wait_for_the_timeout_of_a_frozen_node(monkeypatch: pyte
             assert time.monotonic() - began < source.ANSWER_S
 
 
+@pytest.mark.smoke
 def test_uploader_leaves_old_nodes_that_still_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The old nodes reach no other shard, so only the map tells the uploader of the new history."""
     url = f"file://{tmp_path}/archive"

@@ -22,7 +22,7 @@ from tests.admin.archive.test_shards import restore as restore_shards
 from tests.cli.test_shard_directories import state_of as state_in
 from tests.server.test_tls import Authority
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it looks at /proc")
+pytestmark = [pytest.mark.system, pytest.mark.skipif(sys.platform != "linux", reason="it looks at /proc")]
 
 
 @pytest.fixture
@@ -179,6 +179,7 @@ def test_node_without_the_extra_says_so(tmp_path: Path, url: str) -> None:
         assert "lacks the package obstore" in problem_of(node)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.nightly)])
 def test_orderly_stop_uploads_every_acknowledged_write(url: str, tmp_path: Path, size: int) -> None:
     """The leader has no child when it is stopped, and its client writes until the connection is closed."""

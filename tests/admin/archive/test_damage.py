@@ -22,6 +22,8 @@ from ironkv.storage.snapshots.store import Manifest
 from ironkv.testing import Server
 from tests.admin.archive.helpers import catch_up, ironkv, restore, state_of, uploader_of
 
+pytestmark = pytest.mark.system
+
 
 class Sample(NamedTuple):
     """An archive: a snapshot, three segments, a snapshot of several parts, and three more segments."""
@@ -129,6 +131,7 @@ NOT_NEEDED: dict[str, Callable[[Sample], str]] = {
 }
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("damage", NEEDED)
 def test_needed_object_is_named_and_nothing_is_restored(sample: Sample, tmp_path: Path, damage: str) -> None:
     name = NEEDED[damage](sample)
@@ -140,6 +143,7 @@ def test_needed_object_is_named_and_nothing_is_restored(sample: Sample, tmp_path
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("damage", NOT_NEEDED)
 def test_other_object_is_named_and_the_newest_point_is_right(sample: Sample, damage: str) -> None:
     name = NOT_NEEDED[damage](sample)

@@ -28,6 +28,8 @@ from tests.admin.archive.test_absent_nodes import wait_until_uploaded
 from tests.admin.archive.test_histories import now_ms
 from tests.cli.test_shard_directories import state_of as state_in
 
+pytestmark = pytest.mark.system
+
 
 def once(url: str, node: Server, *words: object) -> None:
     ran = ironkv("archive", url, "-p", node.port, "--once", *words)
@@ -104,6 +106,7 @@ def test_restore_takes_the_history_that_was_in_use(original: Pair, url: str, tmp
     assert ironkv("archive", "verify", url, "-q").out.count(": ok;") == 2
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("is_idle", [True, False])
 def test_histories_side_by_side_need_a_choice(
     original: Pair, url: str, tmp_path: Path, is_idle: bool

@@ -92,6 +92,7 @@ def assert_restores_the_node(url: str, node: Node, *words: object) -> None:
     assert (facts["index"], facts["digest"]) == (state.index, state.digest.hex())
 
 
+@pytest.mark.system
 def test_cluster_is_restored_from_s3_after_failures_of_leader_uploader_and_bucket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,6 +145,7 @@ def test_cluster_is_restored_from_s3_after_failures_of_leader_uploader_and_bucke
         assert (denied.status, "AccessDenied: " in denied.err, "<" in denied.err) == (77, True, False)
 
 
+@pytest.mark.system
 def test_any_point_is_restored_by_index_or_time(
     url: str, node: Server, client: Client, tmp_path: Path
 ) -> None:
@@ -167,6 +169,7 @@ def test_any_point_is_restored_by_index_or_time(
     assert shown_time(catalog_of(url).ranges[0].end.time_ms) in ironkv("archive", "list", url).out
 
 
+@pytest.mark.system
 def test_idle_cluster_writes_nothing_and_small_segments_are_joined(
     url: str, node: Server, client: Client
 ) -> None:
@@ -190,6 +193,7 @@ def test_idle_cluster_writes_nothing_and_small_segments_are_joined(
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.system
 def test_two_uploaders_do_no_harm(url: str, node: Server, client: Client) -> None:
     with (
         closing(uploader_of(url, node, RetentionPolicy(0))) as one,
@@ -209,6 +213,7 @@ def test_two_uploaders_do_no_harm(url: str, node: Server, client: Client) -> Non
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.smoke
 def test_gap_is_reported_and_its_points_are_refused(
     url: str, node: Server, client: Client, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -232,6 +237,7 @@ def test_gap_is_reported_and_its_points_are_refused(
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.smoke
 def test_lost_and_damaged_objects_are_noticed_while_it_runs(
     url: str, node: Server, client: Client, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -253,6 +259,7 @@ def test_lost_and_damaged_objects_are_noticed_while_it_runs(
     assert restore(url, tmp_path / "new").json["digest"] == state_of(node).digest.hex()
 
 
+@pytest.mark.smoke
 def test_old_objects_are_deleted_but_every_kept_point_stays(
     url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -274,6 +281,7 @@ def test_old_objects_are_deleted_but_every_kept_point_stays(
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.system
 def test_objects_before_a_damaged_snapshot_are_kept(
     url: str, node: Server, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -291,6 +299,7 @@ def test_objects_before_a_damaged_snapshot_are_kept(
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.system
 def test_archive_may_be_a_mount_point(url: str, node: Server, client: Client, tmp_path: Path) -> None:
     """Only root can read lost+found. A link to its parent lets a listing fail for root as well."""
     (found := tmp_path / "archive" / "lost+found").mkdir(parents=True)
@@ -302,6 +311,7 @@ def test_archive_may_be_a_mount_point(url: str, node: Server, client: Client, tm
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.system
 def test_lack_of_temporary_space_is_named_and_stops_no_entry(
     url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -316,6 +326,7 @@ def test_lack_of_temporary_space_is_named_and_stops_no_entry(
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.system
 def test_empty_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_path: Path) -> None:
     """rqlite#1561."""
     with Server() as node:
@@ -359,6 +370,7 @@ def test_empty_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_pat
         assert "neither empty nor an archive" in once(f"file://{tmp_path}/copy", node).err
 
 
+@pytest.mark.system
 def test_uploader_never_stops_without_a_word(url: str, node: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """litestream#1083."""
     with closing(uploader_of(url, node)) as uploader:
@@ -367,6 +379,7 @@ def test_uploader_never_stops_without_a_word(url: str, node: Server, monkeypatch
             uploader.run(0.01)
 
 
+@pytest.mark.system
 def test_bucket_that_fails_a_snapshot_gets_it_later(
     url: str, node: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -387,6 +400,7 @@ def test_bucket_that_fails_a_snapshot_gets_it_later(
     assert_restores_the_node(url, node)
 
 
+@pytest.mark.smoke
 def test_archive_and_backup_file_are_encrypted(
     url: str, node: Server, client: Client, tmp_path: Path
 ) -> None:
@@ -429,6 +443,7 @@ def test_failure_of_the_destination_of_an_encrypted_backup_is_reported() -> None
     assert "age" not in [thread.name for thread in threading.enumerate()]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("scheme", "variables"),
     [
@@ -465,6 +480,7 @@ def test_missing_authorities_of_the_system_are_named(tmp_path: Path, monkeypatch
         Bucket("s3://bucket/prefix")
 
 
+@pytest.mark.system
 def test_uploader_works_with_tls_and_the_permissions_of_the_guide(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -512,6 +528,7 @@ def test_chain_takes_the_fewest_of_overlapping_segments() -> None:
     assert catalog.chain(10) == []
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("rival_comes", ["before the listing", "after the listing", "before the write"])
 def test_only_one_of_two_new_clusters_takes_an_empty_archive(
     url: str, node: Server, monkeypatch: pytest.MonkeyPatch, rival_comes: str
@@ -551,6 +568,7 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
     assert not catalog_of(url).snapshots
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("failure", "knows_conditions"),
     [

@@ -168,6 +168,7 @@ def test_a_user_who_may_not_see_the_leader_follows_the_errors(nodes: Nodes) -> N
         ClusterClient(Access(port=1)).call("INFO")
 
 
+@pytest.mark.system
 def test_an_import_waits_for_a_busy_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "dump.rdb"
     with path.open("wb") as stream:

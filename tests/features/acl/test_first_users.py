@@ -121,6 +121,7 @@ def test_a_wrong_file_is_refused_without_its_passwords(tmp_path: Path, text: str
     assert "hunter2" not in str(caught.value)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("release", [REDIS, VALKEY], ids=["redis", "valkey"])
 def test_rules_may_name_all_that_the_others_have(release: Release, tmp_path: Path) -> None:
     with running_source(tmp_path, wanted=release) as server, server.connect() as client:

@@ -82,6 +82,7 @@ def test_failed_rewrite_reports_an_error_and_changes_nothing(tmp_path: Path) -> 
     assert file.read_text() == "[server\n"
 
 
+@pytest.mark.system
 def test_node_restarts_with_the_rewritten_file(tmp_path: Path) -> None:
     with Server(parent=tmp_path) as node:
         before = node.settings.config.read_text()

@@ -99,6 +99,7 @@ def test_used_memory_excludes_pages_of_mapped_files(session: Session, tmp_path: 
     assert int(found["used_memory"]) < int(found["used_memory_rss"])
 
 
+@pytest.mark.speed
 def test_busy_machine_does_not_delay_the_next_memory_measurement(monkeypatch: pytest.MonkeyPatch) -> None:
     """A measurement that waits for a processor takes long, but costs little."""
     allocators = process_memory._allocators

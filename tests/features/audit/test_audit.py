@@ -164,6 +164,7 @@ def test_file_that_cannot_be_written(tmp_path: Path, caplog: pytest.LogCaptureFi
     assert (records(tmp_path)[0]["omitted"], caplog.text.count("records are lost")) == (2, 1)
 
 
+@pytest.mark.system
 def test_console_and_shutdown_of_a_real_node(tmp_path: Path) -> None:
     settings: Any = {"audit": {"file": "audit.log"}, "http": {"enabled": True, "token": "right"}}
     with Server(parent=tmp_path, settings=settings) as server:

@@ -29,6 +29,8 @@ from tests.features.migration.states import differences
 from tests.profiles import scaled
 from tests.programs import REDIS, Release
 
+pytestmark = pytest.mark.system
+
 EXAMPLES = scaled(int(os.environ.get("IRONKV_EXAMPLES", "150")) // 5, in_ci=5)
 WORKING = (0, 1, 15)
 """Databases that the random commands mostly use. The others keep the results of earlier sequences."""

@@ -137,6 +137,7 @@ def transfer(source: ScriptedRedis) -> tuple[list[Received], tuple[str, bool]]:
     return parts, ends[0]
 
 
+@pytest.mark.system
 def test_index_that_is_altered_after_the_snapshot_costs_a_new_transfer() -> None:
     with ScriptedRedis(USERS) as source:
 
@@ -148,6 +149,7 @@ def test_index_that_is_altered_after_the_snapshot_costs_a_new_transfer() -> None
         assert transfer(source) == ([], ("its search indexes changed while the transfer began", False))
 
 
+@pytest.mark.system
 def test_index_that_exists_only_during_the_snapshot_costs_a_new_transfer() -> None:
     with ScriptedRedis(USERS) as source:
         source.take_snapshot = lambda: rdb_file([USERS, BOOKS])
@@ -156,6 +158,7 @@ def test_index_that_exists_only_during_the_snapshot_costs_a_new_transfer() -> No
     assert [part.kind for part in parts] == [EffectKind.BEGIN]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("index", "denied", "why"),
     [
@@ -175,6 +178,7 @@ def test_index_that_cannot_be_copied_stops_the_link(index: ScriptedIndex, denied
     assert EffectKind.KEYS not in [part.kind for part in parts]
 
 
+@pytest.mark.system
 def test_source_that_hides_its_indexes_is_not_asked_for_transfers_for_ever() -> None:
     with ScriptedRedis(BOOKS) as source:
         source.hidden.add(b"FT._LIST")
@@ -183,6 +187,7 @@ def test_source_that_hides_its_indexes_is_not_asked_for_transfers_for_ever() -> 
     assert is_final
 
 
+@pytest.mark.system
 def test_user_without_rights_for_search_can_copy_a_source_without_indexes() -> None:
     with ScriptedRedis() as source:
         source.denied.add(b"FT._LIST")
@@ -307,6 +312,7 @@ def found(client: Client, index: str, query: str) -> Any:
     return client.pipeline([["FT.SEARCH", index, query, "NOCONTENT"]])[0]
 
 
+@pytest.mark.smoke
 def test_migration_takes_documents_and_indexes(client: Client, capsys: pytest.CaptureFixture[str]) -> None:
     with ScriptedRedis(USERS, BOOKS) as source:
         assert tool(client, "migrate", source.url) == 0
@@ -329,6 +335,7 @@ def test_migration_takes_documents_and_indexes(client: Client, capsys: pytest.Ca
     assert found(client, "again", "@age:[40 40]") == [1, b"user:2"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("index", "primaries", "why"),
     [(FILTERED, 0, "FILTER"), (USERS, 3, 'shards cannot have search indexes, and the source has "users"')],
@@ -344,6 +351,7 @@ def test_tool_refuses_before_the_source_forks(
     assert info(client.call("INFO", "migration"))["migration_state"] == "none"
 
 
+@pytest.mark.system
 def test_scan_mirrors_the_indexes_and_keeps_aliases_that_were_added(client: Client) -> None:
     access = Access(port=client.socket.getpeername()[1])
     with (
@@ -362,6 +370,7 @@ def test_scan_mirrors_the_indexes_and_keeps_aliases_that_were_added(client: Clie
     assert client.call("FT._LIST") == []
 
 
+@pytest.mark.smoke
 def test_scan_compares_the_indexes_again_during_the_switch(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -384,6 +393,7 @@ def test_scan_compares_the_indexes_again_during_the_switch(
     assert client.call("FT._LIST") == [b"users"]
 
 
+@pytest.mark.smoke
 def test_import_names_the_indexes_or_takes_them_from_a_server(
     client: Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -404,6 +414,7 @@ def test_import_names_the_indexes_or_takes_them_from_a_server(
     assert found(client, "members", "@city:{Rome}") == [1, b"user:2"]
 
 
+@pytest.mark.smoke
 def test_append_only_file_brings_its_indexes_and_an_export_lists_them(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

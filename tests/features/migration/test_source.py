@@ -19,6 +19,8 @@ from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.rdb import file
 from ironkv.state.tables.migration import Migration, Phase
 
+pytestmark = pytest.mark.system
+
 REPLID = "0123456789" * 4
 MARK = b"m" * 40
 MB = 1 << 20
@@ -102,6 +104,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source, "SILENCE_S", 0.5)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("marked", [False, True])
 def test_both_forms_of_the_transfer(marked: bool) -> None:
     stream = b"" if marked else encode(["SET", "a", "1"])
@@ -119,6 +122,7 @@ def test_both_forms_of_the_transfer(marked: bool) -> None:
     ]  # fmt: skip
 
 
+@pytest.mark.smoke
 def test_link_continues_at_the_offset_of_the_state() -> None:
     state = Migration(1, "127.0.0.1", 1, phase=Phase.FOLLOWING, replid=REPLID, offset=99, database=2)
     play = Play(b"+CONTINUE " + b"f" * 40 + b"\r\n" + encode(["INCR", "a"]), state=state)
@@ -128,6 +132,7 @@ def test_link_continues_at_the_offset_of_the_state() -> None:
     assert play.received[1].values == [99, 99 + len(encode(["INCR", "a"])), 2, [[b"INCR", b"a"]]]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("data", "why"),
     [

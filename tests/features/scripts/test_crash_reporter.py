@@ -16,6 +16,8 @@ import pytest
 from ironkv.admin.local.processes import Process
 from tests.programs import UNSHARE
 
+pytestmark = pytest.mark.system
+
 SHA = "5ca1ab1e" * 5
 HANG_S, HANG_CPU_S = 0.5, 0.2
 """Seconds without a reaction, and processor seconds, that count as a hang: shorter than in production."""
@@ -204,6 +206,7 @@ watch.end()
     assert reports(tmp_path) == []
 
 
+@pytest.mark.smoke
 def test_reporter_ignores_termination_signals(start: Start, tmp_path: Path) -> None:
     process = start("watch.begin(SHA); print('runs', flush=True); signal.pause()")
     assert process.stdout is not None

@@ -156,6 +156,7 @@ def test_indexes_and_shards_exclude_each_other(make_cluster: Maker) -> None:
         assert "does not support search indexes (FT.*) in a cluster with shards" in client.ask(line)[0]
 
 
+@pytest.mark.system
 def test_a_node_does_not_import_the_engine_before_its_first_index() -> None:
     code = "import sys, ironkv.node.node; print(*{'numpy', 'pyroaring', 'Stemmer'} & {*sys.modules})"
     assert not subprocess.check_output([sys.executable, "-c", code], text=True).strip()

@@ -41,6 +41,7 @@ def test_replies_look_as_in_redis_cli(with_token: Cluster) -> None:
     assert "\n".join(shown) == redis_cli.stdout.replace("\n\n", "\n").rstrip("\n")
 
 
+@pytest.mark.system
 def test_writes_need_a_token_and_reads_do_not(watched: Cluster) -> None:
     leader = watched.wait_for_leader()
     with leader.connect() as client:
@@ -61,6 +62,7 @@ def test_writes_need_a_token_and_reads_do_not(watched: Cluster) -> None:
         assert client.call("GET", "seen") == b"yes"
 
 
+@pytest.mark.system
 def test_other_sites_cannot_send_commands(watched: Cluster) -> None:
     """A browser sends JSON to another site only if that site allows it."""
     node = watched.nodes[0]
@@ -70,6 +72,7 @@ def test_other_sites_cannot_send_commands(watched: Cluster) -> None:
     refusal.value.close()
 
 
+@pytest.mark.system
 def test_any_node_runs_writes_on_the_leader(with_token: Cluster) -> None:
     leader = with_token.wait_for_leader()
     for node in with_token.nodes:
@@ -79,6 +82,7 @@ def test_any_node_runs_writes_on_the_leader(with_token: Cluster) -> None:
         assert client.call("EXISTS", *(f"by:{node.id}" for node in with_token.nodes)) == 3
 
 
+@pytest.mark.system
 def test_selected_database_lasts(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()
     assert type_in(node, "SELECT 3", TOKEN) == {"reply": "OK", "db": 3}
@@ -86,6 +90,7 @@ def test_selected_database_lasts(with_token: Cluster) -> None:
     assert type_in(node, "EXISTS here", TOKEN, db=0)["reply"] == "(integer) 0"
 
 
+@pytest.mark.system
 def test_commands_of_lasting_connections_are_explained(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()
     for line in ("MULTI", "SUBSCRIBE news", "MONITOR", "CLIENT REPLY OFF"):
@@ -95,6 +100,7 @@ def test_commands_of_lasting_connections_are_explained(with_token: Cluster) -> N
     assert "\n" in type_in(node, "INFO server", TOKEN)["reply"], "text for people is not quoted"
 
 
+@pytest.mark.system
 def test_blocking_command_ends_when_its_reply_arrives(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()
     assert type_in(node, "BLPOP nothing 0.05", TOKEN)["reply"] == "(nil)"
@@ -102,6 +108,7 @@ def test_blocking_command_ends_when_its_reply_arrives(with_token: Cluster) -> No
         assert b"console:" not in client.call("CLIENT", "LIST")  # type: ignore[operator]
 
 
+@pytest.mark.system
 def test_every_command_has_a_usage(watched: Cluster) -> None:
     usages = get(watched.nodes[0], "/api/commands").json
     assert usages["GET"]["syntax"] == "key"

@@ -12,6 +12,8 @@ from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
 from tests.node.http.conftest import TOKEN, get, post, settled
 
+pytestmark = pytest.mark.system
+
 PAGE = Path(__file__).resolve().parents[3] / "ironkv" / "node" / "http" / "page"
 OWN = [path for path in PAGE.iterdir() if not path.name.startswith(("uplot", "inter."))]
 
@@ -65,6 +67,7 @@ def test_nodes_ask_each_other_at_their_own_addresses(tmp_path: Path) -> None:
         cluster.close()
 
 
+@pytest.mark.smoke
 def test_changes_need_a_token(watched: Cluster, cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     leader = cluster.wait_for_leader()

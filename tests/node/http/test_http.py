@@ -15,6 +15,8 @@ from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.node.http.conftest import TOKEN, get
 
+pytestmark = pytest.mark.system
+
 
 def stats(node: Node, token: str | None = None) -> dict[tuple[str, ...], float]:
     """Return the metrics of a node, by name and label values."""

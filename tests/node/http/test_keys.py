@@ -14,6 +14,8 @@ from ironkv.testing import Cluster, Node
 from tests.cluster.conftest import CALM
 from tests.node.http.conftest import TOKEN, Answer, get, post, settled
 
+pytestmark = pytest.mark.system
+
 KEY = b"\xff\x00 key\r\n"
 OLD = b"\xfe\x00old\r"
 NEW = b"\x80new\r\n"

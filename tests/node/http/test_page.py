@@ -18,6 +18,8 @@ from tests.features.migration.source_server import PASSWORD, running_source
 from tests.node.http.chromium import Page
 from tests.node.http.conftest import TOKEN, get, post, settled
 
+pytestmark = pytest.mark.system
+
 TABS = {
     "/": "Overview",
     "/keys": "Keys",

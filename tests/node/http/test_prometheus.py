@@ -10,6 +10,8 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import pytest
+
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.node.http.conftest import TOKEN, get
 from tests.programs import PROMETHEUS, PROMTOOL
@@ -25,6 +27,7 @@ def named(text: str) -> set[str]:
     return set(re.findall(r"\bironkv_[a-z_]+", text))
 
 
+@pytest.mark.system
 def test_every_metric_of_dashboard_and_alerts_exists(watched: Cluster) -> None:
     leader = watched.wait_for_leader()
     with leader.connect() as client:
@@ -45,6 +48,7 @@ def test_every_alert_is_documented() -> None:
         assert f"`{alert}`" in text, alert
 
 
+@pytest.mark.system
 def test_prometheus_accepts_configuration_and_rules() -> None:
     for command in (
         ("check", "config", "prometheus.yml"),
@@ -57,10 +61,12 @@ def test_prometheus_accepts_configuration_and_rules() -> None:
         assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
+@pytest.mark.system
 def test_a_real_prometheus_scrapes_all_nodes(watched: Cluster, tmp_path: Path) -> None:
     scrape(watched, RULES.parent / "prometheus.yml", tmp_path)
 
 
+@pytest.mark.system
 def test_prometheus_of_the_compose_file_sends_the_token(tmp_path: Path) -> None:
     settings = {"http": {"enabled": True, "token": TOKEN}}
     with Cluster(1, parent=tmp_path, settings=settings) as guarded:

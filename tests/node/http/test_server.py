@@ -21,6 +21,8 @@ from ironkv.node.http.console import Console
 from ironkv.node.http.server import HttpServer
 from ironkv.testing import free_ports, wait_for
 
+pytestmark = pytest.mark.system
+
 
 class Hung:
     """Node whose event loop does not respond."""
@@ -138,6 +140,7 @@ def test_remote_callers_cannot_read_data_without_a_token() -> None:
         serving.stop()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("path", "body"), [(b"command", b'{"line": "GET card"}'), (b"value", b'{"key": "", "db": 0}')]
 )
@@ -169,6 +172,7 @@ def test_request_that_began_before_the_password_was_known_gets_no_data(
         serving.stop()
 
 
+@pytest.mark.smoke
 def test_idle_connections_do_not_block_new_ones(
     hung: tuple[Hung, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,8 @@ from tests.node.http.conftest import TOKEN, get, post
 from tests.node.http.test_page import run, url
 from tests.node.http.test_prometheus import DEPLOY, named
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def sharded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShardedCluster]:

@@ -28,6 +28,8 @@ from tests.node.http.conftest import TOKEN
 from tests.node.http.test_server import Hung
 from tests.server.test_tls import Authority
 
+pytestmark = pytest.mark.system
+
 
 def ask(node: Node, path: str, authority: Authority) -> Any:
     context = ssl.create_default_context(cafile=authority.file)
@@ -90,6 +92,7 @@ def test_node_with_tls_but_without_certificate_files_stops(tmp_path: Path) -> No
         cluster.close()
 
 
+@pytest.mark.smoke
 def test_failed_handshakes_are_freed_without_the_cycle_collector(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

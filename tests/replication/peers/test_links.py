@@ -97,6 +97,7 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(and_tidy_up())
 
 
+@pytest.mark.system
 def test_messages_go_both_ways() -> None:
     async def test() -> None:
         async with ends("a", "b", "c") as (a, b, c):
@@ -110,6 +111,7 @@ def test_messages_go_both_ways() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_a_restarted_peer_is_reconnected() -> None:
     async def test() -> None:
         async with ends("a", "b") as (a, b):
@@ -130,6 +132,7 @@ def test_a_restarted_peer_is_reconnected() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_a_peer_is_dialled_again_after_its_host_could_not_be_looked_up() -> None:
     async def test() -> None:
         loop = asyncio.get_running_loop()
@@ -181,6 +184,7 @@ def _vote(term: int) -> bytes:
     return wire.raft_messages(wire.plain([Vote("b", "a", term, 0, 0, False)]), 0, 0)
 
 
+@pytest.mark.system
 def test_messages_of_an_older_incarnation_are_ignored() -> None:
     async def test() -> None:
         async with before_b() as a:
@@ -204,6 +208,7 @@ def test_messages_of_an_older_incarnation_are_ignored() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_unread_messages_of_an_older_incarnation_are_ignored() -> None:
     """A suspended process resumes and reads what both incarnations have sent."""
 
@@ -219,6 +224,7 @@ def test_unread_messages_of_an_older_incarnation_are_ignored() -> None:
     run(test)
 
 
+@pytest.mark.smoke
 def test_an_older_incarnation_cannot_reconnect_for_a_while() -> None:
     async def test() -> None:
         async with before_b() as a:
@@ -238,6 +244,7 @@ def test_an_older_incarnation_cannot_reconnect_for_a_while() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_a_peer_with_a_new_directory_is_reconnected() -> None:
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))
@@ -257,6 +264,7 @@ def test_a_peer_with_a_new_directory_is_reconnected() -> None:
     run(test)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "noise",
     [
@@ -302,6 +310,7 @@ def test_malformed_data_closes_only_its_own_connection(noise: bytes) -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_an_unknown_node_is_answered_on_its_own_connection() -> None:
     """The caller may be a leader that this log does not name yet. Once it is a member, this node dials it."""
 
@@ -333,6 +342,7 @@ def test_an_unknown_node_is_answered_on_its_own_connection() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_a_leader_that_an_old_snapshot_does_not_name_is_still_answered() -> None:
     async def test() -> None:
         async with ends("a", "b") as (a, b):
@@ -350,6 +360,7 @@ def test_a_leader_that_an_old_snapshot_does_not_name_is_still_answered() -> None
     run(test)
 
 
+@pytest.mark.system
 def test_connections_of_unknown_nodes_are_limited() -> None:
     async def test() -> None:
         async with ends("a") as (a,):
@@ -375,6 +386,7 @@ def test_connections_of_unknown_nodes_are_limited() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_a_connection_without_hello_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "HELLO_S", 0.1)
 
@@ -394,6 +406,7 @@ def test_a_connection_without_hello_is_closed(monkeypatch: pytest.MonkeyPatch) -
     run(test)
 
 
+@pytest.mark.system
 def test_unidentified_connections_cost_little_memory() -> None:
     """A frame before hello may announce at most 512 bytes, and the node buffers no more."""
 
@@ -413,6 +426,7 @@ def test_unidentified_connections_cost_little_memory() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_another_node_at_the_address_of_a_peer_is_refused() -> None:
     async def test() -> None:
         ports = dict(zip("abc", free_ports(3), strict=True))
@@ -430,6 +444,7 @@ def test_another_node_at_the_address_of_a_peer_is_refused() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_a_node_of_another_cluster_is_refused() -> None:
     async def test() -> None:
         async with ends("a", "b", clusters={"b": "d"}) as (a, b):
@@ -439,6 +454,7 @@ def test_a_node_of_another_cluster_is_refused() -> None:
     run(test)
 
 
+@pytest.mark.system
 def test_a_peer_that_does_not_read_costs_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "QUEUED_MAX", 1 << 20)
 
@@ -469,6 +485,7 @@ async def _greet_and_sleep(reader: asyncio.StreamReader, writer: asyncio.StreamW
         writer.close()
 
 
+@pytest.mark.system
 def test_dead_connections_time_out() -> None:
     """A cut cable does not close connections. TCP would retry for a quarter of an hour and deliver late."""
 

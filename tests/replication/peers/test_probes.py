@@ -29,6 +29,7 @@ def connection() -> Iterator[tuple[socket.socket, socket.socket]]:
             yield mine, theirs
 
 
+@pytest.mark.smoke
 def test_a_peer_that_reads_nothing_is_busy_until_the_limit(
     connection: tuple[socket.socket, socket.socket],
 ) -> None:
@@ -47,6 +48,7 @@ def test_a_peer_that_reads_nothing_is_busy_until_the_limit(
     assert probe.check(began + BUSY_LIMIT_S + 2), "busy once more, with a limit of its own"
 
 
+@pytest.mark.system
 def test_a_peer_without_tcp_acknowledgements_is_not_busy(
     connection: tuple[socket.socket, socket.socket],
 ) -> None:
@@ -98,6 +100,7 @@ def test_only_busy_heartbeats_of_the_current_leader_count(sender: str, term: int
     assert asks_for_votes(told, 700.0)
 
 
+@pytest.mark.speed
 def test_the_cpu_timer_reports_computing_but_not_sleeping_threads() -> None:
     reports: list[float] = []
     timer = CpuTimer(lambda frame: reports.append(time.monotonic()))
@@ -113,6 +116,7 @@ def test_the_cpu_timer_reports_computing_but_not_sleeping_threads() -> None:
         timer.stop()
 
 
+@pytest.mark.system
 def test_a_busy_heartbeat_reaches_probing_peers() -> None:
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))

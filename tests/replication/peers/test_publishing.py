@@ -12,6 +12,8 @@ from ironkv.replication.peers import links as module
 from ironkv.replication.peers import wire
 from tests.replication.peers.test_links import before_b, ends, run, until
 
+pytestmark = pytest.mark.system
+
 Message = tuple[bool, bytes, bytes]
 
 
@@ -62,6 +64,7 @@ def test_publishing_without_peers_misses_nothing() -> None:
     run(test)
 
 
+@pytest.mark.smoke
 def test_a_slow_peer_misses_messages_but_raft_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PUBLISHED_QUEUED_MAX", 1 << 20)
 

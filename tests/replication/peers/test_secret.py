@@ -36,6 +36,7 @@ async def two(one: bytes, other: bytes, *, allow_insecure: bool = False) -> Asyn
         await asyncio.sleep(0)
 
 
+@pytest.mark.system
 def test_nodes_with_the_same_secret_connect() -> None:
     async def test() -> None:
         async with two(SECRET, SECRET) as (a, b):
@@ -47,6 +48,7 @@ def test_nodes_with_the_same_secret_connect() -> None:
     run(test)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("one", "other", "complaint"),
     [
@@ -121,6 +123,7 @@ def test_a_proof_is_valid_for_one_connection_and_one_side() -> None:
         check_nonce(SECRET, a, a._replace(node="b"))
 
 
+@pytest.mark.system
 def test_connections_without_a_valid_proof_are_closed(caplog: pytest.LogCaptureFixture) -> None:
     """Raft messages, heartbeats and wrong proofs before a valid proof end the connection. So do replays."""
 
@@ -150,6 +153,7 @@ def test_connections_without_a_valid_proof_are_closed(caplog: pytest.LogCaptureF
     run(test)
 
 
+@pytest.mark.system
 def test_silent_connections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """A new connection replaces the oldest silent one."""
     monkeypatch.setattr(module, "UNIDENTIFIED_MAX", 3)
@@ -170,6 +174,7 @@ def test_silent_connections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None
     run(test)
 
 
+@pytest.mark.system
 def test_probes_are_authenticated() -> None:
     async def test() -> None:
         async with two(SECRET, SECRET) as (a, b):

@@ -44,20 +44,24 @@ async def exchange() -> list[bytes]:
     return arrived
 
 
+@pytest.mark.system
 def test_message_reaches_a_node_of_another_cluster_name() -> None:
     assert asyncio.run(exchange()) == [b"hello"]
 
 
+@pytest.mark.system
 def test_no_shard_is_dialled_with_a_reserved_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shard_links, "unreserved", lambda: 0)
     assert asyncio.run(exchange()) == []
 
 
+@pytest.mark.system
 def test_no_shard_is_accepted_with_a_reserved_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "descriptor_ceiling", lambda leaves: 0)
     assert asyncio.run(exchange()) == []
 
 
+@pytest.mark.system
 def test_connections_that_are_being_made_count(monkeypatch: pytest.MonkeyPatch) -> None:
     async def dialled() -> int:
         ports = free_ports(6)

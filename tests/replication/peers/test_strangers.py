@@ -35,6 +35,8 @@ from tests.replication.peers.test_links import End, until
 from tests.replication.peers.test_shard_links import Inbox
 from tests.server.test_tls import Authority
 
+pytestmark = pytest.mark.system
+
 HOST = "127.0.0.1"
 STRANGER = "application.example"
 SECRET = b"correct horse battery staple"

@@ -202,6 +202,7 @@ def test_every_command_has_a_sample(db: Database) -> None:
     assert needed - REMOVING <= {find(args).name for args in samples(db)}
 
 
+@pytest.mark.speed
 @pytest.mark.slow
 def test_estimates_bound_the_work(db: Database) -> None:
     def took_ns(args: Args) -> int:

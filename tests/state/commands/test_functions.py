@@ -253,6 +253,7 @@ def test_failed_loads_do_not_change_the_state(local: Local) -> None:
     assert slot_codec.digest_of_keyspace(local.keyspace) == before
 
 
+@pytest.mark.speed
 def test_repeated_long_flags_do_not_slow_down_loading(local: Local) -> None:
     """The library names one text of a million bytes as a flag, a hundred thousand times."""
     began = time.monotonic()

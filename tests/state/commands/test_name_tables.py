@@ -12,6 +12,8 @@ import ironkv
 import ironkv.state.commands.registry
 from ironkv.state.commands.table import Command, Route, every
 
+pytestmark = pytest.mark.lint
+
 PACKAGE = Path(ironkv.__file__).parent
 NAMES = {command.name for command in every()}
 

@@ -124,6 +124,7 @@ def test_keys_finds_the_same_keys_as_redis(oracle: Oracle, pattern: bytes) -> No
     assert sorted(name for name in names if matcher(pattern)(name)) == expected
 
 
+@pytest.mark.speed
 @pytest.mark.parametrize(
     "pattern", [b"a*" * 40 + b"b", b"*a" * 40 + b"b", b"*?" * 40 + b"b", b"*[a-b]" * 40 + b"\\b"]
 )

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-import time
 
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.lua.interpreter import Interpreter
+from ironkv.system import clock
 
 MANY = {b"list": list, b"tuple": tuple, b"members": Members}
 """Types of large replies, by the name of their command."""
@@ -18,11 +18,11 @@ class Ended(Exception):
 
 
 class Echo:
-    """Answers commands with their arguments, and ends a run after a while."""
+    """Answers commands with their arguments, and ends a run after `run_s` seconds of processor time."""
 
     def __init__(self, run_s: float = 10) -> None:
         self.polls = 0
-        self._deadline = time.monotonic() + run_s
+        self._deadline = clock.cpu_s() + run_s
 
     def call(self, args: list[bytes]) -> Reply:
         if args[0] == b"fail":
@@ -40,7 +40,7 @@ class Echo:
 
     def poll(self) -> None:
         self.polls += 1
-        if time.monotonic() > self._deadline:
+        if clock.cpu_s() > self._deadline:
             raise Ended
 
 

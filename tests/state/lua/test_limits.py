@@ -66,6 +66,7 @@ def test_an_exception_in_a_command_ends_a_run() -> None:
             run(interpreter, f"{script} redis.call('crash') return 1")
 
 
+@pytest.mark.speed
 def test_a_run_is_polled_often() -> None:
     """The caller is polled at least 100 times per second of processor time."""
     caller = Echo(0.5)
@@ -161,6 +162,7 @@ def test_host_copies_no_more_arguments_than_fit_into_lua(source: str) -> None:
         run(Interpreter("7.2.4"), script, caller=Large(60))
 
 
+@pytest.mark.speed
 @pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
 def test_hook_runs_more_often_after_a_large_reply(source: str) -> None:
     """Each addition reads the whole string, and allocates nothing that would start the garbage collector."""
@@ -176,6 +178,7 @@ def test_garbage_is_collected_during_a_run() -> None:
     assert run(interpreter, script, b"x" * 10**7, caller=Echo(60)) == 10**7
 
 
+@pytest.mark.speed
 def test_a_script_thread_does_not_block_a_busy_one() -> None:
     """Lua runs without Python's global interpreter lock, and takes it for each command and poll."""
     outcomes: list[object] = []
@@ -213,12 +216,14 @@ def test_long_parameter_lists_are_found_only_in_code(text: bytes, is_long: bool)
     assert _has_long_parameters(text) is is_long
 
 
+@pytest.mark.speed
 def test_a_long_script_compiles_fast() -> None:
     began = time.process_time()
     run(interpreter, "local a, f " + "if a then return f() end " * 160_000)
     assert time.process_time() - began < 5, "it took minutes"
 
 
+@pytest.mark.speed
 def test_errors_in_a_long_script_are_fast() -> None:
     """Lua does not keep the line of `return f()`, so each error needs a search in the text."""
     began = time.process_time()

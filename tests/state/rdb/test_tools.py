@@ -182,6 +182,7 @@ def test_keys_of_missing_types_are_listed(tmp_path: Path, capsys: pytest.Capture
     assert (json.loads(said.out)["written"], json.loads(said.out)["skipped"]) == (1, 1)
 
 
+@pytest.mark.system
 def test_import_needs_the_password_of_the_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     local = Local(now_ms=1_700_000_000_000)
     for command in (
@@ -291,6 +292,7 @@ def test_a_damaged_file_is_refused_before_anything_is_sent(
     assert "checksum" in capsys.readouterr().err
 
 
+@pytest.mark.system
 def test_file_is_imported_into_new_data_directories(tmp_path: Path) -> None:
     local = _many_keys()
     source = _written(tmp_path / "in.rdb", local.keyspace)

@@ -19,6 +19,8 @@ from tests.features.migration.states import differences
 from tests.programs import REDIS, REDIS_7_0, VALKEY, Release
 from tests.state.rdb.keys import MAKERS
 
+pytestmark = pytest.mark.system
+
 LIBRARY = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
 FIELDS = (
     "HSETEX small EX 9999 FIELDS 1 f v",

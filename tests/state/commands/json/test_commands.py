@@ -340,6 +340,7 @@ def test_numbers_that_may_lie_between_two_floats_are_charged_more(slow: str, fas
     assert slow_ns > 2 * fast_ns
 
 
+@pytest.mark.system
 def test_nothing_heavy_is_imported_for_json() -> None:
     script = "import sys, ironkv.node.node; print(*{'re2', 'numpy'} & set(sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], capture_output=True, check=True).stdout == b"\n"
