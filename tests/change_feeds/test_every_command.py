@@ -2,27 +2,34 @@
 
 from __future__ import annotations
 
+import itertools
+import sys
 from collections.abc import Iterator
+from contextlib import closing
+from types import FrameType, SimpleNamespace
 from typing import Any
 
 import pytest
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
+from ironkv.state.commands.costs.meter import Limits
+from ironkv.state.commands.costs.write_meter import LacksMemory, WriteMeter
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import WRITE, Args, Command, every
+from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
 from tests.change_feeds.copies import apply_record, copy_of_keys, differences, records_after
 from tests.profiles import scaled
-from tests.rows import limits
 from tests.rows.data import NOW_MS, SMALL, Data
 from tests.rows.direct import has_arity, naming, runs_alone
 from tests.rows.requests import Requests
 
 ROWS = [row for row in every() if row.route is WRITE and runs_alone(row) and row.wire_name != b"CHANGEFEED"]
 WORDS_MAX = 30
-WORK_MAX_NS = 3_000_000
+CALLS_MAX = 10_000
+"""Calls of functions after which a request counts as too long for this test."""
 DATABASES = (0, 1)
 
 BY_HAND = {
@@ -111,8 +118,38 @@ def _requests(row: Command, data: Data) -> Iterator[Args]:
             except CommandError:
                 continue
             data.restore(args)
-            if limits.estimate(row, data.db, args).work <= WORK_MAX_NS:
+            if _is_short(row, data, args):
                 yield args
+
+
+class TooLong(BaseException):
+    """Ends a request that `_is_short` tries."""
+
+
+def _is_short(row: Command, data: Data, args: Args) -> bool:
+    """Try a request on a draft, as a leader does before it logs one. Calls count, not time."""
+    calls = itertools.count()
+
+    def on_event(frame: FrameType, event: str, argument: object) -> None:
+        if event in ("call", "c_call") and next(calls) > CALLS_MAX:
+            raise TooLong
+
+    room: Any = SimpleNamespace(
+        limits_data=False,
+        fits=lambda cost, _=0: cost.memory + cost.scratch < 1 << 20,
+        process_bytes=lambda: 0,
+    )
+    with closing(Draft(data.keyspace, NOW_MS, 1)) as draft, draft.writing():
+        sys.setprofile(on_event)
+        try:
+            WriteMeter(Limits(), room).run(row, draft.database(0), [*args], NOW_MS)
+        except (TooLong, LimitExceeded, LacksMemory):
+            return False
+        except CommandError:
+            pass
+        finally:
+            sys.setprofile(None)
+    return True
 
 
 @pytest.fixture(scope="module")

@@ -12,6 +12,8 @@ import time
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from ironkv.system import clock
+
 EVENTS: Final = "events.jsonl"
 SAMPLES: Final = "samples.jsonl"
 
@@ -34,14 +36,14 @@ class Recorder:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.violations = 0
-        self._began = time.monotonic()
+        self._began = clock.boot_s()
         self._lock = threading.Lock()
         self._out = sys.stdout  # a command line that runs in this process redirects `sys.stdout` meanwhile
 
     @property
     def now_s(self) -> float:
         """Seconds since the start of the run."""
-        return time.monotonic() - self._began
+        return clock.boot_s() - self._began
 
     def event(self, kind: str, text: str, **more: Any) -> None:
         with self._lock:

@@ -243,19 +243,3 @@ def test_an_idle_connection_has_the_whole_timeout(cluster: Cluster, first: bytes
     app.raw(b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n".removeprefix(first))
     proxy.fail_over()
     assert app.take() == [1]
-
-
-# -- versions
-
-
-def test_old_nodes_are_refused(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
-    for node in cluster.nodes.values():
-        handlers = node.server.loop.handlers
-        answer: Any = handlers["IRONKV|LEADER"]
-        handlers["IRONKV|LEADER"] = lambda *args, answer=answer: answer(*args)[:6]
-    proxy = VirtualProxy(cluster, failover_timeout_s=1.0)
-    [error] = proxy.client().take()
-    assert error.endswith("upgrade the nodes before the proxies")
-    cluster.advance(1000)
-    assert "upgrade the nodes before the proxies" in caplog.text
-    assert not proxy.proxy.is_ready

@@ -133,7 +133,7 @@ def test_empty_nodes_do_not_bootstrap_the_cluster_again(make_cluster: Maker) -> 
 
 
 def test_interrupted_bootstrap_continues(make_cluster: Maker) -> None:
-    """Only the first leader has the first entry when all nodes are killed.
+    """Only the first leader has the first entries when all nodes are killed.
 
     One other initial member is enough.
     """
@@ -148,7 +148,7 @@ def test_interrupted_bootstrap_continues(make_cluster: Maker) -> None:
     (one,) = leaders
     other = next(name for name in cluster.names if name != one.id)
     cluster.settle()
-    assert one.core.last_index == 1
+    assert one.core.last_index == 2, "the members and the feature level"
     for name in cluster.names:
         cluster.crash(name)
     cluster.heal(lose=True)

@@ -14,6 +14,7 @@ from typing import Any, Final
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.errors import MACHINE_IS_FULL
 from ironkv.resp import replies
 from ironkv.state.commands.costs import meter
 from ironkv.state.commands.reply_future import ReplyFuture
@@ -92,6 +93,7 @@ class Served:
     def __init__(self, make_cluster: Maker, errors: Errors, patch: pytest.MonkeyPatch) -> None:
         self._make_cluster = make_cluster
         self._errors = errors
+        self.stopwatch_ns: Callable[[], int] = thread_time_ns
         self._ways = cycle(WAYS)
         self._way_of: dict[tuple[bytes, ...], str] = {}
         """Way of each request of the current row. A request that is measured again takes the same way."""
@@ -110,6 +112,7 @@ class Served:
         handlers.update({name: self._timed(name, handler) for name, handler in handlers.items()})
         # A short request may pad a string to 512 MB, which would only make the test slow.
         self._node.server.admission.fits = lambda cost, promised=0: cost.memory + cost.scratch < TRIED_BYTES  # type: ignore[method-assign]
+        self._node.server.admission.before_rerun = lambda *_, **__: MACHINE_IS_FULL  # type: ignore[method-assign]
         self._is_changed = True
         self._bystanders = []
 
@@ -119,14 +122,14 @@ class Served:
 
     def _timed(self, name: str, handler: Callable[..., Any]) -> Callable[..., Any]:
         def timed(*arguments: Any) -> Any:
-            began = thread_time_ns()
+            began = self.stopwatch_ns()
             try:
                 reply = handler(*arguments)
                 if not isinstance(reply, ReplyFuture):
                     replies.encode(reply, 3)
                 return reply
             finally:
-                self._handler_ns[name] = thread_time_ns() - began
+                self._handler_ns[name] = self.stopwatch_ns() - began
 
         return timed
 
@@ -157,6 +160,12 @@ class Served:
         assert not [reply for reply in client.take() if str(reply).startswith("-")]
         self._bystanders = [client, *(self._node.client().send(*lines) for lines in BYSTANDERS)]
         self._cluster.settle()
+
+    def serve(self, row: Command, args: Args) -> None:
+        """Send a request in the next way. Raises what the node has raised."""
+        way = next(self._ways)
+        if limits.estimate(row, self._node.keyspace.database(0), args).work <= RUN_MAX_NS:
+            self._send(*WAYS[way](args))
 
     def excess(self, row: Command, args: Args, above: float) -> Excess:
         """Send a request in the next way, and return its excess in time. Raises what the node has raised."""
@@ -189,10 +198,10 @@ class Served:
         wire = b"".join(map(encode, carriers))
         self._handler_ns.clear()
         limits.forget_caches()
-        began = thread_time_ns()
+        began = self.stopwatch_ns()
         client.raw(wire)
         self._cluster.settle()
-        took_ns = thread_time_ns() - began
+        took_ns = self.stopwatch_ns() - began
         if self._node.features.scripts.running is not None:
             self._cluster.advance(self._node.script_ms)
         client.vanish()

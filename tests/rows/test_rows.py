@@ -49,7 +49,7 @@ def test_hooks_handle_any_request(small: Data, route: Route) -> None:
             direct.call_hooks(row, small, [*requests.drawn(count), *requests.shortest()])
 
 
-@pytest.mark.slow
+@pytest.mark.speed
 @pytest.mark.parametrize("part", range(PARTS))
 def test_no_handler_exceeds_its_estimate(large: Data, part: int) -> None:
     found = []
@@ -61,6 +61,20 @@ def test_no_handler_exceeds_its_estimate(large: Data, part: int) -> None:
     assert not [str(excess) for excess in found if excess.ratio > 1]
 
 
+@pytest.mark.parametrize("part", range(PARTS))
+def test_node_serves_any_request(small: Data, served: Served, part: int) -> None:
+    served.stopwatch_ns = lambda: 0
+    for row in rows_of(part):
+        requests = Requests(row, small, SEED)
+        served.prepare(row)
+        for args in (requests.well_formed(), *requests.drawn(scaled(2, in_ci=1) * len(WAYS))):
+            if direct.has_arity(row, args):
+                with direct.naming(args):
+                    served.serve(row, args)
+        served.finish(row)
+
+
+@pytest.mark.speed
 @pytest.mark.parametrize("part", range(PARTS))
 def test_node_serves_any_request_within_its_estimate(small: Data, served: Served, part: int) -> None:
     found = []

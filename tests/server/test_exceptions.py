@@ -135,14 +135,13 @@ def test_hook_that_names_filled_keys_cannot_keep_a_blocked_client_waiting(
     assert blocked.take() == [[b"list", b"a"]]
 
 
-def test_failing_estimate_of_a_blocked_command_is_its_reply(
+def test_failing_trial_of_a_blocked_command_is_its_reply(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = cluster.leader()
     blocked = leader.client()
     blocked.ask("BLMPOP 0 1 list LEFT COUNT 1000")
-    monkeypatch.setattr(TABLE[b"BLMPOP"], "cost", failing(Planted()))
-    monkeypatch.setattr(TABLE[b"BLMPOP"], "estimated_from", 0)
+    monkeypatch.setattr(TABLE[b"BLMPOP"], "allocates", failing(Planted()))
     assert ask(leader.client(), "RPUSH list a") == [1]
     assert (blocked.take(), ask(blocked, "LLEN list")) == ([INTERNAL], [1])
 

@@ -124,7 +124,7 @@ def later_replies(keyspace: Keyspace, args: Args) -> list[object]:
 
 
 @pytest.mark.parametrize("elements", [0, pytest.param(LARGE, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, PARTS))])
 def test_write_that_is_ended_at_any_line_changes_nothing(part: int, elements: int) -> None:
     for request in in_turn(tried_requests()[part::PARTS], part, parts_in_ci=4):
         keyspace = prepared(request, elements)

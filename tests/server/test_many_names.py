@@ -50,7 +50,8 @@ def test_request_with_more_names_than_a_client_may_hold_is_refused(leader: Virtu
     client = leader.client()
     (refusal,) = client.ask(holding(kind, range(4_000)))
     assert refusal.startswith("-OOM")
-    assert client.ask("GET a") == [None]
+    # A client whose tracking was refused would cache this reply for ever, so its connection closes.
+    assert client.ask("GET a") == ([] if kind == "PREFIX" else [None])
 
 
 def test_transaction_does_not_run_after_its_watch_was_refused(cluster: Cluster, leader: VirtualNode) -> None:

@@ -6,6 +6,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,13 +16,14 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.memory import machine_memory
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.costs.meter import Limits
-from ironkv.state.commands.costs.write_meter import Refused, WriteMeter
+from ironkv.state.commands.costs.write_meter import Interrupted, Refused, WriteMeter
 from ironkv.state.commands.table import TABLE, Args, find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.application import Application
 from ironkv.state.types.streams import Stream
+from ironkv.system.threads import interrupt_thread, take_interruption
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.profiles import in_turn
 from tests.server.slow_writes import ENDED, make_costly
@@ -161,12 +163,13 @@ def test_write_in_the_thread_of_a_script_is_ended_from_outside() -> None:
         except Refused as refused:
             ends.append(f"-{refused}")
 
+    meter.take_interruption = take_interruption
     thread = threading.Thread(target=work)
     thread.start()
     has_begun.wait()
     assert thread.ident is not None
     for _ in range(2):
-        meter.watch_thread(thread.ident, 2_000.0, None)
+        interrupt_thread(thread.ident, partial(meter.must_end_in_thread, 2_000.0, None), Interrupted)
     has_given_up.set()
     thread.join()
     assert [end[: len(ENDED)] for end in ends] == [ENDED]

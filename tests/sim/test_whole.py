@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from ironkv.errors import UNKNOWN
 from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.programs import REDIS
 from tests.sim.checks import Violation
@@ -44,6 +45,10 @@ def simulate(*words: str, hash_seed: str = "0") -> str:
 def test_each_drawn_constant_exists() -> None:
     for path in (*knobs.CONSTANTS, *knobs.OF_QUERIES, *knobs.IN_FLIGHT):
         assert knobs.holders(path)
+
+
+def test_an_unknown_outcome_does_not_pass_for_a_refusal() -> None:
+    assert not [part for part in scenes.REFUSALS if part in UNKNOWN]
 
 
 @pytest.mark.nightly

@@ -40,6 +40,7 @@ def digests_of(recorded: Path, name: str) -> list[str]:
     return (recorded / f"{name}.digests").read_text().split()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", ["node1", "young-node1", *SHARDS])
 def test_each_entry_gives_the_same_digest(recorded: Path, name: str) -> None:
     with OfflineNode(recorded / name) as node:

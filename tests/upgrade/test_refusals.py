@@ -80,6 +80,7 @@ def test_a_new_leader_logs_the_level_before_any_write(make_cluster: Maker) -> No
     assert [item[0] for item in items] == [b"EFFECTS", b"XGROUP"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", ["node1", "node3"], ids=["stopped", "killed"])
 def test_a_directory_of_version_0_3_is_refused(tmp_path: Path, make_cluster: Maker, name: str) -> None:
     with tarfile.open(UNSUPPORTED_RECORDING) as archive:

@@ -31,7 +31,7 @@ from ironkv.server.client import Client
 from ironkv.server.read_timer import ReadTimer
 from ironkv.server.server import Server
 from ironkv.server.trials import MeteredRequest
-from ironkv.state.commands.costs.write_meter import LacksMemory, Refused
+from ironkv.state.commands.costs.write_meter import Interrupted, LacksMemory, Refused
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.lua_state import LuaState
@@ -52,6 +52,7 @@ from ironkv.state.machine.items import Later, Outcome, Prepared, Transaction
 from ironkv.state.machine.shards import slot_fence
 from ironkv.state.tables import encoding_limits
 from ironkv.system import clock
+from ironkv.system.threads import interrupt_thread, take_interruption
 
 WATCH_S: Final = 0.01
 """Seconds between two looks at the write that a script is running in its thread."""
@@ -262,7 +263,9 @@ class Runner:
         now_ms = scheduler.steady_ms()
         scheduler.call_later(WATCH_S, partial(self._watch, busy, now_ms))
         # After a longer time the whole process was probably paused, and the write has not run either.
-        busy.context.meter.watch_thread(busy.thread, min((now_ms - since_ms) / 1000, 5 * WATCH_S), busy.end)
+        elapsed_s = min((now_ms - since_ms) / 1000, 5 * WATCH_S)
+        must_end = partial(busy.context.meter.must_end_in_thread, elapsed_s, busy.end)
+        interrupt_thread(busy.thread, must_end, Interrupted)
 
     def cancel(self, reply: CommandError | NotAvailable) -> None:
         """End the call in the thread, if there is one, and discard its effects."""
@@ -298,6 +301,7 @@ class Runner:
         context.env = self
         context.client = call.client
         context.meter = admission.new_meter(call.promised)
+        context.meter.take_interruption = take_interruption
         context.is_cluster = self._is_cluster and call.client.in_cluster_mode
         context.redirect = call.redirect
         context.logs_messages = call.client.in_session

@@ -23,6 +23,8 @@ from tests.admin.archive.helpers import catch_up, ironkv, restore
 from tests.cli.test_shard_directories import state_of
 from tests.node.virtual import Cluster, Maker, clusters
 
+pytestmark = pytest.mark.system
+
 NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
 
 
@@ -146,6 +148,7 @@ def start_copy_after_orders(shop: Shop) -> None:
     shop.swap()
 
 
+@pytest.mark.smoke
 def test_refusal_outlasts_forget_trimming_and_restarts(shop: Shop) -> None:
     start_copy_after_orders(shop)
     before = shop.objects()
@@ -162,6 +165,7 @@ def test_refusal_outlasts_forget_trimming_and_restarts(shop: Shop) -> None:
     assert shop.restored() == b"order"
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("writes", [3, 10], ids=["trimmed just to the end", "trimmed beyond the end"])
 def test_copy_that_cannot_be_compared_gets_a_history_of_its_own(shop: Shop, writes: int) -> None:
     start_copy_after_orders(shop)
@@ -282,6 +286,7 @@ def mix(shop: Shop, kind: str) -> None:
     shutil.copytree(staging, shop.path / "archive", dirs_exist_ok=True)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("kind", ["after a gap", "overtaken", "shorter", "longer"])
 def test_mixture_is_reported_and_restored_only_by_choice(shop: Shop, kind: str) -> None:
     mix(shop, kind)

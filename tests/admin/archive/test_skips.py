@@ -11,7 +11,10 @@ from ironkv.storage.codec import checksum_of
 from tests.admin.archive.helpers import ironkv
 from tests.admin.archive.test_copies import Shop, make, shop  # noqa: F401
 
+pytestmark = pytest.mark.system
 
+
+@pytest.mark.smoke
 @pytest.mark.parametrize("is_last", [True, False], ids=["at the archive's end", "before it"])
 @pytest.mark.parametrize(("options", "expected"), [((), b"common"), (("--item", 2), b"common1")])
 def test_a_restore_does_not_bring_a_skipped_write_back(

@@ -300,13 +300,13 @@ def test_loading_nodes_reject_commands_that_need_permissions(leader: VirtualNode
     users = dict(leader.keyspace.tables.users)
     leader.keyspace.tables.users.clear()
     leader.load_again()
-    stranger = leader.client()
     for line in (
         "MONITOR", "SUBSCRIBE news", "PSUBSCRIBE *", "SSUBSCRIBE a", "PUBLISH news x", "ACL LIST",
         "CONFIG GET *", "CONFIG SET timeout 1", "SLOWLOG GET", "WATCH a", "CLIENT LIST", "CLIENT KILL ID 1",
         "CLIENT TRACKING ON BCAST",
     ):  # fmt: skip
-        assert stranger.ask(line) == ["-LOADING Redis is loading the dataset in memory"], line
+        assert leader.client().ask(line) == ["-LOADING Redis is loading the dataset in memory"], line
+    stranger = leader.client()
     began, queued, ended = stranger.ask("MULTI", "CONFIG SET timeout 1", "EXEC")
     assert (began, queued[:8], ended[:10]) == (b"OK", "-LOADING", "-EXECABORT")
     assert stranger.ask("ECHO a", "ACL WHOAMI", "CLIENT SETNAME me") == [b"a", b"default", b"OK"]
@@ -337,7 +337,7 @@ def test_outdated_passwords_are_rejected_after_recovery(leader: VirtualNode) -> 
         "-WRONGPASS invalid username-password pair or user is disabled.",
     ]
     assert early.ask("AUTH pw", "PING") == [b"OK", b"PONG"]
-    assert bob.ask("AUTH bob old", "PING") == [b"OK", b"PONG"]
+    assert leader.client().ask("AUTH bob old", "PING") == [b"OK", b"PONG"]
 
 
 def test_a_restarted_node_replies_loading_instead_of_wrongpass(cluster: Cluster, leader: VirtualNode) -> None:
@@ -350,7 +350,8 @@ def test_a_restarted_node_replies_loading_instead_of_wrongpass(cluster: Cluster,
     bob = cluster.boot(name).nodes[name].client()
     assert bob.ask("AUTH bob new") == ["-LOADING Redis is loading the dataset in memory"]
     cluster.advance(1000)
-    assert bob.ask("AUTH bob new", "AUTH bob old") == [
+    assert bob.transport.closed, "later requests would run as the default user"
+    assert cluster.nodes[name].client().ask("AUTH bob new", "AUTH bob old") == [
         b"OK",
         "-WRONGPASS invalid username-password pair or user is disabled.",
     ]

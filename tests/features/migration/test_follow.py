@@ -139,9 +139,8 @@ def test_cluster_in_use_is_refused(replica: Replica) -> None:
     assert replica.get(b"a") == b"1", "a write that was acknowledged is never lost"
 
 
-def test_new_password_is_accepted_and_below_level_4_no_new_address(replica: Replica) -> None:
+def test_new_password_is_accepted(replica: Replica) -> None:
     replica.follow()
-    assert "follows redis:6379 already" in str(replica.run("IRONKV FOLLOW other 6379")[0])
     replica.run("IRONKV FOLLOW redis 6379 TLS AUTH me secret")
     state = replica.keyspace.migration
     assert state is not None

@@ -137,7 +137,9 @@ def test_exception_after_a_change_voids_the_run(
         ],
     }[form]  # fmt: skip
     replies = ask(leader.client(), *requests, ["EVAL", "return redis.call('DBSIZE')", "0"])
-    assert replies[-2:] == ["-ERR internal error, see the node's log", 0]
+    is_refused = form != "script" and not isinstance(error, CommandError)
+    prefix = "-EXECABORT Transaction discarded because of: " if is_refused else "-"
+    assert replies[-2:] == [f"{prefix}ERR internal error, see the node's log", 0]
     assert all_equal(cluster)
 
 

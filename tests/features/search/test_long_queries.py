@@ -64,6 +64,7 @@ def test_a_query_ends_once_it_has_taken_the_free_memory(
     slow_queries(monkeypatch, node, 0.2)
     assert ask(client, COUNT) == [[0]]
     monkeypatch.setattr(machine_memory, "available_bytes", lambda *_: -machine_memory.RESERVE)
+    monkeypatch.setattr(node.busy_signal, "_has_grown", True)
     assert str(ask(client, COUNT)[0]).startswith("-OOM")
 
 

@@ -528,6 +528,7 @@ def test_links_can_close_while_a_connection_is_made(monkeypatch: pytest.MonkeyPa
     run(test)
 
 
+@pytest.mark.system
 def test_a_node_below_the_oldest_feature_level_is_refused(caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
         async with before_b() as a:

@@ -75,6 +75,7 @@ def test_nodes_with_different_secrets_do_not_connect(
     assert all(lines.count(line) <= 2 for line in lines), "once on each side"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("other", "shared"), [(b"old", b"old"), (b"new|old", b"new"), (b"new", b"new")])
 def test_node_with_two_secrets_connects_in_each_step_of_a_rotation(other: bytes, shared: bytes) -> None:
     async def test() -> None:
@@ -85,6 +86,7 @@ def test_node_with_two_secrets_connects_in_each_step_of_a_rotation(other: bytes,
     run(test)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("one", [SECRET, b""])
 @pytest.mark.parametrize("other", [SECRET, SECRET + b"!", b""])
 def test_allow_insecure_connects_nodes_with_any_secrets(one: bytes, other: bytes) -> None:

@@ -111,7 +111,8 @@ def _json_text(db: Database, args: Args) -> Cost:
 
 @allocation_of("JSON.MSET")
 def _json_texts(db: Database, args: Args) -> Cost:
-    return _decoding(db, *max(zip(args[1::3], args[3::3], strict=True), key=lambda pair: len(pair[1])))
+    pairs = zip(args[1::3], args[3::3], strict=False)  # the handler rejects an incomplete last triple
+    return _decoding(db, *max(pairs, key=lambda pair: len(pair[1])))
 
 
 def _decoding(db: Database, key: bytes, text: bytes) -> Cost:

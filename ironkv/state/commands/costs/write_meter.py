@@ -8,15 +8,16 @@ A write that is not `+plain` runs through `WriteMeter.run`, in a trial and in a 
               not do: a full cache reuses the pages of evicted keys, and so the process hardly grows.
 
 A handler that never returns is ended by a signal (`check_running`), or from the event loop if it runs in the
-thread of a long script (`watch_thread`). Unlike a read, such a handler may be ended at any point, because no
-step of it changes the keyspace below its draft (D1 in `state.keyspace.draft`). The draft is then discarded.
+thread of a long script (`must_end_in_thread`). Unlike a read, such a handler may be ended at any point,
+because no step of it changes the keyspace below its draft (D1 in `state.keyspace.draft`). The draft is then
+discarded.
 
 A plain write is not measured. Its cost follows from its request (`add_requests`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from operator import length_hint
 from types import FrameType
@@ -25,7 +26,6 @@ from typing import Final, Protocol
 from msgspec import Struct, field
 
 from ironkv.errors import MACHINE_IS_FULL, CommandError, NoRoom, ReplyError, internal_error
-from ironkv.interruption import interrupt_thread, take_interruption
 from ironkv.resp.replies import SHORT, Reply, size_of
 from ironkv.state.commands.admin.memory import footprint
 from ironkv.state.commands.costs.meter import HELD_FREE, Limits, TooCostly
@@ -68,7 +68,7 @@ class LacksMemory(BaseException):
         self.cost = cost
 
 
-class _Interrupted(BaseException):
+class Interrupted(BaseException):
     """Ends a write in another thread. Python can raise only a class there, so the meter holds the reason."""
 
 
@@ -132,6 +132,8 @@ class WriteMeter(Struct):
     """Long strings in the replies of a transaction by identity, and their bytes."""
     process_growth: int = 0
     """Bytes that the process has grown by since the first tried write, as of the last reading."""
+    take_interruption: Callable[[], None] | None = None
+    """Called after each write if another thread may end it. Raises an `Interrupted` that is on its way."""
     _first_size: int | None = None
     _polls_at_s: float = 0.0
     _command: Command | None = None
@@ -139,9 +141,9 @@ class WriteMeter(Struct):
     _began_s: float = 0.0
     """Processor time of its thread when that write began."""
     _watched_s: float = 0.0
-    """Seconds for which `watch_thread` has seen that write running."""
+    """Seconds for which `must_end_in_thread` has seen that write running."""
     _end: BaseException | None = None
-    """Reason for `_Interrupted`."""
+    """Reason for `Interrupted`."""
 
     # -- tried writes
 
@@ -173,8 +175,9 @@ class WriteMeter(Struct):
             try:
                 return self._run_interruptibly(command, handler or command.handler, db, args, now_ms)
             finally:
-                take_interruption()
-        except _Interrupted:
+                if self.take_interruption is not None:
+                    self.take_interruption()
+        except Interrupted:
             raise self._take_end() from None
         except CommandError:
             raise
@@ -242,22 +245,19 @@ class WriteMeter(Struct):
         if (end := self._overrun(clock.cpu_s() - self._began_s)) is not None:
             raise Refused(end)
 
-    def watch_thread(self, thread: int, elapsed_s: float, end: BaseException | None) -> None:
-        """End the write in another thread if it exceeds a limit, or with the exception `end` if there is one.
+    def must_end_in_thread(self, elapsed_s: float, end: BaseException | None, frame: FrameType) -> bool:
+        """Return whether `Interrupted` must be raised in another thread, which is running `frame`.
 
-        The event loop calls this regularly. It cannot read the processor time of that thread, so `elapsed_s`
-        since the last call counts instead.
+        Its write ends if it exceeds a limit, or with the exception `end` if there is one. The event loop asks
+        regularly. It cannot read the processor time of that thread, so `elapsed_s` since the last call counts
+        instead.
         """
-
-        def must_end(frame: FrameType) -> bool:
-            if meter_of(frame) is not self:
-                return False
-            error = self._overrun(self._watched_s)
-            self._watched_s += elapsed_s
-            self._end = end if error is None else Refused(error)
-            return self._end is not None
-
-        interrupt_thread(thread, must_end, _Interrupted)
+        if meter_of(frame) is not self:
+            return False
+        error = self._overrun(self._watched_s)
+        self._watched_s += elapsed_s
+        self._end = end if error is None else Refused(error)
+        return self._end is not None
 
     def _take_end(self) -> BaseException:
         """Return `_end`, and forget it. Its traceback will refer to this meter: a cycle."""
