@@ -45,6 +45,7 @@ for number, call in enumerate(calls):
 """
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and RLIMIT_DATA")
 def test_lack_of_memory_raises_an_error() -> None:

@@ -22,6 +22,7 @@ def test_an_unknown_flag_is_named_without_its_value(capsys: pytest.CaptureFixtur
         assert capsys.readouterr().err == message
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "flags",

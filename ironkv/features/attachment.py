@@ -82,13 +82,13 @@ class Attachment(Feature):
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
-        """IRONKV ATTACH token NOTICES [RESUMED] [WATCHING] [MAP label]: reply with the client's id.
+        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [MAP label]: reply with the client's id.
 
         The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
-        NOTICES says that the proxy understands the messages of `ironkv.repetition`. MAP names the version
-        of the map that the proxy has.
+        NOTICES says that the proxy understands the messages of `ironkv.repetition`. A proxy without it is
+        older than 0.4.0, and is refused. MAP names the version of the map that the proxy has.
         """
         words = args[3:]
         map_label = b""

@@ -113,6 +113,7 @@ def test_every_subcommand_is_tried() -> None:
     assert PARSERS.keys() - {"archive", "cluster", "config", "proxy", "serve"} == LINES.keys()
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("name", LINES)
 def test_odd_values_of_every_argument(name: str, run: Run, port: int) -> None:
@@ -139,6 +140,7 @@ def test_odd_values_of_the_flags_of_serve(run: Run) -> None:
             run("config", "print", *action.option_strings[-1:], value)
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("name", LINES)
 def test_unknown_and_incomplete_arguments(name: str, run: Run, port: int) -> None:

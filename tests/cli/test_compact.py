@@ -83,6 +83,7 @@ def test_interruption_at_any_step_loses_nothing(builder: Builder, at: str) -> No
     assert not (path / compact.TEMPORARY).exists()
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_full_disk_leaves_the_directory_unchanged(builder: Builder, tmp_path: Path) -> None:
     fill(builder)

@@ -32,6 +32,7 @@ def readable(path: Path) -> list[str]:
     return [str(each) for each in found if stat.S_IMODE(each.stat().st_mode) & 0o077]
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_data_directories_and_files_of_the_tools_are_private(tmp_path: Path) -> None:
     backup = tmp_path / "monday.backup"

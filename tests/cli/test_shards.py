@@ -163,6 +163,7 @@ def test_requests_that_shards_would_refuse_stop_the_first_shard(ctl: Ctl) -> Non
         assert ctl(*adding)[0] == 0
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp_path: Path) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
@@ -226,6 +227,7 @@ def cluster(running: ShardedCluster) -> Iterator[ShardedCluster]:
     running.move("0-16383", "shard1")
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
     ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
@@ -321,6 +323,7 @@ def test_a_change_fails_if_its_moves_are_cancelled(
     assert "were cancelled" in err
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the nodes outlive the command
 def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:

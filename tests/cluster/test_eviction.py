@@ -27,6 +27,7 @@ def excess(client: Client) -> int:
     return int(seen["used_memory"]) - int(seen["mem_not_counted_for_evict"]) - int(seen["maxmemory"])
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
     with Cluster(1) as cluster, cluster.connect_to_leader() as client:

@@ -77,6 +77,7 @@ def unable_to_end_at_the_second_shard(
     return real(leader, *words, **options)
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_each_primary_gets_a_shard(
     source: list[SourceServer], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

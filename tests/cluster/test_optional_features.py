@@ -38,6 +38,7 @@ LACKING = {
 }
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("name", chosen([*LACKING], in_ci=["conda-forge", "asynchronous I/O", "macOS"]))
 def test_node_writes_restarts_and_reads_back(tmp_path: Path, name: str) -> None:

@@ -84,6 +84,7 @@ def test_rolling_restart_loses_no_writes(cluster: Cluster, tmp_path: Path) -> No
             assert load.check(client) == []
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_clients_bound_to_one_node_see_no_errors(tmp_path: Path) -> None:
     """The node forwards writes while leaders change, and is itself restarted."""

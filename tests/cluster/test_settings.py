@@ -75,6 +75,7 @@ def test_missing_config_file_is_reported(tmp_path: Path) -> None:
     assert "Traceback" not in done.stdout + done.stderr
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_redis_conf_starts_a_node_with_its_files_and_addresses(tmp_path: Path) -> None:
     (port,) = free_ports(1)

@@ -366,6 +366,7 @@ def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
     assert port_is_free("127.0.0.1", proxy_port)
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "mode", ["reject", *(pytest.param(mode, marks=pytest.mark.nightly) for mode in ("redirect", "readonly"))]

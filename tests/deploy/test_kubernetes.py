@@ -255,6 +255,7 @@ def test_service_monitor_uses_the_token() -> None:
     assert endpoint["tlsConfig"]["serverName"] in names
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
     """The test runs the job's command with other addresses and paths."""

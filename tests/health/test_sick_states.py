@@ -15,6 +15,7 @@ ROWS = [
 ]
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("state", ROWS)
 def test_all_observers_report(state: SickState, tmp_path: Path) -> None:

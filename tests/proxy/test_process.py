@@ -50,6 +50,7 @@ def get(url: str) -> str:
     return ""
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "authority")

@@ -29,6 +29,7 @@ def sides(tmp_path: Path) -> Iterator[tuple[Side, Side]]:
         yield ours, theirs
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_shards_answer_as_a_redis_cluster_does(sides: tuple[Side, Side], tmp_path: Path) -> None:
     """This is one test, because starting the eight servers takes longer than all the rest."""

@@ -40,6 +40,7 @@ def test_a_few_seeds_have_no_violation() -> None:
     simulate("--first", "1", "--seeds", "3")
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_a_seed_gives_the_same_run_in_a_campaign_and_alone() -> None:
     last = str(scaled(12, in_ci=4))

@@ -61,6 +61,7 @@ def test_a_seed_has_no_violation() -> None:
     simulate("--first", SEED, "--seeds", "1")
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_a_seed_always_gives_the_same_run() -> None:
     """Clients get the same bytes in a campaign and in a replay, however Python hashes strings."""

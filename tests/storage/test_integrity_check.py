@@ -42,6 +42,7 @@ def damaged(whole: Path, path: Path, part: str, damage: Callable[[bytes], bytes]
     return path
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["journal", "snapshots"])
 def test_a_truncated_file_or_an_empty_page_is_noticed_or_harmless(

@@ -43,6 +43,7 @@ if sys.argv[2] == "killed":
 """A test run that never closes its server. The server is paused, and a fork of the run lives longer."""
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda text: re.findall(r"def (\w+)", text)[0])
 def test_examples_of_the_guide(example: str, request: pytest.FixtureRequest) -> None:

@@ -35,6 +35,7 @@ def now_ms() -> int:
     return now
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_restore_takes_the_history_that_was_in_use(tmp_path: Path) -> None:
     url = f"file://{tmp_path}/archive"
@@ -106,6 +107,7 @@ def test_restore_takes_the_history_that_was_in_use(tmp_path: Path) -> None:
     assert verified.endswith("all shards together: ok\n")
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_first_shard_with_old_volumes_stops_and_is_restored_with_the_others(tmp_path: Path) -> None:
     with ShardedCluster(2, 1, parent=tmp_path) as cluster:

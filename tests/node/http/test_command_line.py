@@ -31,6 +31,7 @@ def type_in(node: Node, line: str, token: str | None = None, **more: Any) -> Any
     return post(node, "/api/command", token, line=line, **more).json
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_replies_look_as_in_redis_cli(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()

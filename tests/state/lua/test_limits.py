@@ -134,6 +134,7 @@ def fill_memory() -> None:
     assert run(Interpreter("7.2.4"), script, caller=NewStrings(60)) == 1
 
 
+@pytest.mark.system
 @pytest.mark.slow
 def test_new_strings_in_a_full_memory_do_not_hang_the_process() -> None:
     code = f"from {__name__} import fill_memory; fill_memory()"
@@ -232,6 +233,7 @@ def test_errors_in_a_long_script_are_fast() -> None:
     assert time.process_time() - began < 5, "it took half a minute"
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("name", in_turn([*SCRIPTS], 0, parts_in_ci=3))
 def test_a_hostile_script_does_not_end_its_process(name: str) -> None:

@@ -213,6 +213,7 @@ def _written_as_by_72(path: Path, local: Local) -> Path:
     return path
 
 
+@pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["reject", "redirect", "readonly", "forward"])
 def test_import_through_a_follower_finds_the_leader(
