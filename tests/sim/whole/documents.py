@@ -34,6 +34,8 @@ OF_THE_COMMAND: Final = (
 """Parts of the errors that the model predicts."""
 TOO_COSTLY: Final = ("limits.max_write_work_ms allows", "limits.max_read_work_ms allows")
 """Parts of the errors for an estimate beyond a tight limit. Later replies show that nothing was done."""
+SIZE_LIMIT: Final = "limits.max_json_document_bytes"
+"""Setting that some runs draw so low that it refuses writes. Its error names it."""
 
 
 class DocumentRequest(Request):
@@ -112,6 +114,8 @@ class DocumentClient(Caller):
 
     def _is_refusal(self, reply: Any) -> bool:
         parts = NOT_YET + scenes.REFUSALS * self.cluster.has_scenes + TOO_COSTLY * self.cluster.is_tight
+        if SIZE_LIMIT in self.cluster.knobs.settings:
+            parts += (SIZE_LIMIT,)
         return isinstance(reply, Error) and (
             str(reply).startswith(NOT_DONE) or any(part in str(reply) for part in parts)
         )

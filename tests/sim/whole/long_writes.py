@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
 from msgspec.structs import replace
@@ -20,6 +20,12 @@ from tests.sim.whole import seeds
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
+
+STEP_S: Final = 20e-6
+"""Seconds that each lookup and event of a tried write takes in a run with tight limits.
+
+Work takes no virtual time by itself, so the writes of `scenes.COSTLY` would otherwise stay within any limit.
+"""
 
 
 class LongWrites:
@@ -37,8 +43,10 @@ class LongWrites:
             cluster = self._cluster
             process = cluster.world.turn_of and cluster.world.turn_of.process
             frame = sys._getframe()
-            meter = meter_of(frame) if cluster.stormy and process else None
-            if meter is not None and self._chance.random() < self._share:
+            meter = meter_of(frame) if process else None
+            if meter is not None and cluster.is_tight:
+                cluster.world.stopwatch.advance(STEP_S)
+            if meter is not None and cluster.stormy and self._chance.random() < self._share:
                 assert process
                 # A lower limit ends the write as well as more time would, and the cooldown stays short.
                 cluster.world.stopwatch.advance(self._chance.choice((0.001, 0.15)))
@@ -56,7 +64,7 @@ class LongWrites:
     def applied(self) -> Iterator[None]:
         """Deliver signals during the block."""
         with contextlib.ExitStack() as stack:
-            for name in ("find", "notify") if self._share else ():
+            for name in ("find", "notify") if self._share or self._cluster.is_tight else ():
                 signalled = self._signalled(getattr(DraftDatabase, name))
                 stack.enter_context(mock.patch.object(DraftDatabase, name, signalled))
             yield
