@@ -60,8 +60,8 @@ class Connection(Client, asyncio.Protocol):
     """Client connection."""
 
     __slots__ = (
-        "_counted_output", "_loop", "_protocol_error", "_unfinished", "_unsent", "read_ahead", "server",
-        "transport",
+        "_counted_output", "_has_closed", "_loop", "_protocol_error", "_unfinished", "_unsent", "read_ahead",
+        "server", "transport",
     )  # fmt: skip
 
     transport: asyncio.Transport
@@ -72,6 +72,8 @@ class Connection(Client, asyncio.Protocol):
         self._loop = server.loop
         self._protocol_error: ReplyError | None = None
         """Error to send before closing, if the client did not send valid RESP."""
+        self._has_closed = False
+        """Whether `close` has run. The event loop reports the end of the connection only in a later turn."""
         self._unfinished = 0
         """Bytes received since the last chunk that completed a request."""
         self._unsent = 0
@@ -376,13 +378,12 @@ class Connection(Client, asyncio.Protocol):
             self.answer(self._protocol_error)
             self.transport.write(b"".join(self.out))
             self.out.clear()
-        self.closing = True
-        self.transport.close()
+        self.close()
 
     def close(self, last: bytes = b"") -> None:
-        self.closing = True
-        if last:
+        if last and not self._has_closed:
             self.transport.write(last)
+        self.closing = self._has_closed = True
         self.transport.close()
 
     def kill(self) -> None:

@@ -425,3 +425,11 @@ def test_pending_replies_of_a_killed_client_are_discarded(cluster: Cluster, clie
     cluster.settle()
     assert client.transport.aborted
     assert other.ask("GET a") == [b"1"]
+
+
+def test_nothing_is_written_between_the_close_and_its_report(client: Client) -> None:
+    """The event loop reports a close in its next turn. Until then, a leader may still step down."""
+    connection = client.transport.protocol
+    connection.close()
+    connection.close_instead(b"-UNKNOWN\r\n")
+    assert client.take() == []
