@@ -1,7 +1,7 @@
 """CLIENT PAUSE: suspends all requests of clients, or only writes, for a while.
 
-Writes also wait during a leadership transfer, as with Redis's FAILOVER, and for the moment in which a new
-cluster gets its feature level.
+Writes also wait during a leadership transfer, as with Redis's FAILOVER, until a new leader has applied the
+entries of its predecessors, and for the moment in which a new cluster gets its feature level.
 """
 
 from __future__ import annotations
@@ -61,6 +61,18 @@ class PausedForTransfer(WritesPaused):
         return command.may_replicate or (command.route is WRITE and command.name != "EXEC")
 
 
+class PausedForOldEntries(Gate):
+    """Gate of a new leader that has not yet applied the entries of earlier terms.
+
+    One of these entries may delete a user, and the former leader may have acknowledged it. This node would
+    check a write against its old users, and log the write behind the deletion. Reads need no such gate: they
+    wait for a current state, and then pass the gates again.
+    """
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return None if command.route is WRITE or command.may_replicate else command
+
+
 class PausedForLevel(Gate):
     """Gate of a leader that is about to raise the feature level.
 
@@ -88,6 +100,18 @@ class Pause(Feature):
         self.group.events.transfer_changed.subscribe(self._on_transfer)
         feature_level.changed.subscribe(self._follow_level)
         self._follow_level()
+        self._applying_old_entries = PausedForOldEntries()
+        self.group.events.role_changed.subscribe(self._follow_term)
+
+    def _follow_term(self, size: int = 0) -> None:
+        """Close or open the gate of a new leader. `size` is that of `GroupEvents.applied`."""
+        group = self.group
+        if group.leading and group.driver.applied_term != group.driver.core.term:
+            self.server.clients.close_gate(self._applying_old_entries)
+            group.events.applied.subscribe(self._follow_term)
+        else:
+            self.server.clients.open_gate(self._applying_old_entries)
+            group.events.applied.unsubscribe(self._follow_term)
 
     def _follow_level(self) -> None:
         if self._feature_level.may_rise_soon:

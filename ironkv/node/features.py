@@ -49,7 +49,14 @@ from ironkv.features.migration.read_gate import MigrationReadGate
 from ironkv.features.migration.sentinel_connections import FromSentinel, SentinelConnections
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
-from ironkv.features.pause import AllPaused, Pause, PausedForLevel, PausedForTransfer, WritesPaused
+from ironkv.features.pause import (
+    AllPaused,
+    Pause,
+    PausedForLevel,
+    PausedForOldEntries,
+    PausedForTransfer,
+    WritesPaused,
+)
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscription_links import SubscriptionLinkCommands
 from ironkv.features.pubsub.subscriptions import Subscriptions
@@ -105,6 +112,7 @@ GATES: Final = (
     GrowthGate,  # counts what shards would refuse
     WritesPaused,  # waits
     PausedForTransfer,  # waits
+    PausedForOldEntries,  # waits
     IndexBacklog,  # waits
     TrackedClient,  # records the keys of reads
     NoTouch,  # hides reads from eviction

@@ -169,11 +169,6 @@ class RaftCore:
         """Progress of each follower, for reading only; empty unless this node leads."""
         return self._lead.followers if self._lead is not None else {}
 
-    @property
-    def unanswered_since(self) -> float:
-        """Time in ms since which no majority has answered this leader; inf if it waits for no answer."""
-        return self._lead.rounds.unanswered_since() if self._lead is not None else inf
-
     def needs_snapshot(self) -> tuple[str, ...]:
         """Return the connected followers that need a snapshot; empty unless this node leads."""
         return self._lead.needs_snapshot() if self._lead is not None else ()

@@ -13,7 +13,7 @@ Reading order
     peers/                    the connections between nodes
     in_flight                 from a committed entry to its replies, through `state.machine`
     read_index, ticks, barriers   reads that must wait
-    catch_up, leader_contact   whether this node may have missed a change of users
+    catch_up, confirmations    whether this node may have missed a change of users
     recovery, persistence     the start of a node, and snapshots
     priority                  the preferred leader
     archive_marks             the log that archives still need

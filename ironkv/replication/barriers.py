@@ -3,8 +3,9 @@
 A follower applies an entry a few milliseconds after the leader. Yet a node answers much from its own state:
 AUTH, ACL LIST, INFO, whether a request is allowed, whether a new client needs a password.
 
-    at, here    A node that forwarded a write returns the reply once it has applied the write itself.
-    everywhere  A change of users is answered once all connected nodes have applied it.
+    at, here     A node that forwarded a write returns the reply once it has applied the write itself.
+    everywhere   A change of users is answered once all connected nodes have applied it.
+    has_applied  The leader takes no login from a node that has not applied such a change.
 
 Without a barrier, a client could get OK for a new password, and then fail to log in with it.
 
@@ -16,11 +17,25 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
+from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.messages import APPLIED, APPLY, Message
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.reply_future import ReplyFuture
+
+
+class _Question(NamedTuple):
+    """A request to other nodes to apply all that is committed."""
+
+    peers: set[str]
+    """Nodes that have not answered."""
+    commit_index: int
+    """Commit index at the time of the request."""
+    work: Callable[[], None]
+    """Function to call after the last answer."""
 
 
 class Barriers:
@@ -28,10 +43,15 @@ class Barriers:
 
     def __init__(self, group: Group) -> None:
         self._group = group
-        self._asked: dict[int, tuple[set[str], Callable[[], None]]] = {}
-        """By barrier number: nodes that have not answered, and the function to call after the last answer."""
+        self._asked: dict[int, _Question] = {}
+        """Open questions by their number."""
+        self._applied: dict[str, int] = {}
+        """For each peer, an index that it has applied according to its answers on the current link."""
+        self.answered: Event[[]] = Event()
+        """This node has told another one that it has applied all that was committed."""
         self._last_number = random.SystemRandom().getrandbits(60)
         group.channel.on((APPLY, APPLIED), self._on_message)
+        group.events.peer_connected.subscribe(self._on_peer_connected)
         group.events.peer_lost.subscribe(self._on_peer_lost)
         self.waiting: list[tuple[int, float, Callable[[], None]]] = []
         """Calls of `at`: the index, the steady time in ms at which the wait ends anyway, and the work."""
@@ -78,43 +98,64 @@ class Barriers:
             if isinstance(reply, Exception):
                 held.resolve(reply)
             else:
-                self._ask(lambda: held.resolve(reply))
+                self._ask(set(self._group.reachable()), lambda: held.resolve(reply))
 
         future.then(settled)
         return held
 
-    def _ask(self, work: Callable[[], None]) -> None:
+    def has_applied(self, peer: str, index: int) -> bool:
+        """Return whether a node had applied the committed entry `index` when it sent its latest message.
+
+        If that is not known, ask the node, so that a later call may return True.
+        """
+        if index <= self._applied.get(peer, 0) or peer == self._group.settings.node.id:
+            return True
+        if not any(
+            peer in question.peers and question.commit_index >= index for question in self._asked.values()
+        ):
+            self._ask({peer}, lambda: None)
+        return False
+
+    def _ask(self, peers: set[str], work: Callable[[], None]) -> None:
         group = self._group
-        peers = set(group.reachable())
         if not peers:
             work()
             return
         self._last_number = number = self._last_number + 1
-        self._asked[number] = peers, work
+        self._asked[number] = _Question(peers, group.driver.core.log.commit, work)
         for peer in sorted(peers):  # in a fixed order, so that a simulation can be repeated
             group.channel.send(peer, [APPLY, number])
         group.scheduler.call_later(group.timeout_ms / 1000, lambda: self._end(number))
 
     def _end(self, number: int) -> None:
-        _, work = self._asked.pop(number, (None, None))
-        if work is not None:
-            work()
+        if (question := self._asked.pop(number, None)) is not None:
+            question.work()
 
     # -- between nodes
 
     def _on_message(self, peer: str, message: Message) -> None:
         kind, number, *_ = message
         if kind == APPLY:
-            self.here(lambda: self._group.channel.send(peer, [APPLIED, number]))
-        elif number in self._asked:
-            self._answered(peer, number)
+            self._group.confirm(partial(self._answer, peer, number), patience_ms=self._group.timeout_ms)
+        elif (question := self._asked.get(number)) is not None and peer in question.peers:
+            self._applied[peer] = max(question.commit_index, self._applied.get(peer, 0))
+            self._stop_waiting(peer, number)
+
+    def _answer(self, peer: str, number: int, is_current: bool) -> None:
+        if is_current:
+            self._group.channel.send(peer, [APPLIED, number])
+            self.answered()
+
+    def _on_peer_connected(self, peer: str) -> None:
+        self._applied.pop(peer, None)  # the node may have restarted with an older state, or with none
 
     def _on_peer_lost(self, peer: str) -> None:
+        self._applied.pop(peer, None)
         for number in [*self._asked]:
-            self._answered(peer, number)
+            self._stop_waiting(peer, number)
 
-    def _answered(self, peer: str, number: int) -> None:
-        peers, _ = self._asked[number]
+    def _stop_waiting(self, peer: str, number: int) -> None:
+        peers = self._asked[number].peers
         peers.discard(peer)
         if not peers:
             self._end(number)

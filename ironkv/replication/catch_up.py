@@ -3,8 +3,6 @@
 After a crash, a node applies its last entries only once a leader has confirmed them. With an empty directory,
 it has none at all. Reads wait for a current state anyway. But the node checks logins against its own users,
 which may lack even a password that was set long ago.
-
-The start is also the first gap of `leader_contact`, which holds back the requests of these logins.
 """
 
 from __future__ import annotations
@@ -12,9 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.raft.messages import BATCH
+from ironkv.replication.confirmations import Confirmations
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
-from ironkv.replication.leader_contact import LeaderContact
 from ironkv.state.commands.scripting.effects import EFFECTS, FIRST_USERS
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
@@ -27,9 +25,9 @@ READ_BYTES: Final = 1 << 20
 class CatchUp:
     """Progress of this node after its start. Once it has caught up, `is_behind` stays False."""
 
-    def __init__(self, group: Group, contact: LeaderContact) -> None:
+    def __init__(self, group: Group, confirmations: Confirmations) -> None:
         self._group = group
-        self._contact = contact
+        self._confirmations = confirmations
         self.is_behind = True
         self.may_lack_password = False
         """Whether it is behind, and an entry that it holds but has not applied changes the default user."""
@@ -39,7 +37,7 @@ class CatchUp:
         group.events.applied.subscribe(self._on_applied)
         group.cron.every(0.0, self._check)
         # `_check` alone is not enough, because a node stays `recovering` while any other voter is down.
-        contact.confirmed.subscribe(self._end)
+        confirmations.advanced.subscribe(self._end)
 
     def _on_recovered(self) -> None:
         group = self._group
@@ -77,7 +75,7 @@ class CatchUp:
         self.may_lack_password = False
         self._group.events.raft_messages.unsubscribe(self._check)
         self._group.events.applied.unsubscribe(self._on_applied)
-        self._contact.confirmed.unsubscribe(self._end)
+        self._confirmations.advanced.unsubscribe(self._end)
         self.ended()
 
 

@@ -9,9 +9,9 @@ from typing import Any, TypeAlias
 from ironkv.config.settings import LIVE
 from ironkv.replication.barriers import Barriers
 from ironkv.replication.catch_up import CatchUp
+from ironkv.replication.confirmations import Confirmations
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
-from ironkv.replication.leader_contact import LeaderContact
 from ironkv.replication.presence import Presence
 from ironkv.replication.ticks import Ticks
 from ironkv.replication.transferred_terms import TransferredTerms
@@ -61,14 +61,14 @@ class Server:
         """Return what features have kept of old requests. `memory.defragmenter` reallocates these records."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
-        self.leader_contact = LeaderContact(group)
-        self.catch_up = CatchUp(group, self.leader_contact)
+        self.confirmations = Confirmations(group)
+        self.catch_up = CatchUp(group, self.confirmations)
         self.presence = Presence(group, self.catch_up)
         self.transferred_terms = TransferredTerms(group)
         self.admission = Admission(group)
         self.backpressure = Backpressure(group)
         self.reads = Reads(clients, self.admission, self.ticks)
-        self.writes = Writes(clients, self.admission, self.barriers)
+        self.writes = Writes(clients, self.admission, self.barriers, self.reads)
         self.loop = RequestLoop(clients, self.reads, self.writes, self.backpressure, wrapper_order)
         LoadingGate(clients, self.catch_up)
         group.events.flush.subscribe(self._flush)

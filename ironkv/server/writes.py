@@ -13,13 +13,13 @@ from typing import TypeAlias
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
 from ironkv.replication.batch import ReplyReceiver
-from ironkv.replication.group import Group
 from ironkv.resp import replies
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.extension_point import ExtensionPoint
+from ironkv.server.reads import Reads
 from ironkv.server.states import Step
 from ironkv.server.trials import Trials, WaitsForRoom
 from ironkv.state.commands.costs.model import FREE, Cost
@@ -65,22 +65,21 @@ class UserChanges:
 
     Permissions are checked against the applied users. Without this wait, a user could stay by repeating ACL
     SETUSER: a request that is checked while the user's deletion is in flight would follow it in the log.
-    On a new leader, every entry of an earlier term that is not applied yet may be such a deletion.
+
+    A change also waits until the state is known to be current. That confirms the logins which came before the
+    change, so they outlive a password that the change revokes (`features.acl.stale_logins`).
     """
 
-    def __init__(self, group: Group) -> None:
-        self._group = group
+    def __init__(self, reads: Reads) -> None:
+        self._reads = reads
         self._in_flight: list[FutureReceiver] = []
         self._waiting: list[Client] = []
 
     def holds(self, client: Client) -> bool:
         """Suspend a client if a change may be in flight. Its request passes the gates again afterwards."""
         self._in_flight = [each for each in self._in_flight if each.pending]
-        driver = self._group.driver
-        if driver.applied_term != driver.core.term:
-            self._group.confirm(lambda is_current: self._resume())
-        elif not self._in_flight:
-            return False
+        if not self._in_flight:
+            return not self._reads.is_exact_for(client)
         client.suspend(self)
         self._waiting.append(client)
         return True
@@ -102,17 +101,21 @@ class UserChanges:
 class Writes:
     """Writes of all clients."""
 
-    def __init__(self, clients: Clients, admission: Admission, barriers: Barriers) -> None:
+    def __init__(self, clients: Clients, admission: Admission, barriers: Barriers, reads: Reads) -> None:
         self._group = clients.group
         self._stats = clients.command_stats
         self.admission = admission
         self.trials = Trials(clients.group, admission)
         self._barriers = barriers
-        self.user_changes = UserChanges(clients.group)
+        self.user_changes = UserChanges(reads)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
         """Returns the item for a request whose effects the log gets. `features.scripts` provides it."""
         self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self.redirect)
         """Step for a request that only the leader can run, on another node. The default refuses."""
+        self.beyond_group = ExtensionPoint[Callable[[Args, ReplyFuture], ReplyFuture]](
+            "Writes.beyond_group", lambda args, future: future
+        )
+        """Lets the reply of `submit_everywhere` also wait for other groups. `features.shards` provides it."""
 
     def run(self, client: Client, command: Command, args: Args, instead: Step | None = None) -> bool:
         """Run a WRITE command. This is a `Step`.
@@ -196,7 +199,7 @@ class Writes:
         owner = self.user_changes.receiver(client)
         cost = cost_of_size(replies.size_of(args)) + Cost(needs_trial=find(args).needs_trial(args))
         self._group.submit(owner, [args], cost, client.db_index)
-        return self._barriers.everywhere(owner.future)
+        return self.beyond_group.current(args, self._barriers.everywhere(owner.future))
 
     def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:
         """Answer admitted writes up to the first one that may change something. Return their number.

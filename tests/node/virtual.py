@@ -304,6 +304,12 @@ class VirtualNode(OpenNode):
     def client(self) -> Client:
         return Client(self)
 
+    def confirmed_client(self) -> Client:
+        """Return a client whose login is confirmed, so that a follower forwards its first request at once."""
+        client = Client(self)
+        self.cluster.settle()
+        return client
+
     def close(self) -> None:
         self.persistence.close()
 

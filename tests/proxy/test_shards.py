@@ -464,7 +464,9 @@ def test_a_change_for_all_shards_happens_once_and_is_answered_when_they_have_it(
 @pytest.mark.parametrize("learns", [True, False])
 def test_a_login_waits_briefly_for_a_shard_that_lacks_the_user(stage: Stage, learns: bool) -> None:
     stage.shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
-    assert stage.ask("ACL SETUSER u on >p ~* +@all", "AUTH u p", "GET a", ms=2_300) == [OK, OK]
+    created, logged_in = stage.ask("ACL SETUSER u on >p ~* +@all", "AUTH u p", "GET a", ms=2_300)
+    assert created.startswith("-PARTIAL")
+    assert logged_in == OK
     if learns:
         stage.shards.passes = lambda envelope, to: True
     assert (stage.ask(ms=2_500), stage.app.is_closed) == (([None], False) if learns else ([], True))

@@ -121,6 +121,8 @@ class Authorizer(Feature, Observer):
         """A client has got its first user or another one, or is no longer logged in."""
         self.login_failed: Event[[Client, bytes]] = Event()
         """A client has given a wrong password for the user of this name."""
+        self.user_replaced: Event[[Client]] = Event()
+        """The user of a forwarded client did not exist, and one of that name has been created."""
         self.denied: Event[[Client, Command]] = Event()
         """An ACL rule has denied a request: when it arrived, at EXEC, or while it was blocked."""
         server.clients.connected.subscribe(self._reset_user)
@@ -178,17 +180,19 @@ class Authorizer(Feature, Observer):
             if accepted:
                 client.enter(_GavePassword())
         if accepted:
-            self._become(client, name, True)
+            self._become(client, name, True, password)
         else:
             self._log_denial(client, Denial(name, Reason.AUTH, b"AUTH"))
         return accepted
 
-    def _become(self, client: Client, name: bytes, authenticated: bool) -> None:
+    def _become(
+        self, client: Client, name: bytes, authenticated: bool, password: bytes | None = None
+    ) -> None:
         client.user = name
         client.authenticated = client.parser.trusted = authenticated
         self.renew_guard(client)
         if authenticated:
-            self.stale_logins.on_login(client)
+            self.stale_logins.on_login(client, password)
         if self.login_changed.callbacks:
             self.login_changed(client)
 
@@ -214,6 +218,8 @@ class Authorizer(Feature, Observer):
             user = self.accounts.user(client.user)
             if client.id in clients.by_id and (user is None or not _may_listen(client, user)):
                 self._disconnect(client)
+            elif client.origin_node and user is not None and _lacks_user(client):
+                self.user_replaced(client)
             else:  # a forwarded client is disconnected by its own node, not here
                 self.renew_guard(client)
 
@@ -301,6 +307,12 @@ class Authorizer(Feature, Observer):
 def _is_unrestricted(client: Client, user: User | None) -> bool:
     """Return whether a client needs no guard. The console has a token, and an own connection a gate."""
     return isinstance(client, ConsoleClient | OwnConnection) or (user is not None and user.unrestricted)
+
+
+def _lacks_user(client: Client) -> bool:
+    """Return whether the user of a client did not exist when the client got its guard."""
+    guard = client.state(Guard)
+    return guard is not None and guard.permissions is None
 
 
 def _may_listen(client: Client, user: User) -> bool:

@@ -1,17 +1,21 @@
 """Stale logins: closes the connections that a node may have accepted while its users were out of date.
 
-As in Redis, a connection outlives a change of its user's password. That is only safe if the node sees each
-change in time. A node with old users accepts a revoked password, or none at all. And if it gets the current
-users in one step, it never sees that a user was deleted and created again. Either connection would keep the
-rights of its user for good.
+As in Redis, a connection outlives a change of its user's password. That is only safe if the login came first.
+But a node that lags accepts a password whose revocation the cluster has already acknowledged, and the
+connection would keep the rights of its user for good. So a login is provisional until the node has applied
+all that was acknowledged before the login (`replication.confirmations`). Until then, the login is checked
+again at each change of users. Only a leader with a lease knows at once that its users are current.
 
-New rules apply to every further request, but do not end a MONITOR or CLIENT TRACKING. A node with an empty
-directory lets anybody begin these, because its default user may do everything. So a connection is also closed
-if its user turns out to be restricted, or not to have the right to watch others. The client may have begun to
-watch as another user.
+A node forwards no request of a provisional login. But an older login may belong to a user that was deleted
+and created again, and a forwarded request names only the user. So the leader believes that name only from a
+node that has applied the user's last revocation (`believes`).
 
-A node that was only out of contact with its leader sees every change, but late. Each election is such a
-gap, so it doubts only the logins of that time (`LateLogin`), and not the connections that it had before.
+A node that gets the current users in one step, from a snapshot or from the first shard, never sees that a
+user was deleted and created again. Such a node closes all connections of each user that has lost a password.
+
+New rules apply to every further request, but do not end a MONITOR or CLIENT TRACKING, which the client may
+have begun under rules that were already out of date. So a change of users also closes each connection that
+watches others without the right to do so.
 """
 
 from __future__ import annotations
@@ -22,13 +26,14 @@ from typing import Final
 
 from ironkv.features.monitor import Monitoring
 from ironkv.features.tracking.tracked_client import TrackedClient
-from ironkv.replication.leader_contact import LeaderContact
+from ironkv.replication.confirmations import Confirmations
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
 from ironkv.server.states import State
 from ironkv.state.commands.acl.permissions import permissions_of
+from ironkv.state.commands.acl.rules import hashed
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.table import Args, find
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
@@ -43,19 +48,22 @@ _WATCHING: Final[dict[type[State], Args]] = {
 """States in which a client learns what others do, each with the request that begins it."""
 
 
-class LateLogin(State):
-    """State of a client that has logged in during a gap in this node's contact with the leader."""
+class ProvisionalLogin(State):
+    """State of a client that has logged in while this node could not know that its users were current."""
 
-    survives_reset = True
+    __slots__ = ("confirmation", "password_hash")
 
-    def __init__(self, gap: int) -> None:
-        self.gap = gap
+    def __init__(self, confirmation: int, password_hash: bytes | None) -> None:
+        self.confirmation = confirmation
+        """Number for `Confirmations.has`. Once that is true, this state has no effect any more."""
+        self.password_hash = password_hash
+        """None if the client has given no password."""
 
 
-def is_unconfirmed(client: Client, contact: LeaderContact) -> bool:
-    """Return whether this node may still learn that a client's password had been revoked before its login."""
-    login = client.state(LateLogin)
-    return login is not None and login.gap > contact.confirmed_gap
+def provisional_login(client: Client, confirmations: Confirmations) -> ProvisionalLogin | None:
+    """Return a client's login if this node may still learn that it was made with a revoked password."""
+    login = client.state(ProvisionalLogin)
+    return None if login is None or confirmations.has(login.confirmation) else login
 
 
 class StaleLogins(Observer):
@@ -64,21 +72,37 @@ class StaleLogins(Observer):
     def __init__(self, server: Server, accounts: Accounts) -> None:
         self._clients = server.clients
         self._group = server.group
-        self._contact = server.leader_contact
+        self._confirmations = server.confirmations
+        self._barriers = server.barriers
         self._accounts = accounts
-        self._doubts: list[Callable[[], bool]] = [lambda: server.catch_up.is_behind]
+        self._doubts: list[Callable[[], bool]] = []
         self._before: dict[bytes, User] = {}
         self._after: dict[bytes, User] = {}
+        self._valid_from: dict[bytes, int] = {}
+        """For each user, the index of an entry from which on every login that was accepted is still valid."""
         self._group.keyspace.observers.add(self)
 
     def add_doubt(self, is_late: Callable[[], bool]) -> None:
-        """Register a function that tells, at each change of users, whether this node may have been late."""
+        """Register a function that tells, at each change of users, whether this node may have missed some."""
         self._doubts.append(is_late)
 
-    def on_login(self, client: Client) -> None:
+    def on_login(self, client: Client, password: bytes | None) -> None:
         """Handle a client that has got a user, with or without a password."""
-        if self._contact.has_gap():
-            client.enter(LateLogin(self._contact.last_gap))
+        confirmation = self._confirmations.request()
+        if self._confirmations.has(confirmation):
+            client.leave(ProvisionalLogin)
+        else:
+            client.enter(ProvisionalLogin(confirmation, None if password is None else hashed(password)))
+
+    def believes(self, peer: str, name: bytes) -> bool:
+        """Return whether this leader may run requests as the user that a node has named for its client.
+
+        If not, the node should ask again soon. It has closed the connection by then if the login was stale.
+        """
+        driver = self._group.driver
+        if driver.applied_term != driver.core.term:  # an entry of a former leader may revoke the login
+            return False
+        return self._barriers.has_applied(peer, self._valid_from.get(name, 0))
 
     def on_change(self) -> None:
         """Handle a change of the users."""
@@ -86,24 +110,26 @@ class StaleLogins(Observer):
         self._after = dict(self._accounts.defined)
         if (default := self._accounts.user(DEFAULT_NAME)) is not None:
             self._after[DEFAULT_NAME] = default  # with the passwords of the settings
-        group = self._group
-        if group.loading:
-            return
-        if any(is_late() for is_late in self._doubts):
-            self._close(doubts_all=True)
-            return
-        is_own_change = group.leading and group.driver.applied_term == group.driver.core.term
-        if not is_own_change and self._contact.has_gap():
-            self._close(doubts_all=False)
+        valid_from = dict.fromkeys(self._after, self._group.keyspace.applied_index)
+        for name, before in self._before.items():
+            after = self._after.get(name)
+            if after is before or (after is not None and not _accepts_less(before, after)):
+                valid_from[name] = self._valid_from[name]
+        self._valid_from = valid_from
+        if not self._group.loading:
+            self._close(has_skipped=any(is_late() for is_late in self._doubts))
 
     def keys_replaced(self, replacement: Replacement) -> None:
-        if replacement.cause is Cause.SNAPSHOT:  # this node has skipped entries, which may have changed users
-            self._close(doubts_all=True)
+        # The changes of users before such a state are unknown.
+        if replacement.cause in (Cause.START, Cause.SNAPSHOT, Cause.REFETCH):
+            self._valid_from = dict.fromkeys(self._valid_from, self._group.keyspace.applied_index)
+        if replacement.cause is Cause.SNAPSHOT:
+            self._close(has_skipped=True)
 
-    def _close(self, *, doubts_all: bool) -> None:
+    def _close(self, *, has_skipped: bool) -> None:
         """Close the connections that may owe their rights to old users.
 
-        Unless this node `doubts_all` logins, it doubts only those that are unconfirmed.
+        `has_skipped` says that there may have been further changes between `_before` and `_after`.
         """
         for client in [*self._clients.by_id.values()]:
             if not client.authenticated or isinstance(client, ConsoleClient):
@@ -112,11 +138,14 @@ class StaleLogins(Observer):
             after = self._after.get(client.user)
             if before is None or after is None:
                 continue
-            has_lost = _accepts_less(before, after) or (before.unrestricted and not after.unrestricted)
-            is_doubted = doubts_all or is_unconfirmed(client, self._contact)
-            if (has_lost and is_doubted) or _watches_without_right(client, after):
+            # At an empty node, anybody may do everything, and may have begun something that lasts.
+            is_restricted_now = before.unrestricted and not after.unrestricted
+            is_stale = has_skipped and (is_restricted_now or _accepts_less(before, after))
+            if (login := provisional_login(client, self._confirmations)) is not None:
+                is_stale |= is_restricted_now or not _accepts(after, login)
+            if is_stale or _watches_without_right(client, after):
                 log.info(
-                    "closing %s: user %s lost a password or rights while this node was out of date",
+                    "closing %s: user %s has lost a password or a right on which this connection relies",
                     client.address,
                     decode_text(client.user),
                 )
@@ -128,6 +157,10 @@ def _watches_without_right(client: Client, user: User) -> bool:
         client.state(kind) is not None and permissions_of(user).denial(find(request), request) is not None
         for kind, request in _WATCHING.items()
     )
+
+
+def _accepts(user: User, login: ProvisionalLogin) -> bool:
+    return user.enabled and (user.nopass or login.password_hash in user.passwords)
 
 
 def _accepts_less(before: User, after: User) -> bool:

@@ -28,7 +28,7 @@ from functools import partial
 from typing import Final
 
 from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, reply_for
-from ironkv.features.acl.stale_logins import is_unconfirmed
+from ironkv.features.acl.stale_logins import provisional_login
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.grouping import without_refusals
 from ironkv.features.forwarding.own_session import OwnSession
@@ -58,7 +58,7 @@ class Forwarder:
     def __init__(self, server: Server) -> None:
         self._group = group = server.group
         self._barriers = server.barriers
-        self._contact = server.leader_contact
+        self._confirmations = server.confirmations
         self._transferred_terms = server.transferred_terms
         self._me = server.settings.node.id
         self._send = group.channel.send
@@ -79,7 +79,8 @@ class Forwarder:
         group.channel.on(messages.FROM_LEADER, self._on_message)
         group.events.peer_lost.subscribe(self._on_peer_lost)
         group.events.role_changed.subscribe(self._poll)
-        self._contact.confirmed.subscribe(self._poll)
+        self._confirmations.advanced.subscribe(self._poll)
+        self._barriers.answered.subscribe(self._poll)  # the leader may have refused a group until then
         group.cron.every(0.0, self._poll)
 
     def state_of(self, client: Client) -> ForwardedClient:
@@ -113,7 +114,7 @@ class Forwarder:
             self._finish(forwarded, request_group, *request_group.unblocked)
             return
         client = forwarded.client
-        leader = self._leader_for(client)
+        leader = self._reachable_leader()
         if leader is None:
             client.is_delayed = True
         first = request_group.requests[0]
@@ -127,12 +128,8 @@ class Forwarder:
         else:
             self._run(forwarded, request_group, leader)
 
-    def _leader_for(self, client: Client) -> str | None:
-        """Return the leader if it can be asked for this client now."""
-        # The leader trusts this node's logins. During a gap, this node may have accepted a revoked password.
-        contact = self._contact
-        if contact.confirmed_gap < contact.last_gap and is_unconfirmed(client, contact):
-            return None
+    def _reachable_leader(self) -> str | None:
+        """Return the leader if it can be asked now."""
         leader = self._me if self._group.leading else self._group.leader_to_ask()
         if leader is None or leader in self._leaving:
             return None
@@ -153,9 +150,11 @@ class Forwarder:
             if forwarded.request_group is not request_group:  # all its requests were refused
                 return
         recorded = request_group.recorded
-        if recorded and not self._session.is_ready(leader):
+        if (recorded and not self._session.is_ready(leader)) or self._awaits_login(forwarded.client):
             self.waiting[forwarded] = request_group
             return
+        if not forwarded.client.authenticated:  # its user was deleted, and the name may be in use again
+            request_group.user = NO_USER
         is_new = not forwarded.is_connected_to(leader)
         if is_new:
             self._close(forwarded)  # a watch at the former leader is lost with it
@@ -179,6 +178,13 @@ class Forwarder:
             return
         if forwarded.client.ending:
             forwarded.on_end_of_input(forwarded.client)
+
+    def _awaits_login(self, client: Client) -> bool:
+        """Return whether a client's requests must wait, because its password may have been revoked.
+
+        The leader sees only the name of the user. A leader of version 0.4.0 believes every such name.
+        """
+        return provisional_login(client, self._confirmations) is not None
 
     def _begin_attempt(self, forwarded: ForwardedClient, request_group: RequestGroup, leader: str) -> None:
         """Prepare for a RUN or a RESUME. A client without a remote connection at this leader gets one."""

@@ -8,7 +8,8 @@ A group may hold transactions that the client's node has queued. Each can be loa
 after all requests in front of it have run. So the group reaches the loop in *chunks*, each of which begins
 with a transaction. As with a socket, no further chunk follows while back-pressure has paused the connection.
 
-Both nodes check the permissions. The client's node may not yet have applied the deletion of a user.
+Both nodes check the permissions. The client's node may not yet have applied the deletion of a user. Only that
+node has seen the password, so the leader refuses the group while the node may lack a revocation.
 """
 
 from __future__ import annotations
@@ -333,6 +334,7 @@ class RemoteConnections(Feature):
         self.group.channel.on(TO_LEADER, self._on_message)
         self.group.events.peer_lost.subscribe(self._on_peer_lost)
         server.clients.blocked.subscribe(self._on_blocked)
+        authorizer.user_replaced.subscribe(_on_user_replaced)
         self._remotes: dict[tuple[str, int], RemoteConnection] = {}
         self._notified: set[str] = set()
         """Nodes that have not confirmed LEAVING yet."""
@@ -422,6 +424,10 @@ class RemoteConnections(Feature):
         if not self.group.leading or not self.group.is_member(peer) or (remote is None and not flags & NEW):
             self.group.channel.send(peer, [REFUSED, number, serial, False])
             return
+        if client_info and not self._authorizer.stale_logins.believes(peer, client_info[0]):
+            # That node is now asked to catch up, and sends the group again if the login survives that.
+            self.group.channel.send(peer, [REFUSED, number, serial, False])
+            return
         if remote is None:
             remote = RemoteConnection(self, peer, number)
             self._remotes[peer, number] = remote
@@ -485,6 +491,15 @@ class RemoteConnections(Feature):
             return False
         forwarding = self._forwarding
         return forwarding is None or forwarding.idle
+
+
+def _on_user_replaced(client: Client) -> None:
+    """End a remote connection that would get the rights of a new user with the name of a deleted one.
+
+    The client's node may have missed both changes. It must catch up before it opens another connection.
+    """
+    if isinstance(client, RemoteConnection):
+        client.interrupt()
 
 
 def _ticket(session: bytes, lane: int, number: int) -> Ticket:

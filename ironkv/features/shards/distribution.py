@@ -108,6 +108,18 @@ class Distribution:
                 names.append(shard.name)
         return names
 
+    def unreached(self, index: int) -> list[str]:
+        """Return the names of all shards that may lack the users which this node had at entry `index`."""
+        names = []
+        for shard in self._own.sharding.map.shards[1:]:
+            heard = self._directory.heard.get(shard.name)
+            # Each update brings the users, if these differ. So the libraries need not be complete.
+            if heard is None or not (
+                heard.heartbeat.shared_index >= index or self._has_state(heard.heartbeat)
+            ):
+                names.append(shard.name)
+        return names
+
     def _has_state(self, heartbeat: Heartbeat) -> bool:
         """Return whether a shard has the current state, and would ignore a late update with an earlier one.
 

@@ -30,7 +30,7 @@ from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.registry import Tables
@@ -79,6 +79,7 @@ class Shards(Feature, Observer):
         """Links of each `ShardNode` so far. Those of a closed one end when they have been idle."""
         self.unjoined = Unjoined(server.clients)
         neighbours.config.submit.provide(self._submit_settings)
+        server.writes.beyond_group.provide(self._wait_for_other_shards)
         neighbours.stale_logins.add_doubt(lambda: self.node is not None and self.node.contact.is_late())
         self.keyspace.observers.add(self, tables=[Tables.sharding])
         self.group.events.serving_changed.subscribe(self._follow)
@@ -121,6 +122,11 @@ class Shards(Feature, Observer):
         if self.node is None:
             return self.server.writes.submit_everywhere(client, args)
         return self.node.shared.submit(client, args)
+
+    def _wait_for_other_shards(self, args: Args, future: ReplyFuture) -> ReplyFuture:
+        if self.node is None or not find(args).changes_users:
+            return future
+        return self.node.first_shard_commands.after_spreading(future)
 
     def _run_shared(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         if self.node is None:

@@ -2,7 +2,8 @@
 
 Any node accepts such a command, checks the user's permissions, and sends the command to the leader of the
 first shard. That leader runs it, and replies once every reachable shard has recorded the new state. So after
-the reply, a client can use the new user or function at any of them.
+the reply, a client can use the new user or function at any of them. If a change of users has not reached all
+shards, the reply is the error PARTIAL with their names, because a revoked password still works there.
 
 The sender's check of permissions is not enough. A node that is cut off, or whose shard was removed, still
 accepts a revoked password. Through such a node, a deleted user could create itself again on all shards. So
@@ -57,6 +58,7 @@ OTHER_PASSWORD: Final = CommandError(
     "NOPERM this node does not ask for the password of the first shard: "
     "set the same server.requirepass on all nodes"
 )
+PARTIAL: Final = "PARTIAL the change is stored, but these shards may still have the old users: {}"
 TOO_LONG: Final = CommandError(f"ERR a change of users or functions may have {REQUEST_MAX} bytes at most")
 
 
@@ -259,11 +261,36 @@ class FirstShardCommands:
         """
         if client.pending or self._is_holding(client) or not here(client, command, args):
             return False
+        if command.changes_users:  # `after_spreading` delays that reply
+            return True
         client.pause_reading(HELD)
         self._held.add(client)
         self._running.append(client)
         self._own.wake()
         return True
+
+    def after_spreading(self, future: ReplyFuture) -> ReplyFuture:
+        """Return a future for the reply to a change of users, which waits for the other shards."""
+        held = ReplyFuture()
+        held.waits = False
+
+        def on_reply(reply: Reply) -> None:
+            if isinstance(reply, Exception) or self._own.is_closed:
+                held.resolve(reply)
+            else:
+                self._hold(partial(send, reply, self._server.group.machine.applied))
+
+        def send(reply: Reply, index: int) -> None:
+            names = [] if self._own.is_closed else self._distribution.unreached(index)
+            held.resolve(CommandError(PARTIAL.format(", ".join(names))) if names else reply)
+
+        future.then(on_reply)
+        return held
+
+    def _hold(self, send: Callable[[], None]) -> None:
+        """Call `send` once all reachable shards have the current shared state, or after `SPREAD_MS`."""
+        self._unsent.append(_Unsent(send, self._scheduler.steady_ms() + SPREAD_MS))
+        self._own.wake()
 
     def _is_holding(self, client: Client) -> bool:
         """Suspend a client whose output is still held for its previous command."""
@@ -323,9 +350,10 @@ class FirstShardCommands:
             self._answer(envelope, request, None)
             return
         reply = self._second_load(envelope.shard, request.args, reply) or reply
-        send = partial(self._answer, envelope, request, reply)
-        self._unsent.append(_Unsent(send, self._scheduler.steady_ms() + SPREAD_MS))
-        self._own.wake()
+        if find(request.args).changes_users:  # `after_spreading` has delayed that reply
+            self._answer(envelope, request, reply)
+        else:
+            self._hold(partial(self._answer, envelope, request, reply))
 
     def _second_load(self, shard: str, args: Args, reply: bytes) -> bytes | None:
         """Return Redis's error if the clients of one shard have loaded the same library twice, else None.
@@ -351,8 +379,7 @@ class FirstShardCommands:
         for client in [*self._running]:
             if client.lost or not (client.pending or client.future):
                 self._running.remove(client)
-                until_ms = self._scheduler.steady_ms() + SPREAD_MS
-                self._unsent.append(_Unsent(partial(self._release, client), until_ms))
+                self._hold(partial(self._release, client))
         if self._unsent:
             is_spread = not self._distribution.lagging()
             now = self._scheduler.steady_ms()

@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 
-from tests.node.virtual import Client, Maker, VirtualNode
+from ironkv.features.acl.stale_logins import StaleLogins
+from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 
 @pytest.mark.parametrize("has_lost_disk", [False, True])
@@ -192,3 +193,121 @@ def test_nobody_goes_on_watching_with_a_right_that_was_lost_before(
     cluster.heal()
     cluster.advance(2_000)
     assert ada.transport.aborted
+
+
+def _with_ada(make_cluster: Maker) -> Cluster:
+    """Return a cluster led by node1, with the user `ada`. The follower node2 has opened its session."""
+    cluster = make_cluster(on_follower_write="forward").boot()
+    cluster.elect("node1").client().ask("ACL SETUSER ada on >old ~* &* +@all")
+    assert cluster.nodes["node2"].client().ask("SET a old") == [b"OK"]
+    return cluster
+
+
+def _change_without_node2(cluster: Cluster, *changes: str) -> None:
+    """Have changes acknowledged that node2 has not got. No time passes, so node2 notices nothing."""
+    cluster.cut.add(("node1", "node2"))
+    leader = cluster.nodes["node1"]
+    admin = leader.client()
+    for change in changes:
+        admin.ask(change)
+        leader.group.events.peer_lost("node2")
+        cluster.settle()
+        assert admin.take()[0] in (1, b"OK")
+
+
+@pytest.mark.parametrize("request_", ["PING", "GET a", "SET a new", "ACL SETUSER intruder"])
+@pytest.mark.parametrize("is_leader_old", [False, True])
+def test_revoked_password_gains_nothing_at_a_node_that_notices_no_gap(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, request_: str, is_leader_old: bool
+) -> None:
+    if is_leader_old:  # a leader of version 0.4.0 believes every node
+        monkeypatch.setattr(StaleLogins, "believes", lambda self, peer, name: True)
+    cluster = _with_ada(make_cluster)
+    follower = cluster.nodes["node2"]
+    early = follower.client()
+    early.ask("AUTH ada old")
+    _change_without_node2(cluster, "ACL SETUSER ada resetpass >new")
+    late = follower.client()
+    replies = late.ask("AUTH ada old", request_)
+    cluster.heal()
+    cluster.advance(200)
+    assert replies + late.take() in ([b"OK"], [b"OK", b"PONG"])
+    assert late.transport.aborted
+    early.send("GET a", "ACL GETUSER intruder", "SET b 1")
+    cluster.advance(100)
+    assert early.take() == [b"old", None, b"OK"]
+
+
+@pytest.mark.parametrize("has_forwarded", [False, True])
+def test_deleted_user_does_not_write_as_a_new_user_of_that_name(
+    make_cluster: Maker, has_forwarded: bool
+) -> None:
+    cluster = _with_ada(make_cluster)
+    ada = cluster.nodes["node2"].client()
+    ada.ask("AUTH ada old", "SET a old" if has_forwarded else "PING")
+    cluster.cut.add(("node1", "node2"))
+    admin = cluster.nodes["node1"].client().send("ACL DELUSER ada", "ACL SETUSER ada on >new ~* +@all")
+    cluster.advance(3_000)
+    assert admin.take() == [1, b"OK"]
+    ada.ask("SET a new")
+    cluster.heal()
+    cluster.advance(1_000)
+    assert admin.ask("GET a") == [b"old"]
+
+
+@pytest.mark.parametrize(
+    "change", ["ACL DELUSER ada", "ACL SETUSER ada -set", "ACL SETUSER ada resetpass >new"]
+)
+@pytest.mark.parametrize(
+    "requests", ["SET a new", "MULTI; SET a new; EXEC", "EVAL redis.call('set','a',1) 0"]
+)
+def test_new_leader_takes_no_write_under_rights_that_its_log_revokes(
+    make_cluster: Maker, change: str, requests: str
+) -> None:
+    cluster = _with_ada(make_cluster)
+    for node in cluster.nodes.values():  # after the crash, only the snapshot is known to be committed
+        assert node.persistence.begin()
+    cluster.advance(1_000)
+    assert cluster.leader().client().ask(change)[0] in (1, b"OK")
+    for name in cluster.names:
+        cluster.crash(name)
+    cluster.boot()
+
+    def intrude(node: VirtualNode, ada: Client) -> None:
+        if node.leading:
+            cluster.at(0, lambda: ada.send(*requests.split("; ")))
+
+    for node in cluster.nodes.values():
+        ada = node.client()
+        assert ada.ask("AUTH ada old") == [b"OK"]
+        node.group.events.role_changed.subscribe(partial(intrude, node, ada))
+    assert cluster.elect().client().ask("GET a") == [b"old"]
+
+
+def test_valid_users_outlast_a_lost_majority_and_an_election(make_cluster: Maker) -> None:
+    cluster = _with_ada(make_cluster)
+    cluster.crash("node1")
+    cluster.crash("node3")
+    follower = cluster.advance(2_000).nodes["node2"]
+    ada = follower.client()
+    operator = follower.client()
+    assert ada.ask("AUTH ada old", "PING") == [b"OK", b"PONG"]
+    assert b"role:" in operator.ask("INFO replication")[0]
+    ada.send("SET a new")
+    operator.send("CONFIG SET requirepass pw")
+    cluster.boot("node1", "node3").advance(3_000)
+    assert ada.take() == [b"OK"]
+    assert operator.take() == [b"OK"]
+    assert operator.ask("GET a") == [b"new"]
+
+
+@pytest.mark.parametrize("reads", ["lease", "read_index"])
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_new_connection_outlives_the_change_of_its_own_password(
+    make_cluster: Maker, reads: str, node: str
+) -> None:
+    cluster = make_cluster(on_follower_write="forward", reads=reads).boot()
+    cluster.elect("node1").client().ask("ACL SETUSER ada on >old +@all")
+    cluster.nodes["node2"].client().ask("SET session opened")
+    ada = cluster.nodes[node].client()
+    assert ada.ask("AUTH ada old", "ACL SETUSER ada resetpass >new", "PING") == [b"OK", b"OK", b"PONG"]

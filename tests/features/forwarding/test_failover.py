@@ -127,7 +127,7 @@ FAULTS = [_commit_without_reply, _lose_before_commit, _stop_before_arrival, _bre
 def test_request_to_a_follower_happens_once(
     cluster: Cluster, fault: Callable[[Cluster], None], case: str
 ) -> None:
-    client = cluster.nodes["node2"].client().send(*CASES[case][0])
+    client = cluster.nodes["node2"].confirmed_client().send(*CASES[case][0])
     fault(cluster)
     _check(cluster, client, case)
 
@@ -242,7 +242,7 @@ def test_watch_of_a_deposed_leader_fails(cluster: Cluster) -> None:
 def test_transaction_publishes_once(cluster: Cluster, fault: Callable[[Cluster], None]) -> None:
     subscriber = cluster.nodes["node3"].client()
     subscriber.ask("SUBSCRIBE c")
-    client = cluster.nodes["node2"].client().send("MULTI", "INCR n", "PUBLISH c done", "EXEC")
+    client = cluster.nodes["node2"].confirmed_client().send("MULTI", "INCR n", "PUBLISH c done", "EXEC")
     fault(cluster)
     cluster.advance(2_000)
     assert client.take()[-1][0] == 1
@@ -274,7 +274,7 @@ def test_reader_of_a_stream_gets_what_was_added_during_the_failover(cluster: Clu
 
 
 def test_element_for_a_blocked_client_survives_the_leader(cluster: Cluster) -> None:
-    client = cluster.nodes["node2"].client()
+    client = cluster.nodes["node2"].confirmed_client()
     client.ask("BLPOP later 0")
     cluster.nodes["node1"].client().send("RPUSH later x y")
     _commit_without_reply(cluster)
@@ -286,7 +286,7 @@ def test_element_for_a_blocked_client_survives_the_leader(cluster: Cluster) -> N
 def test_kept_replies_arrive_in_a_snapshot(make_cluster: Maker) -> None:
     """The node that answers has never seen the entry."""
     cluster = _boot(make_cluster, snapshot={"trailing_log_entries": 0})
-    client = cluster.nodes["node2"].client().send("INCR n")
+    client = cluster.nodes["node2"].confirmed_client().send("INCR n")
     cluster.cut.add(("node1", "node2"))
     cluster.settle()
     for name in ("node1", "node3"):
@@ -303,7 +303,7 @@ def test_kept_replies_arrive_in_a_snapshot(make_cluster: Maker) -> None:
 
 def test_only_the_reply_that_is_too_large_is_unknown(make_cluster: Maker) -> None:
     cluster = _boot(make_cluster, max_kept_reply=100)
-    client = cluster.nodes["node2"].client()
+    client = cluster.nodes["node2"].confirmed_client()
     client.ask("SETRANGE big 100 x")
     client.send("INCR n", "GETDEL big", "INCR n")
     _commit_without_reply(cluster)
@@ -313,7 +313,7 @@ def test_only_the_reply_that_is_too_large_is_unknown(make_cluster: Maker) -> Non
 
 
 def test_reply_of_a_megabyte_is_kept_and_continued(cluster: Cluster) -> None:
-    client = cluster.nodes["node2"].client()
+    client = cluster.nodes["node2"].confirmed_client()
     client.ask("SETRANGE big 1999999 x")
     client.transport.stuck = True
     client.send("GETDEL big")
@@ -327,7 +327,7 @@ def test_reply_of_a_megabyte_is_kept_and_continued(cluster: Cluster) -> None:
 
 
 def test_outcome_is_unknown_if_no_leader_appears(cluster: Cluster) -> None:
-    client = cluster.nodes["node2"].client().send("INCR n", "GET n")
+    client = cluster.nodes["node2"].confirmed_client().send("INCR n", "GET n")
     _commit_without_reply(cluster)
     _kill(cluster, "node3")
     cluster.advance(9_900)
@@ -337,7 +337,7 @@ def test_outcome_is_unknown_if_no_leader_appears(cluster: Cluster) -> None:
 
 
 def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    client = cluster.nodes["node2"].client().send("INCR n")
+    client = cluster.nodes["node2"].confirmed_client().send("INCR n")
     cluster.cut.add(("node1", "node2"))
     cluster.settle().wires["node1", "node2"].clear()
     cluster.isolate("node2")
@@ -353,7 +353,7 @@ def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pyte
 
 def test_run_of_a_deleted_user_is_not_sent_as_the_default_user(cluster: Cluster) -> None:
     admin = cluster.nodes["node3"].client()
-    client = cluster.nodes["node2"].client()
+    client = cluster.nodes["node2"].confirmed_client()
     admin.ask("ACL SETUSER app on nopass ~n +@all")
     client.ask("AUTH app any")
     forwarder = cluster.nodes["node2"].features.forwarding.forwarder
@@ -366,7 +366,7 @@ def test_run_of_a_deleted_user_is_not_sent_as_the_default_user(cluster: Cluster)
 
 
 def test_write_through_a_follower_takes_two_round_trips(cluster: Cluster) -> None:
-    client = cluster.nodes["node2"].client().raw(encode(["SET", "k", "v"]))
+    client = cluster.nodes["node2"].confirmed_client().raw(encode(["SET", "k", "v"]))
     hops = 0
     while not client.transport.sent and hops < 10:
         while cluster.turn() | any([node.finish() for node in cluster.nodes.values()]):  # noqa: C419
@@ -381,7 +381,7 @@ def test_write_through_a_follower_takes_two_round_trips(cluster: Cluster) -> Non
 @pytest.mark.parametrize("fails_over", [False, True])
 def test_skipped_reply_is_dropped_with_all_its_parts(make_cluster: Maker, fails_over: bool) -> None:
     cluster = _boot(make_cluster, max_kept_reply=4_000_000)
-    client = cluster.nodes["node2"].client()
+    client = cluster.nodes["node2"].confirmed_client()
     client.ask("SETRANGE big 3000000 x")
     before = len(client.transport.sent)
     client.send("CLIENT REPLY SKIP", "GETDEL big", "PING")
@@ -393,7 +393,7 @@ def test_skipped_reply_is_dropped_with_all_its_parts(make_cluster: Maker, fails_
 
 def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
     """The leader is lost after its reply to EXEC has arrived, and before this node has applied the entry."""
-    client = cluster.nodes["node2"].client()
+    client = cluster.nodes["node2"].confirmed_client()
     node = cluster.nodes["node2"]
     client.ask("WATCH n")
     client.send("MULTI", "INCR n", "EXEC")
@@ -409,7 +409,7 @@ def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
 
 def test_watch_that_a_proxy_restores_at_a_former_leader_fails(cluster: Cluster) -> None:
     """That node forwards the WATCH, and cannot tell what has changed before it."""
-    client = cluster.nodes["node2"].client()
+    client = cluster.nodes["node2"].confirmed_client()
     assert client.ask("WATCH n", "IRONKV WATCHED-SINCE 1 1 0", "MULTI", "INCR n", "EXEC")[-1] is None
     assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [1]
 

@@ -39,7 +39,7 @@ def _break(cluster: Cluster, name: str) -> None:
 
 def _client(cluster: Cluster) -> Client:
     """Return a client of a follower."""
-    return cluster.nodes["node2"].client()
+    return cluster.nodes["node2"].confirmed_client()
 
 
 def test_pipeline_is_forwarded_in_one_frame(cluster: Cluster) -> None:

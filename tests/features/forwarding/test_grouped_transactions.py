@@ -75,7 +75,7 @@ def groups(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 def _client(cluster: Cluster) -> Client:
-    return cluster.nodes["node2"].client()
+    return cluster.nodes["node2"].confirmed_client()
 
 
 def _codes(reply: Any) -> Any:

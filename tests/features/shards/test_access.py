@@ -16,6 +16,7 @@ from tests.features.shards.virtual import Shard, Shards
 from tests.node.virtual import Client
 
 ADA = "ACL SETUSER ada on >secret +@all ~* &*"
+NOT_REACHED = "-PARTIAL the change is stored, but these shards may still have the old users: shard2"
 
 
 def test_deleted_user_cannot_create_itself_at_a_removed_shard(
@@ -109,7 +110,7 @@ def test_shard_that_has_skipped_a_deletion_closes_the_connections_of_that_user(
         shards.advance(1_000)
         admin = first.client().send("ACL DELUSER ada", "ACL SETUSER ada on >new +@all")
         shards.advance(4_500)
-        assert admin.take() == [1, b"OK"]
+        assert admin.take() == [NOT_REACHED] * 2
         shards.passes = lambda envelope, to: True
         for node in second.nodes.values() if fault == "frozen" else ():
             node.resume()
@@ -117,6 +118,24 @@ def test_shard_that_has_skipped_a_deletion_closes_the_connections_of_that_user(
     assert second.leader().keyspace.tables.users == first.leader().keyspace.tables.users
     assert ada.transport.aborted == (fault != "none")
     assert bob.ask("PING") == [b"PONG"]
+
+
+@pytest.mark.parametrize(
+    "change", ["ACL DELUSER ada", "ACL SETUSER ada resetpass", "CONFIG SET requirepass pw"]
+)
+def test_reply_names_the_shard_that_a_change_of_users_has_not_reached(
+    shards: Shards, first: Shard, second: Shard, change: str
+) -> None:
+    assert first.ask(ADA) == [b"OK"]
+    shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
+    admin = first.client().send(change)
+    shards.advance(2_200)
+    assert admin.take() == [NOT_REACHED]
+    stale = as_user(second)
+    shards.passes = lambda envelope, to: True
+    shards.advance(1_000)
+    assert admin.ask(change)[0] in (0, b"OK")
+    assert stale.transport.aborted == ("ada" in change)
 
 
 def test_first_shard_checks_the_rights_of_the_user(shards: Shards, first: Shard, second: Shard) -> None:

@@ -1,13 +1,12 @@
 """Former user: logs in with a revoked password at a node that has not applied the revocation yet.
 
-If that node has noticed a gap (`replication.leader_contact`), the login must never change a user.
+The login must never write a key, or change a user.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ironkv.features.acl.stale_logins import LateLogin
 from ironkv.state.commands.acl.rules import hashed
 from tests.sim.checks import must
 from tests.sim.whole.bystanders import Actor
@@ -18,6 +17,8 @@ if TYPE_CHECKING:
     from tests.sim.whole.computer import Computer
 
 NAME: Final = "former"
+POLL_MS: Final = 5
+"""Mean time between two looks for a node that lags. Even a healthy follower does so for a few ms."""
 PATIENCE_MS: Final = 2_000
 """Time for which a forged request may wait for a leader, before the user tries another node."""
 
@@ -40,7 +41,7 @@ class PasswordChanger(Actor):
         password = f"password{len(self.passwords)}"
         self.passwords[hashed(password.encode())] = password
         self.connect(self._chance.choice(cluster.leaders() or [*cluster.computers.values()]))
-        self.play(f"ACL SETUSER {NAME} reset on >{password} +acl")
+        self.play(f"ACL SETUSER {NAME} reset on >{password} +acl +set ~forged")
 
 
 class FormerUser(Actor):
@@ -49,9 +50,8 @@ class FormerUser(Actor):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster, "former user", cluster.knobs.chance("former user"))
         self._changer = PasswordChanger(cluster)
-        self._gap = 0
-        """Last gap of the node before the login. A round for that gap may be older than the revocation."""
-        self._forged_at: float | None = None
+        self._connected_at = 0.0
+        self._has_forged = False
 
     def start(self) -> None:
         self._changer.go_on()
@@ -63,21 +63,14 @@ class FormerUser(Actor):
         if now > cluster.calm_from + PATIENCE_MS:
             self.hang_up()
             return
-        cluster.world.after(self._chance.expovariate(1 / 40), self.go_on)
-        if self._forged_at is None and self._is_doubted():
-            self._forged_at = now
-            self.play("ACL SETUSER forged")
-        elif self._forged_at is None or self.computer is None or now > self._forged_at + PATIENCE_MS:
+        cluster.world.after(self._chance.expovariate(1 / POLL_MS), self.go_on)
+        is_refused = self._heard.startswith(b"-")
+        if self.computer is None or is_refused or now > self._connected_at + PATIENCE_MS:
             self.hang_up()
-            self._forged_at = None
             self._log_in()
-
-    def _is_doubted(self) -> bool:
-        """Return whether the login has succeeded, in a gap that the node has noticed after the revocation."""
-        if self._transport is None or not self._heard.endswith(b"\r\n%b\r\n" % NAME.encode()):
-            return False
-        login = self._transport.protocol.state(LateLogin)
-        return login is not None and login.gap > self._gap
+        elif self._heard.endswith(b"\r\n%b\r\n" % NAME.encode()):
+            self._has_forged = True
+            self.play(self._chance.choice(("ACL SETUSER forged", "SET forged 1")))
 
     def _log_in(self) -> None:
         """Log in at a node whose password another node has already replaced, if there is one."""
@@ -94,7 +87,8 @@ class FormerUser(Actor):
         computer = self._chance.choice(behind)
         if computer.leads and computer.core.term >= newest.core.term:  # it is slow to apply its own change
             return
-        self._gap = computer.process.server.leader_contact.last_gap
+        self._connected_at = self.cluster.world.now
+        self._has_forged = False
         self.connect(computer)
         self.play(f"AUTH {NAME} {self._password_at(computer)}; ACL WHOAMI")
 
@@ -108,5 +102,5 @@ class FormerUser(Actor):
 
     def told(self, transport: Wire, data: bytes) -> None:
         super().told(transport, data)
-        if transport is self._transport and self._forged_at is not None:
-            must(b"+OK" not in data, "a revoked password has changed a user")
+        if transport is self._transport and self._has_forged:
+            must(b"+OK" not in data, "a revoked password has written")
