@@ -10,7 +10,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.named_keys import keys_of
-from ironkv.state.commands.table import LOCAL, Args, Command, every
+from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, every
 from tests.features.shards.conftest import shards  # noqa: F401
 from tests.features.shards.virtual import Shards
 from tests.proxy.sharded import RoutingProxy
@@ -52,8 +52,14 @@ def test_only_rows_that_need_no_keys_go_to_the_first_shard() -> None:
 
 
 def pipelines() -> Iterator[list[Args]]:
-    """Yield short requests for each row with keys: alone, in a transaction and in a script."""
+    """Yield short requests for each row with keys: alone, in a transaction and in a script.
+
+    Each row finds the same values. Otherwise the errors of ZCARD would depend on whether a millisecond has
+    passed since `PEXPIRE set 1`, and on the members that SPOP has chosen.
+    """
     values = data.Data(data.SMALL)
+    refill = [[b"FLUSHALL"], *data.writes(10, 3)]
+    yield refill
     for row in filter(names_keys, every()):
         if row.subcommands or row.name.startswith(("IRONKV", "WATCH", "CHANGEFEED")):
             continue  # these leave state behind that a flush does not end
@@ -65,6 +71,8 @@ def pipelines() -> Iterator[list[Args]]:
             yield [[b"MULTI"], args, [b"EXEC"]]
             declared = keys_of(row, args)[:1]
             yield [[b"EVAL", CALL, b"%d" % len(declared), *declared, *args]]
+        if row.route is WRITE:
+            yield refill
 
 
 def errors_in(reply: Any) -> list[str]:
@@ -90,8 +98,9 @@ def test_each_request_gets_the_same_error_before_and_after_a_move(shards: Shards
         raise AssertionError(f"{requests} gets only {replies}")
 
     def errors() -> list[list[str]]:
-        assert not errors_in(ask([[b"FLUSHALL"], *data.writes(10, 3)]))
-        return [errors_in(ask(requests)) for requests in all_pipelines]
+        found = [errors_in(ask(requests)) for requests in all_pipelines]
+        assert not found[0], "the values are stored"
+        return found
 
     together = errors()
     shards.move(",".join(f"{first}-{first + 127}" for first in range(0, 16_384, 256)), second)
