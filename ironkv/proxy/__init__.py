@@ -9,7 +9,14 @@ docs/internals/proxy.md shows the structure, and follows a pipeline and a subscr
 
 The way of a request; start with `client` and `backend`:
 
-    client              divides a client's requests into groups, and passes the replies on
+    client              decides what happens next for one client, and lists the parts that do it
+    client_context      has the state that these parts share
+    request_queue       holds the requests that have no reply yet
+    dispatcher          finds the shard and the link for the first requests, or fails them after the timeout
+    group_sender        makes a request group of them, and sends it
+    responder           gives the requests their replies, and follows the connection state
+    link_keeper         sets up a client's links, passes on messages, and handles the end of a link
+    invalidations       empties an application's cache if invalidations may have been lost
     backend             holds the request link and the open group, and continues both at the next leader
     client_socket       buffers a client's input and output, and applies back-pressure
     requests            says how the proxy must handle each command

@@ -11,7 +11,7 @@ SELECT that has taken effect, the new link must be restored with the new databas
 
 The proxy sends its own requests one at a time. In a pipeline, the node could refuse one of them and still run
 the next, which would then meet a connection in the wrong state. After a refusal that may pass, such as a rate
-limit, the backend tries again until the client's deadline (`ProxyClient._is_out_of_time`).
+limit, the backend tries again until the client's deadline (`Dispatcher._is_out_of_time`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from typing import Final, Protocol
 from ironkv.errors import NotAvailable
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import RequestAttempts
-from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.leader_tracker import KnownLeader
@@ -82,8 +81,13 @@ class GroupReceiver(Protocol):
 class BackendOwner(Protocol):
     """Client of a backend. It has the connection state, and learns of all that concerns the link itself."""
 
-    socket: ClientSocket
-    state: ConnectionState
+    @property
+    def state(self) -> ConnectionState:
+        """State that each new link must get."""
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether the owner needs no further link."""
 
     def restoring_requests(self, backend: Backend) -> list[Args]:
         """Return the requests that give a new link the connection state."""
@@ -216,7 +220,7 @@ class Backend(LinkOwner):
         comes from the same `KnownLeader`, on a connection that has never broken, then the node is well and
         has meant it, and the client is closed, too.
         """
-        if self._owner.socket.closing:  # dropping another link may just have closed the client
+        if self._owner.is_closing:  # dropping another link may just have closed the client
             return
         self.shard.users[self] = None
         tracker = self.shard.tracker

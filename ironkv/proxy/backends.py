@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from ironkv.proxy.backend import Backend, BackendOwner, GroupReceiver
+from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.replies import ERROR
 from ironkv.proxy.restoring import restore_request
@@ -20,19 +21,35 @@ from ironkv.proxy.shard import ProxyShard
 class ClientBackends:
     """All backends of one client."""
 
-    __slots__ = ("_by_shard", "_owner", "_proxy", "_state_changes", "are_paused", "bound", "receiver")
+    __slots__ = (
+        "_by_shard", "_owner", "_proxy", "_state", "_state_changes", "are_paused", "bound", "current",
+        "followed", "receiver",
+    )  # fmt: skip
 
-    def __init__(self, proxy: ProxyCore, owner: BackendOwner, receiver: GroupReceiver) -> None:
+    _owner: BackendOwner
+    receiver: GroupReceiver
+    """Receiver of all replies, except while a wave uses a backend."""
+    current: Backend
+    """Backend of the present request group, or of the last one."""
+
+    def __init__(self, proxy: ProxyCore, state: ConnectionState) -> None:
+        """Create an empty set of backends. `begin` must follow."""
         self._proxy = proxy
-        self._owner = owner
-        self.receiver = receiver
-        """Receiver of all replies, except while a wave uses a backend."""
+        self._state = state
+        self.followed = 0
+        """`KnownShards.generation` for which the client has all the links that it needs, or else 0."""
         self._by_shard: dict[ProxyShard, Backend] = {}
         self._state_changes = 0
         """`ConnectionState.changes` that all links have."""
         self.bound: ProxyShard | None = None
         """Shard whose link has the watch and the open transaction; None if the client has neither."""
         self.are_paused = False
+
+    def begin(self, owner: BackendOwner, receiver: GroupReceiver) -> None:
+        """Name the owner and the receiver of all backends, and create the backend at the first shard."""
+        self._owner = owner
+        self.receiver = receiver
+        self.current = self.at(self._proxy.shards.first)
 
     def __iter__(self) -> Iterator[Backend]:
         return iter([*self._by_shard.values()])
@@ -85,20 +102,20 @@ class ClientBackends:
         backend.close()
         del self._by_shard[backend.shard]
 
-    def drop_outdated(self, current: Backend) -> None:
+    def drop_outdated(self) -> None:
         """End the other links if the connection state has changed on the link of `current`."""
-        changes = self._owner.state.changes
+        changes = self._state.changes
         if changes != self._state_changes:
             self._state_changes = changes
             for backend in self:
-                if backend is not current:
+                if backend is not self.current:
                     backend.drop_link()
 
     # -- the transaction
 
     def note_transaction(self, shard: ProxyShard) -> None:
         """Bind a watch or a transaction that has just begun at this shard, or release one that has ended."""
-        if not self._owner.state.is_bound:
+        if not self._state.is_bound:
             self.bound = None
         elif self.bound is None:
             self.bound = shard
@@ -106,7 +123,7 @@ class ClientBackends:
     @property
     def has_bound_slot_left(self) -> bool:
         """Whether the newest map gives the slot of the watch or transaction to another shard than `bound`."""
-        slot = self._owner.state.bound_slot
+        slot = self._state.bound_slot
         return slot is not None and self._proxy.shards.table.owners[slot] is not self.bound
 
     def follow_bound_slot(self, planned: ProxyShard | None = None) -> None:
@@ -118,7 +135,7 @@ class ClientBackends:
         former = self.bound
         if former is None:
             return
-        state = self._owner.state
+        state = self._state
         target = planned or former
         if state.bound_slot is not None:
             target = self._proxy.shards.table.owners[state.bound_slot]

@@ -34,7 +34,9 @@ from ironkv.state.commands.table import LOCAL, Args
 class WaveOwner(Protocol):
     """Client of a wave. The requests stay in its queue until their replies are passed on."""
 
-    socket: ClientSocket
+    @property
+    def socket(self) -> ClientSocket:
+        """Connection to the application."""
 
     def advance(self) -> None:
         """Call `Wave.advance`, and go on with the next requests if the wave is over."""

@@ -1066,7 +1066,7 @@ PLANTS: Final = (
     ),
     Plant(
         "the proxy sends the commands behind a failed MULTI to the next leader",
-        "proxy/client.py",
+        "proxy/responder.py",
         "        if consequence is Consequence.CLOSE:",
         "        if False:",
         ("tests/proxy/test_failover.py",),
@@ -1108,8 +1108,8 @@ PLANTS: Final = (
     ),
     Plant(
         "the proxy repeats the BLPOP of a client that has left",
-        "proxy/client.py",
-        "return is_abandoned(self.socket, command, args)",
+        "proxy/dispatcher.py",
+        "return is_abandoned(self._socket, command, args)",
         "return False",
         REFUSALS,
     ),
@@ -1143,14 +1143,14 @@ PLANTS: Final = (
     ),
     Plant(
         "U7: the deadline of a first request begins when its client connects",
-        "proxy/client.py",
-        "if self._stuck_at is None and (self._requests or (self.socket.has_input and not self._id)):",
-        "if self._stuck_at is None and (self._requests or not self._id):",
+        "proxy/dispatcher.py",
+        "(self._socket.has_input and not self._client.id)",
+        "not self._client.id",
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(
         "the proxy publishes a message again although its reply was kept",
-        "proxy/client.py",
+        "proxy/responder.py",
         "for wire in kept:",
         'for wire in kept * (self._requests[0][0] != b"PUBLISH"):',
         ("tests/proxy/test_subscriptions.py", WHOLE),
@@ -1158,7 +1158,7 @@ PLANTS: Final = (
     # -- the proxy in front of shards
     Plant(
         "routing: an open group goes to the new owner of its slot",
-        "proxy/client.py",
+        "proxy/dispatcher.py",
         "if not backend.is_ready and backend.is_busy:",
         "if False:",
         ROUTING,

@@ -316,7 +316,7 @@ def test_a_request_that_waits_for_a_leader_is_not_routed_at_each_tick(
     stage = Stage(made)
     stage.proxy.crash(stage.second, stage.second.leader().id)
     counted = Mock(wraps=route)
-    monkeypatch.setattr("ironkv.proxy.client.route", counted)
+    monkeypatch.setattr("ironkv.proxy.dispatcher.route", counted)
     assert stage.ask("MGET {a}1 {a}2") == []
     assert counted.call_count == 1
 

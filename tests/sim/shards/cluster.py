@@ -59,7 +59,7 @@ OF_SHARDS: Final[Table] = {
     "features.shards.importer.SWEEP_KEYS": (2, 8),
     "features.shards.gate.HOLD_MS": (0.0, 30.0),
     "features.shards.stopped_links.CLOSE_AFTER_S": (0.0, 0.05),
-    "proxy.client.USERS_SPREAD_S": (0.0, 0.1, 1.0),
+    "proxy.link_keeper.USERS_SPREAD_S": (0.0, 0.1, 1.0),
     "proxy.client_socket.OUTPUT_MAX": (1, 100),
     "proxy.known_shards.ASK_AGAIN_S": (0.0, 0.1),
     "proxy.leader_tracker.POLL_EVERY_S": (0.02,),
@@ -117,7 +117,7 @@ class Thresholds(Knobs):
         self._share = 0.65
         self.constants |= self._draw(OF_SHARDS)
         if seed in WITHOUT_NEW_USERS:
-            self.constants.pop("proxy.client.USERS_SPREAD_S", None)
+            self.constants.pop("proxy.link_keeper.USERS_SPREAD_S", None)
         # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.
         self.constants |= {
             "storage.snapshots.policy.MARK_BYTES": 1,

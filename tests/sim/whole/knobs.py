@@ -328,6 +328,7 @@ class Knobs:
 FIRST_NAMES: Final = {
     "features.pubsub.subscriber_counts.": "features.pubsub.census.",
     "proxy.core.": "proxy.proxy.",
+    "proxy.link_keeper.": "proxy.client.",
     "proxy.subscription_links.": "proxy.feeds.",
     "state.commands.bulk.BULK_MIN": "commands.bulk.RUN_MIN",
     "features.shards.monitor.": "features.shards.watch.",

@@ -21,6 +21,7 @@ from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.group_sender import GroupSender
 from ironkv.refusals import Requester
 from tests.sim.checks import must
 from tests.sim.whole.callers import encode
@@ -73,13 +74,13 @@ class Workers:
     @contextmanager
     def applied(self) -> Iterator[None]:
         """Watch the three places at which an attempt of a blocking command begins."""
-        send = ProxyClient._send
+        send = GroupSender._send
         run_message = Forwarder._run_message
         block = Blocking._block
 
-        def from_proxy(client: ProxyClient, wire: bytes, *others: Any, **options: Any) -> None:
-            self._note_attempt("the proxy", client.socket, wire)
-            send(client, wire, *others, **options)
+        def from_proxy(sender: GroupSender, wire: bytes, *others: Any, **options: Any) -> None:
+            self._note_attempt("the proxy", sender._socket, wire)
+            send(sender, wire, *others, **options)
 
         def from_follower(
             forwarder: Forwarder, forwarded: ForwardedClient, request_group: RequestGroup, **options: Any
@@ -95,7 +96,7 @@ class Workers:
             block(blocking, waiter, *others, **options)
 
         with (
-            mock.patch.object(ProxyClient, "_send", from_proxy),
+            mock.patch.object(GroupSender, "_send", from_proxy),
             mock.patch.object(Forwarder, "_run_message", from_follower),
             mock.patch.object(Blocking, "_block", at_node),
         ):

@@ -1,0 +1,213 @@
+"""Group sender: makes a request group of the first requests in a client's queue, and sends it.
+
+The router has chosen the shard, and the backend there is ready. What remains is to decide where the group
+ends, whether the cluster must keep its replies, and whether a request must be changed or withheld.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from itertools import islice
+
+from ironkv.proxy import replies
+from ironkv.proxy.attempts import is_read
+from ironkv.proxy.client_context import ClientContext, ClientPart
+from ironkv.proxy.link import encode
+from ironkv.proxy.replies import ERROR, OK
+from ironkv.proxy.requests import (
+    INVALID,
+    PLAIN,
+    Handling,
+    command_of,
+    last_entries_request,
+    plan_group,
+    with_last_ids,
+    with_less_time,
+)
+from ironkv.proxy.responder import Responder
+from ironkv.proxy.router import GroupPlan, shard_for_read
+from ironkv.repetition import NOT_REPEATED
+from ironkv.state.commands.table import Args, Command
+
+
+class GroupSender(ClientPart):
+    """Sender of one client's request groups."""
+
+    __slots__ = ("_responder",)
+
+    def __init__(self, client: ClientContext, responder: Responder) -> None:
+        super().__init__(client)
+        self._responder = responder
+
+    def send_read(self, args: Args, wire: bytes) -> bool:
+        """Send a command in `READS` of a client at rest. Return False if it has to take the usual way."""
+        proxy = self._proxy
+        backend = self._backends.ready_at(shard_for_read(args, proxy.shards.table))
+        if backend is None:
+            return False
+        self._backends.current = backend
+        self._requests.append(args)
+        self._client.is_at_rest = False
+        proxy.statistics.requests += 1
+        backend.send(wire, 1, is_plain=True)
+        return True
+
+    def send_group(self, plan: GroupPlan) -> bool:
+        """Send the next request group if it may go now. Return True if there is more to do at once."""
+        if plan.refusal:
+            self._queue.wire = b""
+            self._send(encode([self._refuse_through_leader(plan.refusal)]), 1, 0, is_plain=False)
+            return False
+        candidates: Iterable[Args] = self._requests
+        if plan.size < len(self._requests):
+            candidates = [*islice(self._requests, plan.size)]
+        attempts = self._backends.current.attempts
+        if attempts is not None:
+            if self._withhold_requests():
+                return True
+            if self._socket.is_half_closed:
+                # End the group before the next read, so that `_withhold_requests` gets to see that read.
+                candidates = islice(candidates, attempts.before_next_read(candidates))
+        size, recorded, handling = plan_group(candidates)
+        wire = self._queue.wire
+        self._queue.wire = b""
+        if recorded and self._proxy.subscribing and self.waits_for_subscribers():
+            return False
+        self._queue.held_at = None
+        if recorded and self._client.takes_any_command and not self._backends.current.prepare_session():
+            self._client.wait_for_tick()
+            return False
+        if handling is not PLAIN and Handling.ALONE in handling:
+            return self._send_alone(self._requests[0], recorded)
+        if not wire or size < len(self._requests):
+            wire = encode(islice(self._requests, size))
+        self._send(wire, size, recorded, is_plain=handling is PLAIN and self._client.passes_unseen)
+        return False
+
+    def _withhold_requests(self) -> bool:
+        """Refuse the first requests if they must not be sent again. Return whether there were any."""
+        transaction = self._state.transaction
+        is_abandoned_read = self._socket.is_half_closed and is_read(self._requests[0], transaction)
+        count, error = self._backends.current.withheld(is_abandoned_read=is_abandoned_read)
+        if not count:
+            return False
+        if error is NOT_REPEATED:
+            suspects = [*islice(self._requests, count)]
+            if transaction is not None:
+                suspects += transaction.requests
+            self.log_withheld(suspects)
+        self._responder.refuse(count, error.wire)
+        if error is NOT_REPEATED or transaction is not None:
+            # The refusal may have opened, failed or ended a transaction or a watch, and the leader has seen
+            # nothing of that. A new link brings the leader's view in line with the client's.
+            self._backends.current.drop_link()
+        return True
+
+    def log_withheld(self, requests: list[Args]) -> None:
+        """Log that these requests are not sent to a further leader."""
+        self._client.log_refusal(map(_name_for_log, requests))
+
+    def waits_for_subscribers(self) -> bool:
+        """Return whether a group with writes must wait for an earlier SUBSCRIBE of another client."""
+        proxy = self._proxy
+        if self._queue.held_at is None:
+            self._queue.held_at = proxy.now
+        # A client that is subscribing itself never waits, or two such clients would wait for each other.
+        if self._client.served in proxy.subscribing or not proxy.is_behind_subscription(self._queue.held_at):
+            return False
+        self._client.wait_for_tick()
+        return True
+
+    def _send(self, wire: bytes, size: int, recorded: int, *, is_plain: bool) -> None:
+        """Send a group of `size` requests, of which the first `recorded` must not simply be sent again."""
+        if not recorded:
+            self._backends.current.send(wire, size, is_plain=is_plain)
+        elif self._client.takes_any_command:
+            self._backends.current.send_recorded(wire, size, recorded, is_plain=is_plain)
+        else:
+            self._backends.current.send_once(wire, size, recorded, is_plain=is_plain)
+
+    def _send_alone(self, args: Args, recorded: int) -> bool:
+        """Send a request that is a group of its own, perhaps changed. Return as `send_group` does."""
+        command = command_of(args)
+        assert command is not None
+        is_queued = self._state.transaction is not None
+        if command.name == "QUIT":
+            self._socket.close(OK if self._state.wants_reply() else b"")
+            return True
+        if command.direct_only:
+            args = self._refuse_through_leader(replies.direct_only(command))
+        elif is_queued:
+            # These would give the reply to EXEC more or fewer items than the transaction has commands.
+            if command.changes_subscriptions or command.name == "CLIENT|REPLY":
+                args = self._refuse_through_leader(replies.NOT_INSIDE)
+        elif command.changes_subscriptions:
+            self._subscriptions.begin(args)
+        elif command.name == "CLIENT|REPLY" and args[2].upper() in (b"OFF", b"SKIP"):
+            # The proxy needs every reply to know which requests are done, and drops the unwanted ones itself.
+            # The leader still gets a CLIENT REPLY, so that it checks the user's permission.
+            args = [*args[:2], b"ON"]
+        elif "blocking" in command.flags:
+            lookup = last_entries_request(command, args)
+            if lookup is not None and not self._queue.is_blocked:
+                self._backends.current.ask_for_first(lookup, partial(self._on_last_entries, args))
+                return False
+            args = self._with_remaining_timeout(command, args)
+        if command.not_repeated and not is_queued:
+            self._backends.current.send_once(encode([args]), 1, 1, is_plain=False)
+        else:
+            self._send(encode([args]), 1, recorded, is_plain=False)
+        return (
+            self._socket.ending and self._queue.is_blocked
+        )  # then `leave_blocked` tells the node that the client left
+
+    def _refuse_through_leader(self, error: bytes) -> Args:
+        """Arrange that the first request gets `error`, and return the request to send in its place.
+
+        A refused request must fail an open transaction. If the proxy answered alone, the leader would not
+        know of the refusal, and would run the rest of the transaction at EXEC.
+        """
+        self._queue.own_reply = error
+        return INVALID
+
+    # -- blocking commands
+
+    def _with_remaining_timeout(self, command: Command, args: Args) -> Args:
+        """Return a blocking request with its timeout reduced by the time that it has already waited."""
+        now = self._proxy.network.now()
+        if self._queue.blocked_at is None:
+            self._queue.blocked_at = now
+        waited_ms = int(1000 * (now - self._queue.blocked_at))
+        if not waited_ms:
+            return args
+        return with_less_time(command, args, waited_ms)
+
+    def _on_last_entries(self, xread: Args, wire: bytes) -> None:
+        """Replace each `$` of the first request, an XREAD, by the id of its stream's last entry."""
+        if not self._requests or self._requests[0] is not xread:
+            return  # its slot has moved meanwhile, and the new owner has answered sooner
+        if wire[0] != ERROR:  # after an error, the XREAD is sent as it is, and usually gets the same error
+            self._requests[0] = with_last_ids(xread, wire)
+        self._queue.blocked_at = self._proxy.network.now()
+
+    def leave_blocked(self) -> None:
+        """Tell the node that a blocked client has ended its input, by half-closing the link.
+
+        Otherwise the command would keep waiting, and would pop an element that nobody receives. Half-closing
+        lets the node treat the client as it treats its own, and still deliver a reply that is under way.
+        """
+        link = self._backends.current.link
+        if link is not None and link.end_requests():
+            return
+        # A link with TLS cannot be half-closed. Until the node says that the command waits, a reply may come.
+        # After that, it may take an element at any moment, so the next link must ask for its outcome.
+        if not self._backends.current.is_running:
+            self._backends.current.drop_link()
+
+
+def _name_for_log(args: Args) -> str:
+    command = command_of(args)
+    if command is None:
+        return "an unknown command"
+    return command.lower_name
