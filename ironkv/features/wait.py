@@ -6,7 +6,7 @@ https://redis.io/docs/latest/commands/wait/
 from __future__ import annotations
 
 from asyncio import TimerHandle
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
@@ -19,6 +19,9 @@ from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.slot_checks import NO_WAIT_AT_REPLICA, NO_WAITAOF_AT_REPLICA
 from ironkv.state.commands.table import Args
+
+GRACE_S: Final = 1.0
+"""Minimum seconds for which a client waits although its input has ended. It may still read the reply."""
 
 
 class Wait(NamedTuple):
@@ -34,6 +37,9 @@ class Wait(NamedTuple):
     future: ReplyFuture
     is_proxied: bool
     """Whether the proxy continues the wait at the next leader."""
+    client: Client
+    began_ms: float
+    """Steady time at which the wait began."""
 
     def holding(self, driver: Driver) -> tuple[int, int]:
         """Return (1 if this node has the entry on disk else 0, number of followers that have it on disk)."""
@@ -57,6 +63,7 @@ class Waits(Feature):
         self.waits: dict[Wait, TimerHandle | None] = {}
         """Waits without a reply, each with the timer of its timeout."""
         self.group.events.role_changed.subscribe(self._check)
+        self.group.cron.every(GRACE_S, self._close_departed)
 
     @serves("WAIT")
     def wait(self, client: Client, args: Args) -> Reply:
@@ -91,7 +98,8 @@ class Waits(Feature):
         future = ReplyFuture()
         attached = client.state(Attached)
         entry = max(client.batch.index if client.batch else 0, attached.written_index if attached else 0)
-        wait = Wait(entry, local, replicas, aof, future, attached is not None)
+        now_ms = self.group.scheduler.steady_ms()
+        wait = Wait(entry, local, replicas, aof, future, attached is not None, client, now_ms)
         if client.in_exec or wait.is_over(driver):  # a transaction cannot wait, and gets the present numbers
             return wait.reply(driver)
         future.on_cancel = lambda: self._drop(wait)
@@ -115,6 +123,16 @@ class Waits(Feature):
                 self._end(wait, self.group.redirects.not_leader())
             elif not self.group.leading or wait.is_over(self.group.driver):
                 self._end(wait, wait.reply(self.group.driver))
+
+    def _close_departed(self) -> None:
+        r"""Close the waiting clients that may have left. Each would count against `maxclients` for ever.
+
+        Redis does that at once. But `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies.
+        """
+        began_by_ms = self.group.scheduler.steady_ms() - GRACE_S * 1000
+        for wait in [*self.waits]:
+            if wait.client.ending and wait.began_ms <= began_by_ms:
+                wait.client.close_while_blocked()
 
     def _end(self, wait: Wait, reply: Reply) -> None:
         self._drop(wait)

@@ -43,6 +43,27 @@ def test_the_proxy_sends_the_earlier_replies(
     assert (app.take(), app.is_closed) == (replies, True)
 
 
+@pytest.mark.parametrize("wait", ["WAIT 3 0", "WAITAOF 0 3 0"])
+def test_a_client_that_leaves_during_wait_gives_up_its_place(make_cluster: Maker, wait: str) -> None:
+    leader = make_cluster(1).boot().elect()
+    client = leader.client().send("INCR n", wait, "INCR n")
+    client.half_close()
+    leader.cluster.advance(2_100)
+    assert (client.take(), client.transport.closed) == ([1], True)
+    assert not leader.features.waits.waits
+
+
+def test_a_client_of_the_proxy_that_leaves_during_wait_gives_up_its_place(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    app.send("INCR n", "WAIT 3 0")
+    proxy.cluster.advance(50)
+    app.end.write_eof()
+    proxy.cluster.advance(2_500)
+    assert (app.take(), app.is_closed) == ([1], True)
+    assert not proxy.cluster.leader().features.waits.waits
+
+
 def test_an_element_reaches_a_half_closed_client_through_a_failover(
     proxy: VirtualProxy, app: Application
 ) -> None:

@@ -97,6 +97,7 @@ CONSTANTS: Final[Table] = {
     "features.blocking.pacing.PORTION_MAX": (1,),
     "features.blocking.pacing.PATIENCE_MS": (30,),
     "replication.channel.FRAME_BYTES": (16, 100),
+    "features.wait.GRACE_S": (0.05,),
     "features.pubsub.subscriber_counts.SILENT_BEATS": (2, 3),
     "replication.presence.SILENT_BEATS": (1, 2),
     "features.hot_keys.KEPT": (1, 3),
