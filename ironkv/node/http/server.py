@@ -9,8 +9,10 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+import uvloop
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
@@ -42,11 +44,18 @@ STATS_PAUSE_S: Final = 0.05
 """Minimum pause between two collections of the stats, in seconds. So HTTP clients cannot occupy the node."""
 
 
-class _CloseAtOnce(asyncio.Protocol):
-    """Protocol that closes a connection above the limit."""
+class _Arrival(asyncio.Protocol):
+    """Protocol of a connection until it is established, which with TLS means after the handshake.
+
+    A protocol is never told of a failed handshake. So nothing may be counted or allocated for a connection
+    before this point. `Port` has its own limit on handshakes.
+    """
+
+    def __init__(self, admit: Callable[[asyncio.BaseTransport], None]) -> None:
+        self._admit = admit
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.close()
+        self._admit(transport)
 
 
 class HttpServer:
@@ -66,7 +75,8 @@ class HttpServer:
         """
         self._settings = settings
         self._source = source
-        self._loop = asyncio.new_event_loop()
+        # A transport of asyncio's own loop refers to itself, and a node never frees an old cycle.
+        self._loop = uvloop.new_event_loop()
         self._thread = threading.Thread(target=self._work, name="http", daemon=True)
         self._socket: socket.socket | None = None
         self._silent: set[object] = set()
@@ -144,38 +154,40 @@ class HttpServer:
     async def _listen(self, runner: web.AppRunner) -> None:
         await runner.setup()
         assert runner.server is not None
-        server = runner.server
-        make: Callable[[], web.RequestHandler] = server
-
-        def accept() -> asyncio.Protocol:
-            # aiohttp does not count connections in their TLS handshake, but they count against the limit,
-            # too.
-            connected = (each for each in server.connections if not _is_closing(each))
-            excess = len(self._silent.union(connected)) + 1 - strangers_allowed(CONNECTIONS_MAX)
-            if not all(self._made_room(server.connections) for _ in range(excess)):
-                return _CloseAtOnce()
-            handler = make()
-            self._silent.add(handler)
-            self._loop.call_later(FIRST_S, self._end_if_silent, handler)
-            return handler
-
         assert self._socket is not None
-        self._port = Port(accept, PortLimits(HTTP_PORT_LEAVES, lambda: strangers_allowed(CONNECTIONS_MAX)))
+        admit = partial(self._admit, runner.server)
+        limits = PortLimits(HTTP_PORT_LEAVES, lambda: strangers_allowed(CONNECTIONS_MAX))
+        self._port = Port(lambda: _Arrival(admit), limits)
         await self._port.adopt(self._socket, self._context)
 
+    def _admit(self, server: web.Server, transport: asyncio.BaseTransport) -> None:
+        """Hand an established connection to aiohttp, or close the connection if there is no room."""
+        if not self._made_room(server.connections):
+            transport.close()
+            return
+        handler = server()
+        transport.set_protocol(handler)
+        handler.connection_made(transport)
+        self._silent.add(handler)
+        self._loop.call_later(FIRST_S, self._end_if_silent, handler)
+
     def _made_room(self, connections: Iterable[web.RequestHandler]) -> bool:
-        """Close the oldest connection without a request in progress. Return False if there is none.
+        """Return whether one more connection fits. For that, close the oldest ones without a request.
 
         Otherwise idle connections could use up the limit of connections. Then probes would fail, and a
         supervisor would restart the node.
         """
+        room = strangers_allowed(CONNECTIONS_MAX)
+        idle: list[asyncio.Transport] = []
         for handler in connections:
-            transport = handler.transport
-            if handler not in self._asking and transport is not None and not transport.is_closing():
-                self._silent.discard(handler)
-                transport.abort()
-                return True
-        return False
+            if handler.transport is not None and not handler.transport.is_closing():
+                room -= 1
+                if handler not in self._asking:
+                    idle.append(handler.transport)
+        while room < 1 and idle:
+            idle.pop(0).abort()
+            room += 1
+        return room >= 1
 
     def _end_if_silent(self, handler: web.RequestHandler) -> None:
         """Close a connection that has sent no request: it would count against the limit forever."""
@@ -183,8 +195,6 @@ class HttpServer:
             self._silent.discard(handler)
             if handler.transport is not None:
                 handler.transport.abort()
-            else:  # a failed TLS handshake is not reported, and the handler forms a cycle with its parser
-                handler.connection_lost(None)
 
     @web.middleware
     async def _note_served(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -252,10 +262,6 @@ class HttpServer:
         stats = await self._current()
         checks = {"ready": health.failures(health.readiness(stats)), "health": verdict.errors()}
         return web.json_response({**stats, "failing": checks})
-
-
-def _is_closing(handler: web.RequestHandler) -> bool:
-    return handler.transport is not None and handler.transport.is_closing()
 
 
 def _verdict(request: web.Request, what: str, checks: health.Checks) -> web.Response:

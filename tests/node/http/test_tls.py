@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import json
 import shutil
@@ -10,14 +11,12 @@ import socket
 import ssl
 import urllib.error
 import urllib.request
-import weakref
-from asyncio import sslproto
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
-from aiohttp import web
 
 from ironkv.config.settings import HttpSection
 from ironkv.node.http import server
@@ -92,35 +91,73 @@ def test_node_with_tls_but_without_certificate_files_stops(tmp_path: Path) -> No
         cluster.close()
 
 
-@pytest.mark.smoke
-def test_failed_handshakes_are_freed_without_the_cycle_collector(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    sessions: list[weakref.ref[object]] = []
-
-    class Session(sslproto.SSLProtocol):
-        def connection_made(self, transport: Any) -> None:
-            sessions.append(weakref.ref(self))
-            super().connection_made(transport)
-
-    connection_lost = Mock()
-    monkeypatch.setattr(sslproto, "SSLProtocol", Session)
-    monkeypatch.setattr(web.RequestHandler, "connection_lost", connection_lost)
-    monkeypatch.setattr(server, "FIRST_S", 0.05)
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
-    context = tls.server_context(Authority(tmp_path / "authority").files("node1"))
+@contextlib.contextmanager
+def serving(context: ssl.SSLContext | None) -> Iterator[int]:
+    """Run an HTTP server in this process, and yield its port."""
     (port,) = free_ports(1)
-    serving = server.HttpServer(HttpSection(port=port), Hung(), context)
-    serving.start()
-    gc.disable()
+    running = server.HttpServer(HttpSection(port=port), Hung(), context)
+    running.start()
     try:
-        with socket.create_connection(("127.0.0.1", port)):
-            wait_for(lambda: sessions, "the first handshake begins")
-            socket.create_connection(("127.0.0.1", port)).close()  # it displaces the first one, and fails
-            wait_for(
-                lambda: [each() is None for each in sessions] == [True, True], "the buffers of TLS are freed"
-            )
-        wait_for(lambda: connection_lost.called, "the handler is told of the end")
+        yield port
     finally:
-        gc.enable()
-        serving.stop()
+        running.stop()
+
+
+def probe(port: int, context: ssl.SSLContext | None) -> bytes:
+    """Return the status line of /livez, once the server has closed the connection."""
+    connection = socket.create_connection(("127.0.0.1", port), 30)
+    with connection if context is None else context.wrap_socket(connection) as client:
+        client.sendall(b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        return b"".join(iter(partial(client.recv, 4096), b"")).partition(b"\r\n")[0]
+
+
+def fail_handshake(port: int) -> None:
+    with socket.create_connection(("127.0.0.1", port), 30) as client, contextlib.suppress(ConnectionError):
+        client.sendall(b"GET /livez HTTP/1.1\r\n\r\n")
+        while client.recv(4096):
+            pass
+
+
+@pytest.fixture
+def contexts(tmp_path: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """Return the contexts of a server and of its client."""
+    files = Authority(tmp_path / "authority").files("node1")
+    return tls.server_context(files), tls.client_context(files)
+
+
+@pytest.mark.smoke
+def test_failed_handshakes_keep_no_probe_out(
+    contexts: tuple[ssl.SSLContext, ssl.SSLContext], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(server, "FIRST_S", 60)
+    with serving(contexts[0]) as port:
+        for _ in range(3):
+            fail_handshake(port)
+        assert probe(port, contexts[1]) == b"HTTP/1.1 200 OK"
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_connections_are_freed_without_the_cycle_collector(
+    contexts: tuple[ssl.SSLContext, ssl.SSLContext], monkeypatch: pytest.MonkeyPatch, has_tls: bool
+) -> None:
+    def remains() -> int:
+        names = (type(each).__name__ for each in gc.get_objects())
+        return sum(name.endswith(("Transport", "SSLProtocol", "RequestHandler")) for name in names)
+
+    monkeypatch.setattr(server, "FIRST_S", 0.3)
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    of_server, of_client = contexts if has_tls else (None, None)
+    with serving(of_server) as port:
+        gc.collect()
+        gc.disable()
+        try:
+            before = remains()
+            with socket.create_connection(("127.0.0.1", port), 30):  # the next connection displaces it
+                assert probe(port, of_client) == b"HTTP/1.1 200 OK"
+            if has_tls:
+                fail_handshake(port)
+            wait_for(lambda: remains() <= before, "nothing of these connections is left", timeout=10)
+        finally:
+            gc.enable()
