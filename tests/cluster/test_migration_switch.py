@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -250,6 +251,22 @@ def test_scan_notices_a_flush_behind_a_reset_of_the_statistics(
     assert "CONFIG RESETSTAT" in ran.out
 
 
+@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"])
+def test_scan_notices_a_flush_but_no_swap_if_the_source_hides_its_statistics(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    monkeypatch.setattr(scan_source, "RETRY_S", 0)
+    monkeypatch.setattr(scan_source, "_command_calls", lambda source: {})
+    before_first(
+        monkeypatch,
+        lambda words: words[:2] == ["FUNCTION", "RESTORE"],
+        partial(theirs.call, *command.split()),
+    )
+    ran = switch(ours, theirs, "scan")
+    assert (ran.status, ours.call("KEYS", "*")) == (0, [b"old"] if "SWAPDB" in command else [])
+    assert "nobody may send SWAPDB" in ran.out
+
+
 @pytest.mark.smoke
 def test_scan_ends_although_the_source_publishes_misses(
     ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
@@ -292,6 +309,25 @@ def test_abort_without_the_password_of_the_source_is_refused_during_a_switch(
     before_first(monkeypatch, ends_migration, abort)
     assert (switch(ours, theirs, mode).status, ours.call("GET", "old")) == (0, b"1")
     assert "is working on the node" in aborts[0].err
+
+
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+@pytest.mark.parametrize("lacks", ["client|setname", "client|list"])
+def test_abort_that_can_lock_neither_nodes_nor_source_is_refused_during_a_switch(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str, lacks: str
+) -> None:
+    aborts: list[Ran] = []
+
+    def abort() -> None:
+        monkeypatch.delenv("IRONKV_SOURCE_PASSWORD")
+        monkeypatch.setenv("IRONKV_PASSWORD", "any")
+        aborts.append(migrate(ours, "--user", "limited", "--abort"))
+        monkeypatch.delenv("IRONKV_PASSWORD")
+
+    ours.call("ACL", "SETUSER", "limited", "reset", "on", "nopass", "~*", "+@all", f"-{lacks}")
+    before_first(monkeypatch, ends_migration, abort)
+    assert (switch(ours, theirs, mode).status, ours.call("GET", "old")) == (0, b"1")
+    assert "needs +client|setname +client|list" in aborts[0].err
 
 
 @pytest.mark.parametrize("mode", ["replica", "scan"])

@@ -7,10 +7,10 @@ interruption costs only time. After each scan, it deletes the keys that the sour
 This is weaker than replication: until the switch, the keys in the cluster come from different moments, and
 nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
 from INFO how often the source has run them, and begins again after each, and after a CONFIG RESETSTAT, which
-may hide one. Reading and acknowledging in a consumer group cause no event either, so the switch copies all
-streams with groups once more. For the same reason it compares the search indexes and the function libraries
-once more. An application may switch the events off with a CONFIG SET of its own, so the tool keeps checking
-that setting.
+may hide one. If the source hides these statistics, CLIENT TRACKING still tells of a flush. Reading and
+acknowledging in a consumer group cause no event either, so the switch copies all streams with groups once
+more. For the same reason it compares the search indexes and the function libraries once more. An application
+may switch the events off with a CONFIG SET of its own, so the tool keeps checking that setting.
 """
 
 from __future__ import annotations
@@ -74,10 +74,11 @@ class Changes:
         self._source = source
         self._shows_settings = shows_settings
         self._keys: dict[tuple[int, bytes], None] = {}
-        client.call("PSUBSCRIBE", "__keyspace@*__:*")
         self._calls = _command_calls(source)
         if not self._calls:
-            output.line("the source hides INFO commandstats: nobody may send FLUSHALL, FLUSHDB or SWAPDB")
+            unseen = "SWAPDB" if _track_flushes(client) else "FLUSHALL, FLUSHDB or SWAPDB"
+            output.line(f"the source hides INFO commandstats: nobody may send {unseen}")
+        client.call("PSUBSCRIBE", "__keyspace@*__:*")
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -90,6 +91,8 @@ class Changes:
         self._client.send(["PING"])
         while True:
             message: Any = self._client.read()
+            if message[0] == b"message":  # see `_track_flushes`
+                raise MissedChanges("the source has run FLUSHALL or FLUSHDB")
             if message[0] != b"pmessage":
                 break
             if message[3] == b"keymiss":  # the tool's own DUMP of a deleted key would cause this for ever
@@ -459,6 +462,21 @@ def _probe(source: Client, changes: Changes) -> None:
         if not changes.discard((0, key) for key in keys) or failed:
             source.call("DEL", *keys)
             raise OSError(f"{_NO_EVENTS} {failed[0] if failed else ''}".strip())
+
+
+def _track_flushes(subscriber: Client) -> bool:
+    """Have a source announce each flush as a message, and return whether it agrees.
+
+    Redis tells every tracking client of a flush. This one reads no key, so it gets no other invalidation.
+    """
+    try:
+        own_id = subscriber.call("CLIENT", "ID")
+        assert isinstance(own_id, int)
+        subscriber.call("CLIENT", "TRACKING", "ON", "REDIRECT", own_id)
+        subscriber.call("SUBSCRIBE", "__redis__:invalidate")
+    except ErrorReply:
+        return False
+    return True
 
 
 def _command_calls(source: Client) -> dict[str, int]:
