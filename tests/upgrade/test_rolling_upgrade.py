@@ -54,12 +54,21 @@ def has_one_digest(cluster: Cluster) -> bool:
     return len(digests) == 1
 
 
+def write_with_a_new_password(cluster: Cluster, password: str) -> None:
+    """Revoke a password. The leader must then believe the new logins of each node, whatever its version."""
+    cluster.write("ACL", "SETUSER", "app", "reset", "on", f">{password}", "~app", "+set")
+    for node in cluster.nodes:
+        with node.connect() as client:
+            assert client.pipeline([["AUTH", "app", password], ["SET", "app", 1]]) == ["OK", "OK"]
+
+
 def write_under_each_leader(cluster: Cluster, prefix: str) -> WriteLoad:
     """Let each node lead in turn, and check that all nodes reach the same state whatever their version."""
     with WriteLoad.on(cluster.nodes, prefix=prefix) as load:
         for node in cluster.nodes:
             make_leader(cluster, node)
             load.wait_acknowledged(100)
+            write_with_a_new_password(cluster, f"{prefix}{node.id}")
     wait_for(lambda: has_one_digest(cluster), "all nodes have the same digest")
     return load
 
