@@ -461,6 +461,18 @@ def test_a_change_for_all_shards_happens_once_and_is_answered_when_they_have_it(
     assert stage.ask(ms=2_500) == [OK]
 
 
+def test_the_kept_reply_to_a_change_of_users_names_no_shard(made: Shards) -> None:
+    """This is a known limit: the log has the reply of the first shard alone. A repetition names the shard."""
+    stage = Stage(made, (3, 1))
+    assert stage.ask("ACL SETUSER u on", ms=500) == [OK]
+    made.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
+    assert stage.ask("ACL DELUSER u", ms=100) == []
+    stage.proxy.crash(stage.first, stage.first.leader().id)
+    stage.first.elect()
+    assert stage.ask(ms=2_500) == [1]
+    assert stage.ask("ACL DELUSER u", ms=2_500)[0].startswith("-PARTIAL")
+
+
 @pytest.mark.parametrize("learns", [True, False])
 def test_a_login_waits_briefly_for_a_shard_that_lacks_the_user(stage: Stage, learns: bool) -> None:
     stage.shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
