@@ -224,6 +224,16 @@ def test_obstacle_is_shown_until_a_minute_after_its_last_failure(
     assert b"ironkv_obstacles:\r\n" in leader.client().call(b"INFO", b"stats")
 
 
+def test_client_does_not_wait_for_ever_if_its_delayed_request_cannot_be_forwarded(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    follower = cluster.nodes["node2"]
+    client = follower.client().send("SET k v")  # it waits until its login is confirmed
+    monkeypatch.setattr(follower.features.forwarding.forwarder, "_run_message", failing(Planted()))
+    cluster.advance(100)
+    assert client.transport.aborted
+
+
 def test_failure_of_apply_stops_the_node_also_below_a_command(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

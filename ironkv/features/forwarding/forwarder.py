@@ -561,14 +561,26 @@ class Forwarder:
         for forwarded, request_group in [*self.waiting.items()]:
             if self.waiting.get(forwarded) is not request_group:  # an earlier turn of this loop has ended it
                 continue
-            if now_ms < request_group.deadline and not group.address_book.is_removed:
-                self._ask_leader(forwarded, request_group)
-                continue
-            del self.waiting[forwarded]
-            if request_group.ticket is not None:
-                self._give_up(forwarded, request_group)
-            else:
-                self._refuse(forwarded, request_group, group.redirects.no_quorum())
+            try:
+                self._continue_waiting(forwarded, request_group, now_ms)
+            except Exception as error:
+                # The group may have left `waiting`, and then nothing would ever answer it. And the caller may
+                # be an event of the replicated group, in which an exception would end the process.
+                group.scheduler.report(self._poll, error)
+                forwarded.client.kill()
+
+    def _continue_waiting(
+        self, forwarded: ForwardedClient, request_group: RequestGroup, now_ms: float
+    ) -> None:
+        """Try to send a waiting group, or end the group at its deadline."""
+        if now_ms < request_group.deadline and not self._group.address_book.is_removed:
+            self._ask_leader(forwarded, request_group)
+            return
+        del self.waiting[forwarded]
+        if request_group.ticket is not None:
+            self._give_up(forwarded, request_group)
+        else:
+            self._refuse(forwarded, request_group, self._group.redirects.no_quorum())
 
     def _leave_former_leaders(self, leader: str | None, term: int, now_ms: float) -> None:
         """Stop waiting for nodes that no longer lead. Such a node may be frozen, with its links still up.
