@@ -20,7 +20,7 @@ from typing import NamedTuple
 from tests.mutation.plants import CORE, PLANTS, SHARDS, STORIES, WHOLE, Plant
 
 ROOT = Path(__file__).resolve().parents[2]
-COPIED = ("ironkv", "tests", "pyproject.toml", "config", "docs", "tools")
+COPIED = ("ironkv", "tests", "bench", "pyproject.toml", "config", "docs", "tools")
 MEMORY = 4 << 30
 """Maximum bytes of data of a suite, because a bug may make it grow.
 

@@ -137,9 +137,9 @@ PLANTS: Final = (
     ),
     Plant(
         "a transaction that was queued before a new transfer reads the missing keys",
-        "features/migration/read_gate.py",
-        "commands = [queued for queued, _ in queue.commands]",
-        "commands = []",
+        "features/transactions/transactions.py",
+        "if gate.remembers or type(gate) is Guard:",
+        'if gate.remembers or type(gate) is Guard or type(gate).__name__ == "MigrationReadGate":',
         SOURCE_FAILOVERS,
     ),
     Plant(
@@ -239,7 +239,7 @@ PLANTS: Final = (
         "raft/follower.py",
         "self._members.appended(message.entries[new - prev - 1 :])",
         "self._members.appended(e for e in message.entries[new - prev - 1 :] if e.index <= message.commit)",
-        (WHOLE,),
+        (STORIES,),
     ),
     Plant(
         "a removed node still gets a read index",
@@ -247,6 +247,13 @@ PLANTS: Final = (
         "if requester is not None and requester not in self.followers:",
         "if False:",
         (STORIES, WHOLE),
+        also=(
+            (
+                "raft/core.py",
+                " and self._is_member(message.sender):\n            self._lead.read(",
+                ":\n            self._lead.read(",
+            ),
+        ),
     ),
     Plant(
         "a start forgets a configuration that is not committed",
@@ -267,7 +274,7 @@ PLANTS: Final = (
         "storage/snapshots/writer.py",
         "            membership=job.membership,\n",
         "            membership=self._machine.membership,\n",
-        MEMBERS,
+        SNAPSHOTS,
     ),
     Plant(
         "an installed snapshot does not say who the members are",
@@ -1757,7 +1764,7 @@ PLANTS: Final = (
         "an old snapshot is installed over a newer state",
         "raft/core.py",
         "if index <= self._log.commit or self._lead is not None:",
-        "if self._lead is not None:",
+        ":\n            self._lead.read(",
     ),
     Plant(
         "a snapshot is taken to fit a log of another term",
@@ -2436,7 +2443,7 @@ PLANTS: Final = (
         "            first = replace(first, slots=ranges_of(bits_of(first.slots + shard.slots)))\n"
         "            return self._next((first, *others), ())\n"
         "        if shard.slots:\n",
-        (SHARDS,),
+        ("tests/features/shards/test_moves.py", SHARDS),
     ),
     Plant(
         "shards, M12: commands list and count arriving keys",

@@ -8,6 +8,7 @@ import pytest
 
 from ironkv.errors import Fault
 from ironkv.raft.config import HardState, RaftConfig
+from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import (
     Append,
@@ -18,6 +19,7 @@ from ironkv.raft.messages import (
     PreVote,
     PreVoteReply,
     ReadIndex,
+    ReadIndexReply,
     Role,
     Vote,
     VoteReply,
@@ -218,3 +220,18 @@ def test_a_follower_that_needs_a_snapshot_starts_no_election() -> None:
     assert other.leader == "a"
     assert core.needs_snapshot() == ("b",)
     assert other.last_index == 0
+
+
+def test_a_configuration_that_replaces_an_entry_is_in_force_before_it_is_committed() -> None:
+    core = follower(1)
+    core.step(Append("b", "a", 1, 0, 0, 0, 2, (Entry(1, 1, EntryKind.BATCH, b""),)), 2.0)
+    grown = Configuration(THREE, learners=frozenset("d"))
+    core.step(Append("c", "a", 2, 0, 0, 0, 1, (Entry(1, 2, EntryKind.CONFIG, grown.encode()),)), 3.0)
+    assert core.configuration == grown
+
+
+def test_a_node_that_is_no_member_gets_no_read_index() -> None:
+    """A removed node is sent no entries any more, so it must not serve reads."""
+    core, _ = alone()
+    core.step(ReadIndex("x", "a", core.term, 7), 1.0)
+    assert messages(core, 1.0) == [ReadIndexReply("a", "x", core.term, 7, None)]

@@ -87,3 +87,10 @@ def test_a_node_without_a_vote_does_not_count_itself() -> None:
     assert not voters.won({"a": False, "b": False})
     assert voters.won({"a": False, "b": False, "c": False})
     assert not Voters(frozenset(), "a").won({"a": False}), "nobody has a vote"
+
+
+def test_a_node_does_not_count_itself_in_the_set_that_it_has_left() -> None:
+    voters = Voters(frozenset({"b", "c", "d"}), "a", outgoing=frozenset({"a", "b", "c"}))
+    assert voters.quorum_value(9, {"b": 7, "c": 3, "d": 3}.__getitem__) == 3
+    voters = Voters(frozenset({"b", "c"}), "a", outgoing=frozenset({"a", "b", "c"}))
+    assert voters.quorum_value(9, {"b": 7, "c": 3}.__getitem__) == 3

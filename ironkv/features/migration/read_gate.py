@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ironkv.errors import CommandError
-from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
@@ -55,12 +54,7 @@ class MigrationReadGate(Gate, Observer):
             self._clients.close_gate(self)
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        if not self._refusal(client):
-            return command
-        commands = [command]
-        if command.name == "EXEC" and (queue := client.state(TransactionQueue)) is not None:
-            commands = [queued for queued, _ in queue.commands]
-        if any(map(_reads_keys, commands)):
+        if self._refusal(client) and _reads_keys(command):
             return self._refuse
         return command
 

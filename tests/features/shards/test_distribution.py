@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -69,6 +70,17 @@ def test_change_carries_only_what_a_shard_lacks(first: Shard, second: Shard, sen
     load(second, "a")  # the same text, at another place in the order
     assert max(map(len, sent)) < 200
     assert state_of(second) == state_of(first)
+
+
+def test_shards_that_lack_the_same_get_one_image(
+    shards: Shards, first: Shard, second: Shard, sent: list[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shards.add(1)
+    encoded = mock.Mock(wraps=parts_of(first).distribution._encode)
+    monkeypatch.setattr(parts_of(first).distribution, "_encode", encoded)
+    sent.clear()
+    first.ask("ACL SETUSER ada")
+    assert (len(sent), encoded.call_count) == (2, 1)
 
 
 def test_libraries_above_the_limit_reach_a_new_shard_in_pieces(

@@ -183,6 +183,16 @@ def test_checks_and_snapshots_do_not_disturb_each_other(disk: Disk) -> None:
     assert disk.recovered().digest() == digest
 
 
+def test_a_snapshot_names_the_members_of_its_own_index(disk: Disk) -> None:
+    fill(disk)
+    disk.machine.membership = before = 1, Configuration(frozenset({"n1"}))
+    assert not disk.snapshot(steps=0)
+    disk.machine.membership = 3, Configuration(frozenset({"n1"}), learners=frozenset({"n2"}))
+    assert disk.snapshot()
+    assert disk.snapshots.newest is not None
+    assert disk.snapshots.newest.membership == before
+
+
 def test_a_check_writes_no_images(disk: Disk) -> None:
     fill(disk)
     disk.check()
