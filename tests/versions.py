@@ -6,7 +6,7 @@ Each node runs `as_version` of its own level. Outside of that, the process runs 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 
 from ironkv.state.commands.strings.strings import append
@@ -27,9 +27,13 @@ MARK: Final = Command(
 )
 
 
-@contextmanager
-def as_version(level: int) -> Iterator[None]:
+def as_version(level: int) -> AbstractContextManager[None]:
     """Run the version that supports `level`."""
+    return nullcontext() if level == feature_level.LEVEL == OLD else _as_other_version(level)
+
+
+@contextmanager
+def _as_other_version(level: int) -> Iterator[None]:
     before = feature_level.LEVEL
     knew = NAME in TABLE
     _become(level, knows=level >= NEW)

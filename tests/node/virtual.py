@@ -30,6 +30,8 @@ import hiredis
 from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings, validate
 from ironkv.errors import Fault
+from ironkv.features.memory.cycles import CycleCollector
+from ironkv.features.memory.huge_pages import HugePages
 from ironkv.node.node import Node
 from ironkv.raft.messages import Message, Persist, Role
 from ironkv.replication.driver import Driver
@@ -38,6 +40,7 @@ from ironkv.replication.recovery import recover
 from ironkv.replication.scheduler import Scheduler
 from ironkv.server.budget import Budget
 from ironkv.server.connection import Connection
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.scripting.redis_call import IN_LUA, STATE
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
@@ -88,6 +91,25 @@ def fix_script_time(node: OpenNode, ms: float) -> None:
     node.server.reads.budget = FixedBudget(node.group)
 
 
+@contextlib.contextmanager
+def _without_care_for_the_process() -> Iterator[None]:
+    """Keep a node that is built in the block from collecting cycles and from moving the process's pages.
+
+    The process belongs to the tests, so its growth says nothing about one node. Each of thousands of nodes
+    would otherwise do this work for all of them.
+    """
+
+    def nothing(_: object) -> None:
+        pass
+
+    with (
+        mock.patch.object(CycleCollector, "check", nothing),
+        mock.patch.object(HugePages, "check", nothing),
+        mock.patch.object(type(process_memory), "return_unused", nothing),
+    ):
+        yield
+
+
 class OpenNode(Node):
     """A node whose sockets, threads and exit belong to the test.
 
@@ -95,7 +117,8 @@ class OpenNode(Node):
     """
 
     def __init__(self, settings: Settings) -> None:
-        super().__init__(settings)
+        with _without_care_for_the_process():
+            super().__init__(settings)
         group = self.group
         self.links = group.links
         self.scheduler = group.scheduler
