@@ -16,7 +16,7 @@ So every refusal happens before the log, and applying an entry depends on no lim
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from itertools import chain
 from typing import Final, NamedTuple, Protocol
@@ -48,7 +48,7 @@ ENTRY_WORK_NS: Final = 100_000_000
 TRIALS_MAX: Final = 256
 """Number of a client's writes that wait for their trial at which its next costly request waits for them."""
 ALONE_MAX: Final = 16
-"""The same for writes that may lack room, each of which may need an entry of its own."""
+"""Limit in place of `TRIALS_MAX` for writes that may lack room, each of which may need its own entry."""
 REPLY_BYTE_NS: Final = 8
 """Work that a byte of a deferred reply counts as, so that a batch holds some 12 MB of them at most."""
 CREDIT_MAX: Final = 32 << 20
@@ -467,9 +467,9 @@ class Admission:
 
     # -- when it runs on a draft
 
-    def new_meter(self, promised: int = 0) -> WriteMeter:
+    def new_meter(self, promised: int = 0, take_interruption: Callable[[], None] | None = None) -> WriteMeter:
         """Return a meter for writes on a draft. The leader has made room for `promised` bytes of data."""
-        return WriteMeter(self.limits, self, promised)
+        return WriteMeter(self.limits, self, promised, take_interruption=take_interruption)
 
     def note_trial(self, mean_ns: int) -> None:
         """Learn from the mean time of the requests in a trial how many of them a client may queue.

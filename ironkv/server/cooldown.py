@@ -1,4 +1,4 @@
-"""Cooldown: keeps half of the leader's time for others while a client repeats writes that cannot succeed.
+"""Cooldown: keeps half of the leader's time for others while clients repeat writes that cannot succeed.
 
 A write that exceeds a limit has held the leader until its trial was ended, by default for seconds. A client
 that retries at once would hold the leader all the time. So the time of such a trial is followed by a cooldown
@@ -10,13 +10,17 @@ of the same length, in which no similar write is tried:
     waiting requests    They have joined a batch, and would hold up all that follows them. So they are refused
                         if they are from that client, or equal to the request that has failed.
 
+A client may change both its connection and its key, and then nothing tells its writes from those of others.
+So after a second failure within one cooldown, all new tried writes and scripts wait. The cooldown ends once
+the leader has been free for as long as all its failures took.
+
 Plain writes and reads never wait for a cooldown.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.replication.batch import Batch, ReplyReceiver
@@ -37,49 +41,66 @@ NOT_TRIED: Final = CommandError(
 )
 
 
+class FailedTrial(NamedTuple):
+    """A request that was refused after a long trial."""
+
+    client: ReplyReceiver
+    commands: list[Args]
+    """The commands of the request that need a trial."""
+
+
 class Cooldown:
     """The clients and the requests whose trials have just been wasted."""
 
     def __init__(self, group: Group, limits: Limits) -> None:
         self._scheduler = group.scheduler
         self._limits = limits
-        self.is_active = False
+        self.failures: list[FailedTrial] = []
+        """Causes of the present cooldown. The list is empty if there is no cooldown."""
         self._until_ms = 0.0
         """Steady time at which the cooldown ends."""
-        self._clients: set[ReplyReceiver] = set()
-        self._requests: list[list[Args]] = []
-        """Tried commands of each request that has failed."""
         self._waiting: list[Client] = []
 
     def note_refusal(self, client: ReplyReceiver, request: Args | Transaction, wasted_ns: int) -> None:
         """Begin or extend a cooldown if a refused request has taken long."""
         if wasted_ns < min(WASTED_MIN_NS, self._limits.write_ns):
             return
-        self._until_ms = max(self._until_ms, self._scheduler.steady_ms()) + wasted_ns / 1e6
-        if not self.is_active:
-            self._scheduler.call_later(wasted_ns / 1e9, self._end)
-            self.is_active = True
-        self._clients.add(client)
-        self._requests.append([*_tried_commands(request)])
+        # A trial within a cooldown does not count as a part of it. Two trials of 5 s in a row therefore end
+        # the cooldown 20 s after the first one began, and not 15 s.
+        wasted_ms = wasted_ns / 1e6
+        began_ms = self._scheduler.steady_ms() - wasted_ms
+        self._until_ms = max(self._until_ms, began_ms) + 2 * wasted_ms
+        if not self.failures:
+            self._scheduler.call_later(wasted_ms / 1000, self._end)
+        self.failures.append(FailedTrial(client, [*_tried_commands(request)]))
 
     def holds(self, client: Client, commands: Iterable[tuple[Command, Args]]) -> bool:
-        """Suspend a client until the cooldown ends, if its request must wait. Return whether it must."""
+        """Suspend a client until the cooldown ends, if its request must wait. Return whether it must.
+
+        Call this only while there are `failures`.
+        """
         tried = [(row, args) for row, args in commands if row.route is WRITE and row.needs_trial(args)]
-        failed = {(args[0].upper(), *args[1:2]) for request in self._requests for args in request}
-        if not any(client in self._clients or (row.wire_name, *args[1:2]) in failed for row, args in tried):
+        if not tried:
             return False
+        first = self.failures[0]
+        if len(self.failures) == 1 and client is not first.client:
+            failed = {(args[0].upper(), *args[1:2]) for args in first.commands}
+            if not any((row.wire_name, *args[1:2]) in failed for row, args in tried):
+                return False
         client.suspend(self)
         self._waiting.append(client)
         return True
 
     def refuse_repetitions(self, batch: Batch) -> None:
         """Replace the requests of a batch that must not be tried now by their refusals."""
+        clients = {failure.client for failure in self.failures}
+        requests = [failure.commands for failure in self.failures]
         positions = (position for position, item in enumerate(batch.items) if type(item) is not int)
         for position, (owner, item, _) in zip(positions, batch.owned(), strict=True):
             request = item.original if isinstance(item, NeedsState) and item.commands() else item
             if isinstance(request, list | Transaction):
                 tried = [*_tried_commands(request)]
-                if tried and (owner.origin in self._clients or tried in self._requests):
+                if tried and (owner.origin in clients or tried in requests):
                     batch.replace(position, RefusedWrite(request, NOT_TRIED))
 
     def _end(self) -> None:
@@ -87,9 +108,7 @@ class Cooldown:
         if left_ms >= 1:
             self._scheduler.call_later(left_ms / 1000, self._end)
             return
-        self.is_active = False
-        self._clients.clear()
-        self._requests.clear()
+        self.failures.clear()
         waiting = self._waiting
         self._waiting = []
         for client in waiting:

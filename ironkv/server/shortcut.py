@@ -58,7 +58,7 @@ class Shortcut:
             return False
         if command.fills is not None and self._group.events.submitted.callbacks:
             return False  # a blocked client must be served between the requests
-        if writes.admission.cooldown.is_active and command.tried_from != NEVER:
+        if writes.admission.cooldown.failures and command.tried_from != NEVER:
             return False
         sizes = {*map(len, requests)}
         if min(sizes) < command.minimum or max(sizes) > command.maximum or size > CHUNK_MAX:

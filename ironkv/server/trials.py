@@ -67,11 +67,14 @@ class _EntryIsFull(BaseException):
 class MeteredRequest(NeedsState):
     """Request that has a meter of its own on a draft, and begins again if the leader must first make room."""
 
-    __slots__ = ("feed_ids", "shortage")
+    __slots__ = ("_wasted_ns", "client", "feed_ids", "shortage")
 
-    def __init__(self, original: Args | Transaction) -> None:
+    def __init__(self, client: ReplyReceiver, original: Args | Transaction, wasted_ns: int = 0) -> None:
+        self.client = client
         self.original = original
         self.shortage: Shortage | None = None
+        self._wasted_ns = wasted_ns
+        """Nanoseconds of the attempts that have lacked room."""
         self.feed_ids: list[int] | None = None
         """Last ids of the change feeds whose streams a transaction has watched, at its first attempt."""
 
@@ -80,9 +83,10 @@ class MeteredRequest(NeedsState):
         """Bytes for which the leader has made room."""
         return 0 if self.shortage is None else self.shortage.promised
 
-    def lacks(self, cost: Cost) -> None:
-        """Note that the last attempt has lacked room for a cost."""
+    def lacks(self, cost: Cost, wasted_ns: int) -> None:
+        """Note that the last attempt has lacked room for a cost, after `wasted_ns` of work."""
         self.shortage = Shortage(cost, self.promised)
+        self._wasted_ns += wasted_ns
 
     def hindrance(self, admission: Admission, draft: Draft) -> RefusedWrite | Later | None:
         """Return the outcome of the request if it cannot run on this draft, or None if it can."""
@@ -102,6 +106,7 @@ class MeteredRequest(NeedsState):
         may_need_more = isinstance(original, Transaction) or find(original).runs_lua
         verdict = admission.before_rerun(self.shortage, spared, may_need_more=may_need_more)
         if isinstance(verdict, ReplyError):
+            admission.cooldown.note_refusal(self.client, original, self._wasted_ns)
             return RefusedWrite(original, verdict)
         return None if verdict else Later.NEXT_ENTRY
 
@@ -109,12 +114,13 @@ class MeteredRequest(NeedsState):
 class WaitsForRoom(MeteredRequest):
     """Write or transaction that may not fit into the memory. It is tried alone, even if it is plain."""
 
-    __slots__ = ("_trials", "client")
+    __slots__ = ("_trials",)
 
-    def __init__(self, trials: Trials, client: ReplyReceiver, original: Args | Transaction) -> None:
-        super().__init__(original)
+    def __init__(
+        self, trials: Trials, client: ReplyReceiver, original: Args | Transaction, wasted_ns: int = 0
+    ) -> None:
+        super().__init__(client, original, wasted_ns)
         self._trials = trials
-        self.client = client
 
     def may_run(self) -> bool:
         return self._trials.is_free
@@ -151,7 +157,7 @@ class Trials:
         return not self._budget.is_spent
 
     def begin(self, batch: Batch) -> None:
-        if self._admission.cooldown.is_active:
+        if self._admission.cooldown.failures:
             self._admission.cooldown.refuse_repetitions(batch)
 
     def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
@@ -179,7 +185,7 @@ class Trials:
             batch.replace(position, self._refusal(client, request, end.reply, meter))
             return position + 1
         if isinstance(end, LacksMemory):
-            batch.replace(position, WaitsForRoom(self, client, request))
+            batch.replace(position, WaitsForRoom(self, client, request, meter.work))
         return position
 
     def run_alone(self, item: WaitsForRoom, draft: Draft, database: int) -> Outcome:
@@ -198,7 +204,7 @@ class Trials:
                 for cost in costs_on_draft(draft, [database, *commands]):
                     meter.add(cost)
         except LacksMemory as lack:
-            item.lacks(lack.cost)
+            item.lacks(lack.cost, meter.work)
             return Later.NEXT_ENTRY
         except Refused as refused:
             return self._refusal(item.client, request, refused.reply, meter)

@@ -125,7 +125,7 @@ class Writes:
         if not self._group.leading:
             return self.to_leader.current(client, command, args)
         cooldown = self.admission.cooldown
-        if cooldown.is_active and cooldown.holds(client, [(command, args)]):
+        if cooldown.failures and cooldown.holds(client, [(command, args)]):
             return False
         requests = [args]
         verdict = self.admission.admit(client, command, requests, client.db_index)

@@ -1942,6 +1942,21 @@ PLANTS: Final = (
         ("tests/server/test_trials.py",),
     ),
     Plant(
+        "a client evades the cooldown with new connections and new keys",
+        "server/cooldown.py",
+        "if len(self.failures) == 1 and client is not first.client:",
+        "if client is not first.client:",
+        ("tests/server/test_trials.py",),
+    ),
+    Plant(
+        "a draft accepts writes behind the end of a migration, which the replicas refuse",
+        "server/trials.py",
+        "            application.apply([database, *writes])\n",
+        "            for write in writes:\n"
+        "                Application(draft, self._handlers, draft.now_ms).apply([database, write])\n",
+        ("tests/replication/test_batch_order.py",),
+    ),
+    Plant(
         "a trial changes the slots of the keyspace below its draft",
         "state/keyspace/draft.py",
         "self.values[slot] = layered(values)",

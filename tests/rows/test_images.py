@@ -37,9 +37,9 @@ from tests.rows.requests import Requests, shown
 IMAGE_FACTOR: Final = 5
 """Bytes of an image for each byte of memory. Pending entries with the longest name need most."""
 LOADED_FACTOR: Final = 1.5
-"""The same for the memory after a load. A key that shares its strings with another has a factor of 2."""
+"""Bytes of memory after a load for each byte before it. A key that shares its strings with another has 2."""
 PEAK_FACTOR: Final = 20
-"""The same for the temporary memory of a snapshot, a digest and a load together."""
+"""Temporary bytes of a snapshot, a digest and a load together, for each byte of memory."""
 BUFFER_BYTES: Final = 300_000
 """Temporary memory in addition to that: the buffer of an encoder."""
 NS_FOR_BYTE: Final = 200

@@ -16,7 +16,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.memory import machine_memory
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.costs.meter import Limits
-from ironkv.state.commands.costs.write_meter import Interrupted, Refused, WriteMeter
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.costs.write_meter import Interrupted, LacksMemory, Refused, WriteMeter
 from ironkv.state.commands.table import TABLE, Args, find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
@@ -144,9 +145,42 @@ def test_client_that_repeats_a_hopeless_write_leaves_half_of_the_time(
     assert all(reply.startswith("-ERR this write was") for reply in replies)
 
 
+def test_new_connections_and_keys_leave_half_of_the_time_to_reads_and_plain_writes(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other = leader.client()
+    other.ask("CONFIG SET limits.max_write_work_ms 150")
+    make_costly(monkeypatch, leader, "APPEND", ms=200)
+    for number in range(10):
+        leader.client().send(f"APPEND k{number} x")
+        assert other.ask("INCR n", "GET n") == [number + 1, b"%d" % (number + 1)]
+        cluster.advance(30)
+    assert TABLE[b"APPEND"].usage.rejected == 2, "the second failure holds back all tried writes"
+    other.send("SETBIT bits 0 1")
+    cluster.advance(500)
+    assert other.take() == [0], "an innocent write only waits"
+
+
+def test_cooldown_follows_a_long_trial_that_ends_for_lack_of_room(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lacks_room(db: Database, args: Args, now_ms: int) -> Reply:
+        cluster.clock.ns += 200_000_000
+        raise LacksMemory(Cost(0, 1 << 60))
+
+    monkeypatch.setattr(TABLE[b"APPEND"], "handler", lacks_room)
+    client = leader.client()
+    for _ in range(2):
+        client.send("APPEND k x")
+        cluster.advance(100)
+    assert [reply[:4] for reply in client.take()] == ["-OOM"]
+    cluster.advance(400)
+    assert [reply[:4] for reply in client.take()] == ["-OOM"]
+
+
 def test_write_in_the_thread_of_a_script_is_ended_from_outside() -> None:
     room: Any = SimpleNamespace(limits_data=False, fits=lambda *_: True, process_bytes=lambda: 0)
-    meter = WriteMeter(Limits(write_ns=10**12), room)
+    meter = WriteMeter(Limits(write_ns=10**12), room, take_interruption=take_interruption)
     has_begun = threading.Event()
     has_given_up = threading.Event()
     ends: list[str] = []
@@ -163,7 +197,6 @@ def test_write_in_the_thread_of_a_script_is_ended_from_outside() -> None:
         except Refused as refused:
             ends.append(f"-{refused}")
 
-    meter.take_interruption = take_interruption
     thread = threading.Thread(target=work)
     thread.start()
     has_begun.wait()

@@ -65,14 +65,15 @@ class TakesLong(ScriptInterrupt):
 class ScriptCall(MeteredRequest):
     """One execution of a script, or of another request that runs on a draft and whose effects are logged."""
 
-    __slots__ = ("_runner", "client", "command", "redirect", "takes_long")
+    __slots__ = ("_runner", "command", "redirect", "takes_long")
+
+    client: Client
 
     def __init__(
         self, runner: Runner, client: Client, command: Command, original: Args | Transaction
     ) -> None:
-        super().__init__(original)
+        super().__init__(client, original)
         self._runner = runner
-        self.client = client
         self.command = command
         self.takes_long = False
         """Whether an earlier attempt has taken too long on the event loop, so that it needs a thread."""
@@ -104,6 +105,8 @@ class ScriptResult(Prepared):
         context: Context,
         encoded: bytes | None,
         ns: int = 0,
+        *,
+        is_refused: bool = False,
     ) -> None:
         super().__init__(encoded)
         self._runner = runner
@@ -112,7 +115,7 @@ class ScriptResult(Prepared):
         """Reply of the script; `Later.NEXT_ENTRY` if it ran out of memory and must run again."""
         self.context = context
         self.ns = ns
-        self.is_refused = False
+        self.is_refused = is_refused
         """Whether the call has exceeded a limit for writes."""
         self.reply_bytes = 0 if type(value) is int else size_of(value)
 
@@ -300,8 +303,7 @@ class Runner:
         context.no_room = admission.confirmed_no_room()
         context.env = self
         context.client = call.client
-        context.meter = admission.new_meter(call.promised)
-        context.meter.take_interruption = take_interruption
+        context.meter = admission.new_meter(call.promised, take_interruption)
         context.is_cluster = self._is_cluster and call.client.in_cluster_mode
         context.redirect = call.redirect
         context.logs_messages = call.client.in_session
@@ -349,7 +351,7 @@ class Runner:
             value = _refusal(call, end.reply.as_reply())
             is_refused = True
         except LacksMemory as lack:
-            call.lacks(lack.cost)
+            call.lacks(lack.cost, clock.stopwatch_ns() - began)
             value = Later.NEXT_ENTRY
         except ExpiryNotLogged:
             raise
@@ -358,9 +360,8 @@ class Runner:
         finally:
             self.context = None
             encoding_limits.active = encoding_limits.DEFAULT
-        result = ScriptResult(self, call, value, context, encoded, clock.stopwatch_ns() - began)
-        result.is_refused = is_refused
-        return result
+        ns = clock.stopwatch_ns() - began
+        return ScriptResult(self, call, value, context, encoded, ns, is_refused=is_refused)
 
     def deliver(self, result: ScriptResult) -> Reply:
         """Return the reply of a script call after its effects are committed.
