@@ -87,6 +87,20 @@ def test_backup_under_load_is_restored_into_a_new_cluster(tmp_path: Path) -> Non
         new.close()
 
 
+def test_json_document_above_the_limit_is_restored(tmp_path: Path) -> None:
+    file = tmp_path / "large.backup"
+    text = b'"%b"' % (b"x" * (4 << 20))
+    with Cluster(1, parent=tmp_path) as old, old.connect_to_leader() as client:
+        client.call("CONFIG", "SET", "limits.max_json_document_bytes", "8mb")
+        client.call("JSON.SET", "large", "$", text)
+        back_up(old.nodes[0], file)
+    new = Cluster(1, parent=tmp_path, settings={"cluster": {"name": "restored"}})
+    into = f"{new.nodes[0].id}={new.nodes[0].data_dir}"
+    assert main(["restore", str(file), "--cluster", "restored", "--into", into]) == 0
+    with new, new.connect_to_leader() as client:
+        assert client.call("JSON.GET", "large") == text
+
+
 def test_backup_and_journal_restore_a_point_in_time(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

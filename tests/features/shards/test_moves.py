@@ -73,6 +73,16 @@ def test_values_of_all_types_move_with_their_deadlines(shards: Shards, first: Sh
     assert_replicas_agree(shards)
 
 
+def test_json_document_above_the_limit_moves(shards: Shards, first: Shard, second: Shard) -> None:
+    text = b'"%b"' % (b"x" * (4 << 20))
+    first.ask("CONFIG SET limits.max_json_document_bytes 8mb")
+    assert first.leader().client().call(b"JSON.SET", b"a", b"$", text) == b"OK"
+    first.ask("CONFIG SET limits.max_json_document_bytes 4mb")
+    shards.move(str(A), second)
+    assert second.ask("JSON.GET a") == [text]
+    assert_replicas_agree(shards)
+
+
 @pytest.mark.slow
 def test_all_slots_move_there_and_back(shards: Shards, first: Shard, second: Shard) -> None:
     first.ask(*(f"SET key{n} {n}" for n in range(3_000)))

@@ -11,12 +11,12 @@ from ironkv.errors import CommandError, LimitExceeded
 from ironkv.resp.replies import OK
 from ironkv.state.commands.search import schema
 from ironkv.state.commands.table import check_failed, find
-from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace, reread
 from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.rdb import payload
 from ironkv.state.types.json import editing, effort, text
 from ironkv.state.types.json.document import JsonDocument
-from tests.node.virtual import Cluster, VirtualNode
+from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.state.commands.local import Local
 
 LIMIT = 100
@@ -175,6 +175,19 @@ def test_a_follower_applies_what_its_own_setting_would_refuse(cluster: Cluster) 
     assert cluster.leader().client().ask(f"JSON.SET k $ {document(3 * LIMIT)}") == [b"OK"]
     cluster.advance(200)
     assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
+
+
+def test_a_larger_document_survives_a_replay_and_a_snapshot(make_cluster: Maker) -> None:
+    large = document(WriteLimits().json_document_bytes + 1).encode()
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+    client.ask("CONFIG SET limits.max_json_document_bytes 8mb")  # only until the restart
+    assert client.call(b"JSON.SET", b"k", b"$", large) == b"OK"
+    cluster.crash(*cluster.names)
+    leader = cluster.boot().elect()
+    assert "at most 4194304 bytes" in leader.client().call(b"JSON.SET", b"new", b"$", large)
+    assert leader.client().ask("JSON.GET k") == [large]
+    assert digest_of_keyspace(reread(leader.keyspace)) == digest_of_keyspace(leader.keyspace)
 
 
 @pytest.mark.parametrize("element", ["[[[[[[]]]]]]", '{"":{}}', f'"{"x" * 999}\N{GRINNING FACE}"'], ids=len)
