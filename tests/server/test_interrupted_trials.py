@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections import Counter
-from types import FrameType, SimpleNamespace
+from collections.abc import Callable
+from types import CodeType, FrameType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -40,8 +41,8 @@ LARGE = 300
 """Elements from which a draft shares the parts of a value with the keyspace, instead of copying them."""
 LATER = ("FT.SEARCH all @f:{1|2|x}", "DUMP ka", "DUMP kb", "PEXPIRETIME ka", "FT._LIST")
 
-Step = tuple[object, int, int]
-"""A line: its code, its number, and how often it has been reached."""
+Line = tuple[CodeType, int]
+"""A function and the number of one of its lines."""
 
 
 def run(keyspace: Keyspace, args: Args) -> bytes:
@@ -69,7 +70,8 @@ def prepared(request: Tried, elements: int) -> Keyspace | None:
     keyspace.feature_level = LEVEL
     keyspace.advance(NOW_MS)
     db = keyspace.database(0)
-    db.accesses = AccessFrequencies(0)  # the draft of a script shares these records
+    accesses = db.accesses = AccessFrequencies(0)  # the draft of a script shares these records
+    accesses._random = lambda: 0.0  # every use counts, so that each run takes the same lines
     for args in request.preparation:
         run(keyspace, args)
     if elements:
@@ -85,27 +87,50 @@ def prepared(request: Tried, elements: int) -> Keyspace | None:
     return keyspace
 
 
-def try_until(keyspace: Keyspace, args: Args, last: Step | None) -> Counter[tuple[object, int]]:
-    """Run a write on a draft, and end it at a step as the signal would. Return the count of each line."""
-    reached: Counter[tuple[object, int]] = Counter()
-
-    def on_line(frame: FrameType, event: str, argument: object) -> Any:
-        if event == "line":
-            line = frame.f_code, frame.f_lineno
-            reached[line] += 1
-            if (*line, reached[line]) == last:
-                raise Refused(CommandError("ERR ended"))
-        return on_line
-
+def try_traced(keyspace: Keyspace, args: Args, on_call: Callable[..., Any]) -> None:
+    """Run a write on a draft, with a trace function."""
     before = sys.gettrace()
+    keyspace.read_rng.seed(0)
     with contextlib.closing(Draft(keyspace, NOW_MS, 1)) as draft, draft.writing():
-        sys.settrace(lambda frame, *_: meter_of(frame) and on_line)
+        sys.settrace(on_call)
         try:
             with contextlib.suppress(CommandError, Refused):
                 WriteMeter(Limits(), ROOM).run(find(args), draft.database(0), [*args], NOW_MS)
         finally:
             sys.settrace(before)
+
+
+def count_lines(keyspace: Keyspace, args: Args) -> Counter[Line]:
+    """Run a write on a draft. Return how often it has reached each line at which the signal may end it."""
+    reached: Counter[Line] = Counter()
+
+    def on_line(frame: FrameType, event: str, argument: object) -> Any:
+        if event == "line":
+            reached[frame.f_code, frame.f_lineno] += 1
+        return on_line
+
+    try_traced(keyspace, args, lambda frame, *_: meter_of(frame) and on_line)
     return reached
+
+
+def end_at(keyspace: Keyspace, args: Args, line: Line, turn: int) -> bool:
+    """End a write on a draft when it reaches a line for the `turn`th time. Return whether it got there."""
+    code, number = line
+    left = turn
+
+    def on_line(frame: FrameType, event: str, argument: object) -> Any:
+        nonlocal left
+        if event == "line" and frame.f_lineno == number:
+            left -= 1
+            if not left:
+                raise Refused(CommandError("ERR ended"))
+        return on_line
+
+    # Tracing the lines of all other functions would take most of this test's time.
+    try_traced(
+        keyspace, args, lambda frame, *_: on_line if frame.f_code is code and meter_of(frame) else None
+    )
+    return not left
 
 
 def contents(keyspace: Keyspace) -> list[bytes | None]:
@@ -123,19 +148,43 @@ def later_replies(keyspace: Keyspace, args: Args) -> list[object]:
     return found
 
 
+def check_each_line(request: Tried, elements: int) -> None:
+    """End a request at the first and at the last turn of each line, and compare with an untouched keyspace.
+
+    Building a keyspace for each line would take too long, so most lines share one. But some lines run only at
+    the first use of a key, such as those that create its access record. These are the likeliest to leave
+    something half done, and each of them gets a new keyspace.
+    """
+    args = request.args
+    sample = prepared(request, elements)
+    if sample is None:
+        return
+    expected_contents = contents(sample)
+    count_lines(sample, args)  # fill the caches of the process, so that all further runs are alike
+
+    def new_keyspace() -> Keyspace:
+        keyspace = prepared(request, elements)
+        assert keyspace is not None
+        return keyspace
+
+    expected_replies = later_replies(new_keyspace(), args)
+    shared = new_keyspace()
+    at_first_use = count_lines(shared, args)
+    at_later_use = count_lines(shared, args)
+    assert at_first_use
+    for line, count in at_first_use.items():
+        for turn in {1, count}:
+            if at_later_use[line] == count and end_at(shared, args, line, turn):
+                assert contents(shared) == expected_contents, (args, line, turn)
+            else:
+                keyspace = new_keyspace()
+                assert end_at(keyspace, args, line, turn), (args, line, turn)
+                assert later_replies(keyspace, args) == expected_replies, (args, line, turn)
+    assert later_replies(shared, args) == expected_replies, args
+
+
 @pytest.mark.parametrize("elements", [0, pytest.param(LARGE, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("part", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, PARTS))])
 def test_write_that_is_ended_at_any_line_changes_nothing(part: int, elements: int) -> None:
     for request in in_turn(tried_requests()[part::PARTS], part, parts_in_ci=4):
-        keyspace = prepared(request, elements)
-        untouched = prepared(request, elements)
-        if keyspace is None or untouched is None:
-            continue
-        expected = contents(untouched)
-        lines = try_until(keyspace, request.args, None)
-        assert lines
-        for line, count in lines.items():
-            for time in {1, count}:  # the first and the last turn of a loop
-                try_until(keyspace, request.args, (*line, time))
-                assert contents(keyspace) == expected, (request.args, line, time)
-        assert later_replies(keyspace, request.args) == later_replies(untouched, request.args), request.args
+        check_each_line(request, elements)
