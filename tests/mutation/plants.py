@@ -43,6 +43,8 @@ COPIES: Final = ("tests/admin/archive/test_copies.py",)
 UPLOADS: Final = ("tests/admin/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
+FIELD_EXPIRY: Final = ("tests/state/types/test_field_expiry.py",)
+CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 JSON_LIMITS: Final = ("tests/state/commands/json/test_limits.py",)
@@ -76,6 +78,35 @@ class Plant(NamedTuple):
 
 
 PLANTS: Final = (
+    # -- work outside of trials
+    Plant(
+        "each HDEL searches all deadlines for the latest one",
+        "state/types/field_expiry.py",
+        "        if len(by_name) <= FEW:\n",
+        "        if True:\n",
+        FIELD_EXPIRY,
+    ),
+    Plant(
+        "each WATCH searches all deadlines for the next one",
+        "state/types/field_expiry.py",
+        "        if len(self.by_name) <= COUNTED:\n",
+        "        if True:\n",
+        FIELD_EXPIRY,
+    ),
+    Plant(
+        "each waiter with CLAIM searches as often as it likes",
+        "features/blocking/claims.py",
+        "call_later(spent_s / SHARE - spent_s, ",
+        "call_later(0, ",
+        CLAIMING,
+    ),
+    Plant(
+        "each search for a waiter with CLAIM runs to its end",
+        "features/blocking/claims.py",
+        "self._server.reads.call_limited(waiter.client, waiter.command, search)",
+        "search()",
+        CLAIMING,
+    ),
     # -- exceptions outside of apply
     Plant(
         "U1: an exception in a step is not the reply to its request",

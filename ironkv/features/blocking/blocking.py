@@ -23,6 +23,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
 from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.blocking.claims import Claims
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.limits.client_memory import ClientMemory
@@ -50,9 +51,6 @@ STEPPED_DOWN: Final = NotAvailable(
 )
 _SENT_BACK: Final = NotAvailable("TRYAGAIN")
 """Internal reply that sends a waiter's request through the request loop again. No client sees it."""
-CHECK_MS_MIN: Final = 20
-"""Minimum milliseconds between two checks of the pending entries for a waiting XREADGROUP with CLAIM."""
-CHECK_MS_MAX: Final = 3_600_000
 FOLLOWING_NS: Final = 100_000_000
 """Estimated work of a batch, in nanoseconds, above which costly attempts wait for a later batch.
 
@@ -71,6 +69,7 @@ class Blocking(Feature, Observer):
         super().__init__(server)
         self._authorizer = authorizer
         self._pacing = Pacing(memory)
+        self._claims = Claims(server, self._claim)
         self.queues: dict[Key, dict[Waiter, None]] = {}
         """Waiters by key. A key without waiters is not in it."""
         self.ready: dict[Key, None] = {}
@@ -304,7 +303,7 @@ class Blocking(Feature, Observer):
     def _enqueue(self, waiter: Waiter) -> None:
         waiter.future.idle = True
         if waiter.claim_ms is not None:
-            self._watch_pending(waiter, waiter.claim_ms)
+            self._claims.watch(waiter)
         if waiter.queued:
             return
         waiter.queued = waiter.future.waits = True
@@ -334,9 +333,8 @@ class Blocking(Feature, Observer):
         if waiter.timer is not None:
             waiter.timer.cancel()
             waiter.timer = None
-        if waiter.claim_timer is not None:
-            waiter.claim_timer.cancel()
-            waiter.claim_timer = None
+        if waiter.claim_ms is not None:
+            self._claims.forget(waiter)
         if waiter.pending:
             self.group.proposals.cancel(waiter, waiter.item)
         if not waiter.queued:
@@ -356,42 +354,9 @@ class Blocking(Feature, Observer):
             self.ready.clear()
             self._postponed.clear()
 
-    # -- XREADGROUP with CLAIM, which also waits for pending entries to become idle
-
-    def _watch_pending(self, waiter: Waiter, claim_ms: int) -> None:
-        """Check the pending entries when the first one may be idle for long enough.
-
-        The timer waits at most `claim_ms`. So an entry that becomes pending after this call cannot be idle
-        for long enough before the next check.
-        """
-        if waiter.claim_timer is not None:
-            waiter.claim_timer.cancel()
-        left_ms = min(claim_ms, CHECK_MS_MAX, self._idle_in_ms(waiter, claim_ms))
-        waiter.claim_timer = self.group.scheduler.call_later(
-            max(left_ms, CHECK_MS_MIN) / 1000, lambda: self._claim(waiter, claim_ms)
-        )
-
-    def _claim(self, waiter: Waiter, claim_ms: int) -> None:
-        if waiter.pending or waiter.future.done:
-            return
-        if self._idle_in_ms(waiter, claim_ms) > 0:
-            self._watch_pending(waiter, claim_ms)
-        elif not self._denied(waiter):
+    def _claim(self, waiter: Waiter) -> None:
+        if not self._denied(waiter):
             self._attempt(waiter)
-
-    def _idle_in_ms(self, waiter: Waiter, claim_ms: int) -> int:
-        """Return the milliseconds until the waiter can claim an entry. 0 or less means now."""
-        database = self.keyspace.database(waiter.database)
-        now_ms = self.group.clock_us() // 1000
-        delivered_ms: list[int] = []
-        for key in waiter.keys:
-            stream = database.values[slot_of(key)].get(key)
-            if type(stream) is Stream and (group := stream.groups.get(waiter.group_name)) is not None:
-                entries = stream.entries
-                delivered_ms += (each.delivered_ms for id_, each in group.pending.items() if id_ in entries)
-        if not delivered_ms:
-            return max(claim_ms, 1)
-        return min(delivered_ms) + claim_ms - now_ms
 
     def _give_up(self) -> None:
         """End all waiting, because this node no longer leads. The log decides attempts in progress."""

@@ -36,6 +36,8 @@ FEW: Final = 8
 """Number of outdated items that a heap may always hold."""
 COUNTED: Final = 256
 """Number of deadlines from which `Deadlines` also counts them by bucket."""
+STEPS_MAX: Final = 2 * (2 * COUNTED + FEW) + 2
+"""Maximum steps of a walk through a heap. They suffice for a whole heap without counts by bucket."""
 
 
 class Deadlines:
@@ -44,9 +46,12 @@ class Deadlines:
     The order is a heap of (deadline, name). Removing an item from the middle of a heap is slow. So when a
     deadline is changed or removed, its item stays, and counts as outdated because `by_name` disagrees with
     it. Outdated items are dropped when they reach the top, or all together once they are the majority.
+
+    Plain writes, such as HDEL, ask these methods without a trial. So no question may read all deadlines each
+    time that it is asked.
     """
 
-    __slots__ = ("_by_bucket", "_latest", "_order", "by_name")
+    __slots__ = ("_by_bucket", "_latest", "_order", "_reverse_order", "by_name")
 
     def __init__(self, by_name: dict[bytes, int] | None = None) -> None:
         self.by_name: dict[bytes, int] = {} if by_name is None else by_name
@@ -54,6 +59,8 @@ class Deadlines:
         self._latest = max(self._order, default=NONE)
         """Upper limit: no deadline is later. It is the latest one while its name still has this deadline."""
         heapify(self._order)
+        self._reverse_order: list[Position] | None = None
+        """Heap of (-deadline, name), or None until `latest_ms` needs it. It may have outdated items, too."""
         self._by_bucket: dict[bytes, int] | None = None
         """Number of deadlines by the `hash_key` of their bucket (`expiry`); None without many."""
         if len(self.by_name) > COUNTED:
@@ -77,14 +84,47 @@ class Deadlines:
         """Return a time after `now_ms` before which no other deadline passes; NEVER if all have passed."""
         if self.from_ms > now_ms:
             return self.from_ms
-        return min((each for each in self.by_name.values() if each > now_ms), default=NEVER)
+        if len(self.by_name) <= COUNTED:
+            return min((each for each in self.by_name.values() if each > now_ms), default=NEVER)
+        order = self._order
+        next_ms = NEVER
+        positions = [0]
+        for _ in range(STEPS_MAX):
+            if not positions:
+                return next_ms
+            position = positions.pop()
+            if position >= len(order):
+                continue
+            if order[position][0] > now_ms:
+                next_ms = min(next_ms, order[position][0])
+            else:
+                positions += 2 * position + 1, 2 * position + 2
+        return now_ms + 1  # so many have passed that the purge is about to change the hash anyway
 
     def latest_ms(self) -> int:
         """Return the latest deadline, or 0 if there is none."""
         deadline_ms, name = self._latest
         if self.by_name.get(name) != deadline_ms:
-            self._latest = max(((each_ms, each) for each, each_ms in self.by_name.items()), default=NONE)
+            self._latest = self._find_latest()
         return self._latest[0]
+
+    def _find_latest(self) -> Position:
+        """Return the latest deadline with its name, or NONE.
+
+        A search of all deadlines would not do. A transaction that deletes 50,000 fields, each time the one
+        with the latest deadline, would repeat that search 50,000 times on every node.
+        """
+        by_name = self.by_name
+        if len(by_name) <= FEW:
+            return max(((deadline_ms, name) for name, deadline_ms in by_name.items()), default=NONE)
+        if self._reverse_order is None:
+            order = [(-deadline_ms, name) for name, deadline_ms in by_name.items()]
+            heapify(order)
+            self._reverse_order = order
+        order = self._reverse_order
+        while by_name.get(order[0][1]) != -order[0][0]:
+            heappop(order)
+        return -order[0][0], order[0][1]
 
     def set(self, name: bytes, deadline_ms: int) -> None:
         if self._by_bucket is not None:
@@ -95,6 +135,8 @@ class Deadlines:
         position = deadline_ms, name
         if position > self._latest:
             self._latest = position
+        if self._reverse_order is not None:
+            heappush(self._reverse_order, (-deadline_ms, name))
         self._put_in_order(position)
         if self._by_bucket is None and len(self.by_name) > COUNTED:
             self._count_buckets()
@@ -131,7 +173,9 @@ class Deadlines:
         return True
 
     def _tidy(self) -> None:
-        """Drop the outdated items of the heap if they are the majority."""
+        """Drop the outdated items of the heaps if they are the majority."""
+        if self._reverse_order is not None and len(self._reverse_order) > 2 * len(self.by_name) + FEW:
+            self._reverse_order = None
         if not self.by_name:
             # No purge will call `first` any more. An outdated item would keep `from_ms` in the past, and the
             # leader would log ticks for it for ever.
@@ -162,7 +206,8 @@ class Deadlines:
         if deadline_ms <= now_ms or self.by_name.get(name) == deadline_ms:
             return deadline_ms > now_ms
         current = now_ms >> BUCKET_BITS
-        if any(number_of(bucket) > current for bucket in reversed(self._by_bucket or {})):
+        newest = islice(reversed(self._by_bucket or {}), FEW)
+        if any(number_of(bucket) > current for bucket in newest):  # usually, and without a second heap
             return True
         return self.latest_ms() > now_ms
 
@@ -176,8 +221,7 @@ class Deadlines:
         by_name = self.by_name
         found: dict[bytes, int] = {}
         positions = [0]
-        steps = 2 * (2 * COUNTED + FEW) + 2  # enough for the whole heap while there are no counts by bucket
-        for _ in range(steps):
+        for _ in range(STEPS_MAX):
             if not positions:
                 return len(found), max(found.values(), default=0)
             position = positions.pop()

@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
+from typing import Any
+
 import pytest
 
+from ironkv.server.read_timer import READ_LIMIT_S
+from ironkv.state.slots import slot_of
+from ironkv.system import clock
 from tests.node.virtual import Maker, VirtualNode
+from tests.server.long_reads import is_ended, signal
 
 
 @pytest.fixture
@@ -60,3 +68,39 @@ def test_new_entry_and_timeout_end_the_waiting(leader: VirtualNode) -> None:
     assert second.take() == [None]
     leader.cluster.advance(10_000)
     assert leader.client().ask("XPENDING s g")[0][0] == 2
+
+
+class SlowEntries(dict[int, Any]):
+    """Pending entries whose search calls `on_search` first."""
+
+    on_search: Callable[[], None]
+
+    def items(self) -> Any:
+        self.on_search()
+        return super().items()
+
+
+def on_each_search(leader: VirtualNode, call: Callable[[], None]) -> None:
+    group = leader.keyspace.database(0).values[slot_of(b"s")][b"s"].groups[b"g"]
+    group.pending = SlowEntries(group.pending.items())
+    group.pending.on_search = call
+
+
+def test_searches_of_many_waiters_get_a_share_of_the_time(leader: VirtualNode) -> None:
+    request = "XREADGROUP GROUP g d BLOCK 0 CLAIM 1000 STREAMS s s s > > >"
+    waiting = [leader.client().send(request) for _ in range(50)]
+    leader.cluster.advance(10)
+    searches = []
+    on_each_search(leader, lambda: searches.append(clock.sleep(0.05)))
+    leader.cluster.advance(800)
+    assert len(searches) == 2, "one search of 50 ms in 500 ms, however often the key is named"
+    assert not any(each.take() for each in waiting)
+
+
+def test_long_search_is_ended_like_a_read(leader: VirtualNode) -> None:
+    waiting = leader.client().send("XREADGROUP GROUP g d BLOCK 0 CLAIM 1000 STREAMS s >")
+    leader.cluster.advance(10)
+    on_each_search(leader, lambda: signal(leader, sys._getframe(), 2 * READ_LIMIT_S))
+    leader.cluster.advance(100)
+    (reply,) = waiting.take()
+    assert is_ended(reply)

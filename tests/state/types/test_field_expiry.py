@@ -11,7 +11,7 @@ from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
-from ironkv.state.types.field_expiry import COUNTED, Deadlines, ExpiringHash
+from ironkv.state.types.field_expiry import COUNTED, NEVER, Deadlines, ExpiringHash
 
 BUCKET_MS = 1_024
 NOW_MS = 1_800_000_000 * BUCKET_MS
@@ -99,3 +99,53 @@ def test_number_of_passed_deadlines() -> None:
                 assert each.any_after(now_ms) is (len(passed) < len(each.by_name))
     assert deadlines.take(5 * BUCKET_MS, 10_000) != []
     assert deadlines.passed(5 * BUCKET_MS - 1) == (0, 0)
+
+
+class Scanned(dict[bytes, int]):
+    """Deadlines by name. They count how often all of them are read."""
+
+    scans = 0
+
+    def items(self) -> Any:
+        self.scans += 1
+        return super().items()
+
+    def values(self) -> Any:
+        self.scans += 1
+        return super().values()
+
+
+def test_deleting_the_latest_fields_searches_all_deadlines_once() -> None:
+    """HDEL is plain, so every node would repeat that search for each request of a transaction."""
+    keyspace = Keyspace()
+    keyspace.advance(NOW_MS + 500)
+    database = keyspace.database(0)
+    names = [b"%05d" % n for n in range(2_000)]
+    hash_ = ExpiringHash(indexed=True)
+    for name in names:
+        hash_.set(name, b"v")
+    hash_.deadlines = Deadlines({**dict.fromkeys(names, NOW_MS + 1_000), names[0]: NOW_MS})
+    hash_.deadlines.by_name = scanned = Scanned(hash_.deadlines.by_name)
+    database.set(b"h", hash_)
+    for name in (*names[:-300:-1], *names[1:300]):
+        assert run(database, b"HDEL", b"h", name) == 1
+        assert database.next_deadline(b"h") == NOW_MS + 1_000
+    assert scanned.scans == 1
+
+
+def test_latest_and_next_deadline_after_random_changes() -> None:
+    choose = random.Random(2)
+    deadlines = Deadlines()
+    names = [b"%d" % n for n in range(2 * COUNTED)]
+    for turn in range(3_000):
+        if turn % 500 == 499:
+            deadlines = deadlines.fork() if turn > 2_000 else deadlines
+        elif deadlines.by_name and choose.random() < 0.3:
+            deadlines.discard(max(deadlines.by_name, key=deadlines.by_name.__getitem__))
+        else:
+            deadlines.set(choose.choice(names), choose.randrange(1, 10 * BUCKET_MS))
+        assert deadlines.latest_ms() == max(deadlines.by_name.values(), default=0)
+        if turn % 20 == 0 and turn < 2_000:
+            now_ms = choose.randrange(10 * BUCKET_MS)
+            next_ms = min((each for each in deadlines.by_name.values() if each > now_ms), default=NEVER)
+            assert now_ms < deadlines.next_ms(now_ms) <= next_ms
