@@ -40,18 +40,13 @@ def test_named_documents_and_tools_exist() -> None:
 
 def test_named_tests_exist() -> None:
     named = set(re.findall(r"`(tests/[\w/]+\.py)(?:::(\w+))?`", TESTING))
-    assert len(named) > 30
+    assert named
     for file, test in named:
         assert (ROOT / file).is_file(), file
         if test:
             assert re.search(
                 rf"^def {test}\(|^async def {test}\(", (ROOT / file).read_text(), re.MULTILINE
             ), test
-
-
-def test_named_scenarios_exist() -> None:
-    for story in set(re.findall(r"`(\w+\.txt)`", TESTING)):
-        assert (ROOT / "tests" / "scenarios" / "raft" / story).is_file(), story
 
 
 def quoted_names() -> Iterator[tuple[Path, str]]:

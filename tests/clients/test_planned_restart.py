@@ -16,7 +16,7 @@ from tests.write_load import REST_S
 
 HOSTS = [f"127.0.0.{number}" for number in (1, 2, 3)]
 PAUSE_MAX_S = 2.0
-"""Tests run beside each other. docs/internals/testing.md has the measured pause."""
+"""Tests run beside each other. docs/reference/performance.md has the measured pause."""
 
 
 @pytest.fixture(scope="module")

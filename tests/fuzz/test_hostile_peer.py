@@ -186,7 +186,7 @@ def test_unknown_nodes_can_neither_read_nor_write(cluster: Cluster) -> None:
 
 
 def test_a_snapshot_of_a_later_version_is_refused(cluster: Cluster) -> None:
-    """T31: during an upgrade, a node may be unable to read the leader's snapshot."""
+    """During an upgrade, a node may be unable to read the leader's snapshot."""
     node = cluster.nodes["node2"]
     node.peer_events.on_snapshot_part("node1", [transfer.OFFER, 500, offer({**GOOD, "later": 1})])
     assert not node.faults

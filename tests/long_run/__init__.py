@@ -9,5 +9,5 @@
     growth       the rule for memory, open files and disk use
     plot         the picture of a recording
 
-docs/internals/testing.md#the-long-run describes the checks, and has the results.
+docs/internals/testing.md#the-long-run describes the checks.
 """
