@@ -1,6 +1,6 @@
 """Client libraries that write while the leader is killed: how long they pause, and which errors they report.
 
-`python -m tests.clients.failover [MODE …]` measures what docs/guides/connect.md says about them.
+`python -m tests.clients.failover [MODE …]` measures what docs/reference/clients.md says about them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""docs/guides/sentinel.md with real Redis and three Sentinels, under a writer, while primaries die."""
+"""The steps "With Sentinel" of docs/guides/migration.md on real servers, under a writer, as primaries die."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificates, their authority and all secrets of real nodes change under load (docs/guides/rotation.md)."""
+"""Certificates, their authority and all secrets of real nodes change under load (docs/guides/security.md)."""
 
 from __future__ import annotations
 

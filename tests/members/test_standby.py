@@ -1,4 +1,4 @@
-"""The steps of docs/guides/standby.md with real processes: join, loss of the first region, and return."""
+"""A standby as in docs/guides/members.md, with real processes: join, loss of the first region, and return."""
 
 from __future__ import annotations
 

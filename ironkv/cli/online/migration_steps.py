@@ -165,7 +165,9 @@ def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
     if "ironkv_version" in fields:
         raise Refused("the source is an IronKV node: ironkv backup copies its data")
     if source.sentinels is None and isinstance(listeners, list) and listeners[1]:
-        output.line("Sentinel watches this server. To follow its failovers, see docs/guides/sentinel.md")
+        output.line(
+            "Sentinel watches this server. To follow failovers, see docs/guides/migration.md#with-sentinel"
+        )
     logins = [source.server, *(source.sentinels.members if source.sentinels else ())]
     has_password = any(login.password is not None for login in logins)
     if has_password and info(cluster.call("INFO", "host")).get("host_cluster_secret") == "none":
@@ -413,7 +415,7 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
     elif name := statuses[0].get("migration_master_name"):
         addresses = ", ".join(format_address(each["host"], each["port"]) for each in members)
         output.line(f"clients: use a proxy, or replace the Sentinels by {addresses}")
-        output.line(f"         the master's name is still {name}: see docs/guides/sentinel.md")
+        output.line(f"         the master's name is still {name}: see docs/guides/migration.md#with-sentinel")
     else:
         explain_addresses(weakest.source_address, members)
     index_copy.explain_followed(cluster)

@@ -1,6 +1,6 @@
 """Buffers: the memory of a node that does not count against `limits.maxmemory`.
 
-Evicting keys would not free it, so it has bounds of its own (docs/guides/limits.md). Redis treats its
+Evicting keys would not free it, so it has bounds of its own (docs/reference/limits.md). Redis treats its
 buffers for replicas and for the append-only file in the same way.
 """
 
