@@ -73,8 +73,8 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.clock", "system.flush", "system.progress", "version",
     },
     "server": {
-        "config.settings", "errors", "histogram", "interruption", "replication", "resp", "state",
-        "system.clock", "system.keepalive", "system.open_files", "system.tls",
+        "config.settings", "errors", "histogram", "interruption", "repetition", "replication", "resp",
+        "state", "system.clock", "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
         "admin.client",  # only as a client of other servers: a migration's source and its Sentinels

@@ -131,7 +131,7 @@ class RequestLoop:
                         command = verdict
                         continue
                     if verdict is None:
-                        client.suspend(gate)
+                        client.hold(gate)
                         step = _wait
                     else:
                         step = _refusal(verdict) if isinstance(verdict, ReplyError) else verdict
