@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from ironkv.errors import Fault
@@ -16,6 +18,8 @@ from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import EntryKind
 from ironkv.replication.group import Group
 from ironkv.state.keyspace.observers import Cause
+from ironkv.state.machine.early_entries import EarlyEntries
+from ironkv.state.tables.registry import Tables
 from ironkv.storage.journal import AFTER_A_LOSS
 from ironkv.storage.snapshots.store import Damaged, Manifest
 from ironkv.system import clock
@@ -108,6 +112,31 @@ class Recovery:
             # Uncommitted entries are read, too: a damaged one must be found before it is sent to other nodes.
             yield "replaying the journal", loaded + (1 - loaded) * (entry.index + 1 - first) / count
         self._check_members()
+        self._check_uncommitted()
+        if newest is not None:
+            self._trim_too_old(newest)
+
+    def _check_uncommitted(self) -> None:
+        """Raise Fault if an entry that is not applied yet is too old for this version.
+
+        After a crash, even committed entries may be among them. A node that refused one only when it is
+        applied would have voted and logged a level by then, and the old version could no longer start.
+        """
+        unapplied = self._journal.replay(self._machine.applied + 1)
+        if refused := EarlyEntries(self._machine.keyspace.tables).first_refused(unapplied):
+            raise self._persistence.cannot_apply(*refused)
+
+    def _trim_too_old(self, newest: Manifest) -> None:
+        """Trim the journal if its beginning, which the snapshot covers, is too old for this version.
+
+        As the leader, this node would send these entries to a member that starts empty, and that member would
+        stop. Once the journal lacks its beginning, such a member gets the snapshot instead.
+        """
+        if self._journal.first_index > 1:
+            return
+        with suppress(Fault):  # the state does not need these entries, so their damage is no reason to stop
+            if refused := EarlyEntries(Tables()).first_refused(islice(self._journal.replay(), newest.index)):
+                self._persistence.writer.trim_to(refused[0].index)
 
     def _snapshot_share(self, newest: Manifest | None) -> float:
         """Return the expected share of the snapshot in the time to load the state.

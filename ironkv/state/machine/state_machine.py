@@ -21,9 +21,10 @@ from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.scripting.effects import CHECK
 from ironkv.state.commands.table import Handler
 from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
-from ironkv.state.machine import early_entries, entry_codec
+from ironkv.state.machine import entry_codec
 from ironkv.state.machine.application import Application
 from ironkv.state.machine.change_recorder import ChangeRecorder
+from ironkv.state.machine.early_entries import EarlyEntries
 from ironkv.state.machine.items import Effects, Item
 from ironkv.state.machine.receipts import Receipt, keep
 from ironkv.state.tables import encoding_limits
@@ -77,7 +78,7 @@ class StateMachine:
         if entry.kind is BATCH:
             stamp_ms, items, receipts = entry_codec.decode_all(entry.data)
             if self.keyspace.feature_level < OLDEST:
-                early_entries.check(items, self.keyspace.tables)
+                EarlyEntries(self.keyspace.tables).check(items)
             self.run(entry.index, stamp_ms, items, receipts)
         else:
             self.skip(entry.index)

@@ -26,6 +26,7 @@ from ironkv.state.commands.streams.stream_ids import (
 )
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.types.stream_blocks import ID_MAX, Id
 from ironkv.state.types.stream_groups import Consumer, ConsumerGroup
 from ironkv.state.types.streams import Stream
@@ -310,15 +311,17 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
     where = " in XREADGROUP with GROUP option"
     served = [group_at(db, key, name, where) for key in request.keys]
     found = Keyed()
+    is_early = db.keyspace.feature_level < OLDEST
     for key, start, (stream, group) in zip(request.keys, starts, served, strict=True):
         consumer = consumer_of(db, key, group, request.consumer, now_ms)
         if start != NEW:
             found.append([key, _history(stream, group, consumer, start, request.maximum, now_ms)])
         elif request.claim_ms is not None:
-            if entries := _claim_and_deliver(stream, group, consumer, request, request.claim_ms, now_ms):
+            entries = _claim_and_deliver(stream, group, consumer, request, request.claim_ms, now_ms, is_early)
+            if entries:
                 found.append([key, entries])
         elif stream.entries.last() > group.last_id:
-            found.append([key, _deliver_new(stream, group, consumer, request, now_ms)])
+            found.append([key, _deliver_new(stream, group, consumer, request, now_ms, is_early)])
     return found or None
 
 
@@ -339,6 +342,7 @@ def _claim_and_deliver(
     request: ReadRequest,
     idle_ms: int,
     now_ms: int,
+    is_early: bool,
 ) -> list[Reply]:
     """Return idle pending entries, the longest idle first, and then new ones.
 
@@ -354,7 +358,8 @@ def _claim_and_deliver(
         consumer.active_ms = now_ms
     if request.maximum is not None:
         request = request._replace(maximum=request.maximum - len(claimed))
-    return claimed + [[*entry, 0, 0] for entry in _deliver_new(stream, group, consumer, request, now_ms)]
+    new = _deliver_new(stream, group, consumer, request, now_ms, is_early)
+    return claimed + [[*entry, 0, 0] for entry in new]
 
 
 def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Iterator[Id]:
@@ -368,11 +373,16 @@ def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Ite
 
 
 def _deliver_new(
-    stream: Stream, group: ConsumerGroup, consumer: Consumer, request: ReadRequest, now_ms: int
+    stream: Stream,
+    group: ConsumerGroup,
+    consumer: Consumer,
+    request: ReadRequest,
+    now_ms: int,
+    is_early: bool,
 ) -> list[Reply]:
     entries = list(islice(stream.entries.between(group.last_id + 1, ID_MAX), request.maximum))
     for id_, _ in entries:
-        stream.pass_on(group, id_)
+        stream.pass_on(group, id_, is_early=is_early)
         if request.noack:
             continue
         pending = group.pending.get(id_)
