@@ -33,7 +33,7 @@ _MODULES: Final = {
     "ironkv.state.types.definitions": True,
     "ironkv.state.types.geohash": True,
     "ironkv.state.types.hyperloglog": True,
-    "ironkv.state.types.json": True,
+    "ironkv.modules.json.state": True,
     "ironkv.state.types.portable_math": True,
     "ironkv.state.rdb": True,
     "ironkv.resp": True,

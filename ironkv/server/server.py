@@ -27,7 +27,7 @@ from ironkv.server.statistics import Statistics
 from ironkv.server.writes import Writes
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.costs.model import UNKNOWN
-from ironkv.state.keyspace.write_limits import WriteLimits
+from ironkv.state.types.write_limits import WriteLimits
 from ironkv.system import clock
 
 Fields: TypeAlias = Iterable[tuple[str, object]]

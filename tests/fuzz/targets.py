@@ -21,6 +21,12 @@ from zlib import crc32
 from ironkv.config import settings as config
 from ironkv.config import sources
 from ironkv.errors import CommandError, Fault
+from ironkv.modules.json.state import cbor
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.paths import DocumentReader
+from ironkv.modules.json.state.text import canonical, check_syntax, encode
 from ironkv.raft import messages as raft
 from ironkv.replication.peers import wire
 from ironkv.resp.parser import Parser, ProtocolError
@@ -29,12 +35,6 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
-from ironkv.state.types.json import cbor
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import DocumentReader
-from ironkv.state.types.json.text import canonical, check_syntax, encode
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
 from tests.state.search import model

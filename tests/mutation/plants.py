@@ -48,9 +48,9 @@ FIELD_EXPIRY: Final = ("tests/state/types/test_field_expiry.py",)
 CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
-JSON_LIMITS: Final = ("tests/state/commands/json/test_limits.py",)
+JSON_LIMITS: Final = ("tests/modules/json/test_limits.py",)
 BROKEN_INDEXES: Final = ("tests/features/search/test_broken_indexes.py",)
-JSON: Final = ("tests/state/commands/json",)
+JSON: Final = ("tests/modules/json",)
 ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
@@ -2083,14 +2083,14 @@ PLANTS: Final = (
     # -- JSON
     Plant(
         "J1: JSON text is decoded before its depth is known",
-        "state/types/json/text.py",
+        "modules/json/state/text.py",
         "    check_depth(text)\n    try:\n        value =",
         "    try:\n        value =",
         JSON,
     ),
     Plant(
         "a JSON path may open any number of bytes",
-        "state/types/json/effort.py",
+        "modules/json/state/effort.py",
         "if self.opened_bytes > self.opened_max:",
         "if False:",
         JSON,
@@ -2111,7 +2111,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a JSON text is decoded before its size is checked",
-        "state/commands/json/size_limit.py",
+        "modules/json/state/size_limit.py",
         "    check_size(db, key, sum(map(len, texts)), is_sent=True)\n",
         "",
         JSON_LIMITS,

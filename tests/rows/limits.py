@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from time import thread_time_ns
 from typing import Final, NamedTuple
 
+from ironkv.modules.json.state.path_parser import _compile_cached
 from ironkv.state.commands.costs.model import (
     BYTE_NS,
     FREE,
@@ -26,7 +27,6 @@ from ironkv.state.commands.costs.model import (
 from ironkv.state.commands.patterns import _long_matcher, _short_matcher
 from ironkv.state.commands.table import SHORT_REQUEST, WRITE, Args, Command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.path_parser import _compile_cached
 from ironkv.state.types.packing import shared_copy
 from tests.rows.requests import shown
 

@@ -25,10 +25,10 @@ from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import WRITE, Args, Command, every
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import GroupDigest, decode_slot, encode_detached
-from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.slots import slot_of
 from ironkv.state.types.value_types import VALUE_TYPES, type_of
 from ironkv.state.types.values import Value, unshared
+from ironkv.state.types.write_limits import WriteLimits
 from tests.profiles import scaled
 from tests.rows import direct
 from tests.rows.data import LARGE, NOW_MS, SMALL, WIDE, Data

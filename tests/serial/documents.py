@@ -5,7 +5,7 @@ in for the JSON commands. So Redis itself still decides about all that surrounds
 RENAME, COPY, MOVE, flushes, WATCH, and the order within transactions and scripts.
 
 No other type is ever stored at these keys, because the model could not tell a string from a document.
-`tests.state.commands.json` judges nested documents and the details of each command.
+`tests.modules.json` judges nested documents and the details of each command.
 """
 
 from __future__ import annotations

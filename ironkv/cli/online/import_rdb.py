@@ -31,13 +31,13 @@ from ironkv.cli.online.import_target import BATCH_KEYS, Import, client_for_impor
 from ironkv.cli.online.migrate import PASSWORD, source_login
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
+from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.resp.quoting import quoted
-from ironkv.state.commands.json.large_documents import LargeDocuments
-from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
 from ironkv.state.tables.indexes import IndexCatalog
+from ironkv.state.types.write_limits import WriteLimits
 
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""

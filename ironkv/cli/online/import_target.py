@@ -19,7 +19,7 @@ from ironkv.admin.client.cluster_client import ClusterClient, CommandAttempts
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault, Reply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
-from ironkv.state.commands.json.large_documents import LargeDocuments, is_too_large
+from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.numbers import VERSION_72

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 
+from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.state.commands.admin import source_commands
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.model import Cost, cost_of_request
 from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter, WriteRoom
-from ironkv.state.commands.json.large_documents import LargeDocuments
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import TABLE, Args, Command
 from ironkv.state.keyspace.draft import Draft

@@ -33,9 +33,9 @@ from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.admin.client.source_indexes import IndexesRefused, SourceIndexes, read_indexes
 from ironkv.features.migration import stream as replication_stream
 from ironkv.features.migration.stream import ReplicationStream, Unusable
+from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.commands.admin.memory import KEY_BYTES, SAMPLES, footprint
-from ironkv.state.commands.json.large_documents import LargeDocuments
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import file, payload

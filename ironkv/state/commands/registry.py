@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.modules.json.commands import arrays, reads, scalars, writes  # noqa: F401
 from ironkv.state.commands import (  # noqa: F401
     blocking,
     command_info,
@@ -20,7 +21,6 @@ from ironkv.state.commands.acl import acl  # noqa: F401
 from ironkv.state.commands.admin import encoding_limits, follow, memory, modules, shared_config  # noqa: F401
 from ironkv.state.commands.cluster import shards  # noqa: F401
 from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
-from ironkv.state.commands.json import arrays, reads, scalars, writes  # noqa: F401
 from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401
 from ironkv.state.commands.lists import list_elements, lists  # noqa: F401
 from ironkv.state.commands.scripting import eval, fcall, function_libraries, refused_scripts  # noqa: F401
@@ -50,7 +50,13 @@ from ironkv.state.commands.table import TABLE, Handler, Route
 
 # isort: split
 # These add to the rows above.
-from ironkv.state.commands.costs import allocations, estimates, json_estimates, local_estimates, plain_forms  # noqa: F401
+from ironkv.modules.json.commands import estimates as json_estimates  # noqa: F401
+from ironkv.state.commands.costs import (
+    allocations,  # noqa: F401
+    estimates,  # noqa: F401
+    local_estimates,  # noqa: F401
+    plain_forms,  # noqa: F401
+)
 
 WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
     name: command.handler

@@ -22,7 +22,6 @@ from ironkv.state.keyspace.counters import KeyspaceCounters
 from ironkv.state.keyspace.database import Database, ExpiryNotLogged
 from ironkv.state.keyspace.garbage import Garbage
 from ironkv.state.keyspace.observers import Cause, Observers, Replacement
-from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.state.tables.registry import TABLES, Tables
@@ -31,6 +30,7 @@ from ironkv.state.tables.sharding import Sharding
 from ironkv.state.tables.table import Table
 from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX
 from ironkv.state.types.values import Value
+from ironkv.state.types.write_limits import WriteLimits
 
 __all__ = ["DATABASES", "SWEEP_SLOTS", "Database", "ExpiryNotLogged", "Keyspace"]
 

@@ -17,6 +17,9 @@ from sortedcontainers import SortedList
 
 from ironkv.errors import CommandError
 from ironkv.interruption import interruptible
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.effort import Effort, opened_max_for
+from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.state.search.columns import NumberColumn, PlaceColumn, TextColumn
 from ironkv.state.search.extraction import BadValue, Extractor, FieldValues
 from ironkv.state.search.extraction_timer import ExtractionTimer
@@ -26,9 +29,6 @@ from ironkv.state.search.postings import Postings, TextPostings
 from ironkv.state.search.vectors import VectorRows
 from ironkv.state.tables.indexes import FieldType, IndexDefinition, IndexField
 from ironkv.state.types.field_expiry import NEVER
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import Effort, opened_max_for
-from ironkv.state.types.json.path_parser import compile_path
 from ironkv.state.types.values import Value
 
 FieldStore: TypeAlias = Postings | NumberColumn | PlaceColumn | VectorRows

@@ -7,15 +7,15 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ironkv.errors import CommandError
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.paths import MATCH_BYTES, DocumentReader, JsonPath
+from ironkv.modules.json.state.text import Decoded, count_values, decode, encode
 from ironkv.state.search.literals import parse_number
 from ironkv.state.search.text import fold
 from ironkv.state.tables.indexes import DocumentType, FieldType, IndexDefinition, IndexField
 from ironkv.state.types.hashes import Hash
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import MATCH_BYTES, DocumentReader, JsonPath
-from ironkv.state.types.json.text import Decoded, count_values, decode, encode
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.values import Value
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
+from ironkv.modules.json.state.json_type import JsonType
 from ironkv.resp.keyspace_events import GENERIC_EVENTS
 from ironkv.state.types.definitions.hash_type import EXPIRING, HashType
-from ironkv.state.types.definitions.json_type import JsonType
 from ironkv.state.types.definitions.list_type import ListType
 from ironkv.state.types.definitions.set_type import SetType
 from ironkv.state.types.definitions.stream_type import StreamType

@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 import hiredis
 
 from ironkv.admin.client.connection import ErrorReply, encode
+from ironkv.modules.json.state.document import JsonDocument
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats import modules
 from ironkv.state.rdb.formats.writer import length, string
-from ironkv.state.types.json.document import JsonDocument
 
 REPLID = "ab" * 20
 

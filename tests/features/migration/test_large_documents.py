@@ -12,11 +12,11 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.online.import_target import client_for_import
 from ironkv.cli.online.scan_source import ScanCopy
 from ironkv.features.migration.source import SourceLink
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.state.commands.admin.follow import EffectKind
-from ironkv.state.commands.json.large_documents import LargeDocuments
-from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.rdb import file, payload
-from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.write_limits import WriteLimits
 from ironkv.testing import Server
 from tests.features.migration.redis_with_modules import ScriptedRedis
 from tests.features.migration.test_failovers import link_of, post, status

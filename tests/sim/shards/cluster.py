@@ -44,7 +44,7 @@ OF_SHARDS: Final[Table] = {
     "state.tables.shard_map.MOVE_SLOTS": (1, 2),
     "state.machine.shards.parts.PART_KEYS": (2, 4, 8),
     "state.machine.shards.parts.PART_BYTES": (150, 600),
-    "state.types.json.document.CHUNK_BYTES": (30, 150),
+    "modules.json.state.document.CHUNK_BYTES": (30, 150),
     "state.machine.shards.pieces.PIECE_BYTES": (100, 200, 600),
     "state.machine.shards.pieces.BATCH_ELEMENTS": (1, 3),
     "features.shards.export.LARGE_RETRIES": (0, 1),

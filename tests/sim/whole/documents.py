@@ -1,4 +1,4 @@
-"""Clients of JSON documents, whose replies a plain model judges (`tests.state.commands.json.model`).
+"""Clients of JSON documents, whose replies a plain model judges (`tests.modules.json.model`).
 
 The serial oracle has concurrent writers, but only flat documents. Here the documents are nested, and each
 client is the only one to use its key. The order of its commands is then known without the log, and each reply
@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
+from tests.modules.json.model import FAILS, Call, Model
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole import scenes, seeds
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import NOT_DONE, NOT_YET, SCRIPT
-from tests.state.commands.json.model import FAILS, Call, Model
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

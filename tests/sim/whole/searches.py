@@ -26,6 +26,7 @@ import hiredis
 
 from ironkv.errors import ReplyError
 from ironkv.features.search.indexing import Indexing
+from ironkv.modules.json.state.document import JsonDocument
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.resp.replies import Reply, encode
 from ironkv.server.reads import Reads
@@ -42,7 +43,6 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.indexes import DocumentType, IndexDefinition
 from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 from ironkv.state.types.hashes import Hash
-from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.packing import readable
 from tests.server.long_reads import signal
 from tests.sim.checks import must

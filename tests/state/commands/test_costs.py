@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from ironkv.errors import CommandError
+from ironkv.modules.json.state.document import JsonDocument
 from ironkv.resp.replies import encode
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.costs.meter import Limits
@@ -32,7 +33,6 @@ from ironkv.state.rdb.extent import extent
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.search.indexer import indexer_of
 from ironkv.state.tables.feature_level import LEVEL
-from ironkv.state.types.json.document import JsonDocument
 
 COUNT = 5_000
 DOCUMENTS = 200

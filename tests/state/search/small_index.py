@@ -9,14 +9,14 @@ from typing import Any
 
 import hiredis
 
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.text import canonical
 from ironkv.resp.replies import encode
 from ironkv.state.commands.search.schema import parse_create
 from ironkv.state.search.contents import IndexContents
 from ironkv.state.search.search import parse_search, search
 from ironkv.state.search.view import IndexView
 from ironkv.state.types.hashes import Hash
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.text import canonical
 from ironkv.state.types.packing import packed
 from ironkv.state.types.values import Value
 

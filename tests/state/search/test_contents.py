@@ -11,8 +11,8 @@ from unittest import mock
 
 import pytest
 
+from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.state.search.extraction import INDEXED_BYTES_MAX, TERMS_MAX
-from ironkv.state.types.json.path_parser import compile_path
 from tests.state.search.small_index import SmallIndex, floats, hash_of
 
 VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"

@@ -18,10 +18,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ironkv.modules.json.state.size_limit import check_size
+from ironkv.modules.json.state.text import count_values
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.commands.arguments import FLOAT_TEXT_MAX, STRING_MAX
 from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost
-from ironkv.state.commands.json.size_limit import check_size
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.strings.bitfields import parse_bitfield
 from ironkv.state.commands.strings.bitmaps import parse_setbit
@@ -32,7 +33,6 @@ from ironkv.state.rdb.extent import extent
 from ironkv.state.slots import slot_of
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.hashes import Hash
-from ironkv.state.types.json.text import count_values
 from ironkv.state.types.packing import ELEMENTS_MAX, readable
 from ironkv.state.types.stream_blocks import ID_MAX
 from ironkv.state.types.stream_groups import PENDING_BYTES

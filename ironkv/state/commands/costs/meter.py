@@ -18,7 +18,7 @@ from ironkv.state.commands.costs.model import (
 )
 from ironkv.state.commands.table import LOCAL, Args, Command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.keyspace.write_limits import WriteLimits
+from ironkv.state.types.write_limits import WriteLimits
 
 READS_ESTIMATED_NS: Final = 3_000_000_000
 """Work of reads beyond which they are not estimated, unless a limit asks for that.

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.json_type import encoded_size
+from ironkv.modules.json.state.size_limit import check_size
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, integer
 from ironkv.state.commands.deletion import delete
-from ironkv.state.commands.json.size_limit import check_size
 from ironkv.state.commands.streams.stream_ids import check_names
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
@@ -17,8 +19,6 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
-from ironkv.state.types.definitions.json_type import encoded_size
-from ironkv.state.types.json.document import JsonDocument
 from ironkv.state.types.streams import Stream
 
 

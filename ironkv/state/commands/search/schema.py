@@ -12,6 +12,7 @@ from math import isfinite
 from typing import Any, Final
 
 from ironkv.errors import CommandError, LimitExceeded
+from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.resp.quoting import c_text
 from ironkv.state.commands.arguments import integer, real
 from ironkv.state.commands.table import Args
@@ -23,7 +24,6 @@ from ironkv.state.tables.indexes import (
     IndexField,
     VectorOptions,
 )
-from ironkv.state.types.json.path_parser import compile_path
 
 FIELDS_MAX: Final = 1024
 """Maximum fields of an index, as in Redis."""

@@ -8,6 +8,8 @@ from typing import Final
 from msgspec import Struct
 from pyroaring import BitMap
 
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.effort import Effort
 from ironkv.state.search.aggregation.allowance import Allowance
 from ironkv.state.search.aggregation.values import VALUE_BYTES, PropertyValue, size_of
 from ironkv.state.search.evaluation import Evaluator
@@ -15,8 +17,6 @@ from ironkv.state.search.loading import LoadedDocument
 from ironkv.state.search.postings import Postings
 from ironkv.state.search.query import AllOf, AnyOf, Clause, HasTerm, Preferred
 from ironkv.state.search.view import IndexView
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import Effort
 
 ROW_BYTES: Final = 400
 """Memory of a row without its properties, with its entries in the lists of a sort."""

@@ -13,8 +13,8 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec import Raw
 
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.text import encode, trimmed
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.text import encode, trimmed
 
 ARRAY: Final = ord("[")
 OBJECT: Final = ord("{")

@@ -9,9 +9,7 @@ from decimal import Context
 from typing import Any, Final
 
 from ironkv.errors import CommandError
-from ironkv.resp.replies import ByProtocol, Reply
-from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN
-from ironkv.state.commands.json.access import (
+from ironkv.modules.json.commands.access import (
     NO_KEY,
     NO_PATH,
     all_or_last,
@@ -27,12 +25,14 @@ from ironkv.state.commands.json.access import (
     reply_for_each,
     wrong_kind,
 )
-from ironkv.state.commands.json.size_limit import parse_values
+from ironkv.modules.json.state.nodes import BOOLEANS, NUMBERS, STRING, Node, kind_of
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.size_limit import parse_values
+from ironkv.modules.json.state.text import canonical, check_syntax, decode, encode
+from ironkv.resp.replies import ByProtocol, Reply
+from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.nodes import BOOLEANS, NUMBERS, STRING, Node, kind_of
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.text import canonical, check_syntax, decode, encode
 
 NUMBER_BYTES_MAX: Final = 1_000
 """Maximum bytes of a number in a request."""

@@ -13,9 +13,9 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
+from ironkv.modules.json.state.text import DEPTH_MAX, INTEGER_MIN, Decoded
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource
-from ironkv.state.types.json.text import DEPTH_MAX, INTEGER_MIN, Decoded
 
 _UNSIGNED, _NEGATIVE, _BYTES, _TEXT, _ARRAY, _MAP, _TAG, _SIMPLE = range(8)
 """Major types, which are the three high bits of an item's first byte."""

@@ -8,9 +8,7 @@ import msgspec
 from msgspec import Raw
 
 from ironkv.errors import CommandError
-from ironkv.resp.replies import Reply
-from ironkv.state.commands.arguments import integer
-from ironkv.state.commands.json.access import (
+from ironkv.modules.json.commands.access import (
     NO_KEY,
     NO_PATH,
     all_or_last,
@@ -26,11 +24,8 @@ from ironkv.state.commands.json.access import (
     reply_for_each,
     wrong_kind,
 )
-from ironkv.state.commands.json.size_limit import parse_values
-from ironkv.state.commands.table import Args
-from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import (
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.nodes import (
     ARRAY,
     Location,
     Node,
@@ -40,9 +35,14 @@ from ironkv.state.types.json.nodes import (
     kind_of,
     open_array,
 )
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import JsonPath
-from ironkv.state.types.json.text import canonical, decode
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.paths import JsonPath
+from ironkv.modules.json.state.size_limit import parse_values
+from ironkv.modules.json.state.text import canonical, decode
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.keyspace import Database
 
 NO_ARRAY: Final = "not an array"
 ARRAYS: Final = b"["

@@ -13,9 +13,9 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.errors import LimitExceeded
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.text import canonical
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.text import canonical
 
 SETTING: Final = "limits.max_json_document_bytes"
 SENT_PER_BYTE: Final = 2

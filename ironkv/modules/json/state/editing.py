@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import OBJECT, Location, Member, Node, kind_of, with_members
-from ironkv.state.types.json.text import Decoded, encode, trimmed
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.nodes import OBJECT, Location, Member, Node, kind_of, with_members
+from ironkv.modules.json.state.text import Decoded, encode, trimmed
 
 DOCUMENT_BYTES_MAX: Final = 512 << 20
 """Maximum bytes of a document, as of a string."""

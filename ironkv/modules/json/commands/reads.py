@@ -6,10 +6,7 @@ import re
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.resp.replies import ByProtocol, Reply, Status
-from ironkv.state.commands.arguments import INT64_MAX
-from ironkv.state.commands.containers import container
-from ironkv.state.commands.json.access import (
+from ironkv.modules.json.commands.access import (
     NO_KEY,
     NO_PATH,
     check_maximum,
@@ -21,11 +18,9 @@ from ironkv.state.commands.json.access import (
     reply_for_each,
     wrong_kind,
 )
-from ironkv.state.commands.table import SECOND, Args, Route, command
-from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import (
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.nodes import (
     ARRAY,
     BOOLEANS,
     OBJECT,
@@ -35,9 +30,14 @@ from ironkv.state.types.json.nodes import (
     kind_of,
     open_object,
 )
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import DocumentReader, JsonPath
-from ironkv.state.types.json.text import Decoded, count_values, decode, encode
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.paths import DocumentReader, JsonPath
+from ironkv.modules.json.state.text import Decoded, count_values, decode, encode
+from ironkv.resp.replies import ByProtocol, Reply, Status
+from ironkv.state.commands.arguments import INT64_MAX
+from ironkv.state.commands.containers import container
+from ironkv.state.commands.table import SECOND, Args, Route, command
+from ironkv.state.keyspace.keyspace import Database
 
 RESP_VALUE_BYTES: Final = 32
 """Memory that JSON.RESP counts for each value of its reply."""

@@ -8,14 +8,14 @@ from unittest import mock
 import pytest
 
 from ironkv.errors import CommandError, LimitExceeded
+from ironkv.modules.json.state import editing, effort, text
+from ironkv.modules.json.state.document import JsonDocument
 from ironkv.resp.replies import OK
 from ironkv.state.commands.search import schema
 from ironkv.state.commands.table import check_failed, find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, reread
-from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.rdb import payload
-from ironkv.state.types.json import editing, effort, text
-from ironkv.state.types.json.document import JsonDocument
+from ironkv.state.types.write_limits import WriteLimits
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.state.commands.local import Local
 

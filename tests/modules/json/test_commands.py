@@ -14,17 +14,17 @@ import msgspec
 import pytest
 
 from ironkv.errors import CommandError, Fault
+from ironkv.modules.json.state import selectors, text
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.paths import DocumentReader
 from ironkv.resp.replies import OK
 from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import find
-from ironkv.state.keyspace.write_limits import WriteLimits
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.writer import string
-from ironkv.state.types.json import selectors, text
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import DocumentReader
+from ironkv.state.types.write_limits import WriteLimits
 from tests.state.commands.local import Local
 from tests.state.rdb.test_hostile import sealed
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, SyntaxFault
-from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.json.access import (
+from ironkv.modules.json.commands.access import (
     DocumentEditor,
     check_texts,
     existing_document,
@@ -15,15 +14,16 @@ from ironkv.state.commands.json.access import (
     optional_path,
     store,
 )
-from ironkv.state.commands.json.size_limit import check_size, parse_values
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.editing import merged, outermost
+from ironkv.modules.json.state.nodes import ARRAY, NUMBERS, OBJECT, Location, Node, kind_of
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.paths import JsonPath
+from ironkv.modules.json.state.size_limit import check_size, parse_values
+from ironkv.modules.json.state.text import decode
+from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.editing import merged, outermost
-from ironkv.state.types.json.nodes import ARRAY, NUMBERS, OBJECT, Location, Node, kind_of
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import JsonPath
-from ironkv.state.types.json.text import decode
 
 NOT_AT_ROOT: Final = "ERR new objects must be created at the root"
 _EMPTY_CONTAINERS: Final = (b"[]", b"{}")

@@ -7,6 +7,9 @@ from sys import getsizeof
 from typing import Final
 
 from ironkv.errors import CommandError
+from ironkv.modules.json.state import cbor
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.text import canonical, count_values, encode, trimmed
 from ironkv.state.rdb.formats import modules
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.modules import ModuleId
@@ -21,9 +24,6 @@ from ironkv.state.types.definitions.value_type import (
     RdbDecoder,
     ValueType,
 )
-from ironkv.state.types.json import cbor
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.text import canonical, count_values, encode, trimmed
 
 AS_TEXT: Final = ModuleId("ReJSON-RL", 3)
 """The encoding of Redis up to 8.6, which is one string of JSON text. Later versions read it, too."""

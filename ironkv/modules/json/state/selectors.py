@@ -16,9 +16,9 @@ from typing import Any, Final, Protocol, TypeAlias
 from msgspec import Struct
 
 from ironkv.errors import CommandError
-from ironkv.state.types.json.effort import Effort, TooMuchEffort
-from ironkv.state.types.json.nodes import Member, absolute_index
-from ironkv.state.types.json.text import Decoded
+from ironkv.modules.json.state.effort import Effort, TooMuchEffort
+from ironkv.modules.json.state.nodes import Member, absolute_index
+from ironkv.modules.json.state.text import Decoded
 
 STEP_NS: Final = 500
 """Work to pass one value to a selector, or to compare two values."""

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.size_limit import SETTING
 from ironkv.resp.quoting import quoted
-from ironkv.state.commands.json.size_limit import SETTING
-from ironkv.state.types.json.document import JsonDocument
 
 NAMED_MAX: Final = 10
 """Number of documents that a message names. All are counted."""

@@ -6,17 +6,17 @@ from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
 from ironkv.errors import CommandError
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.editing import DOCUMENT_BYTES_MAX, NodeChange, edited
+from ironkv.modules.json.state.effort import Effort
+from ironkv.modules.json.state.nodes import Location, Node, kind_of
+from ironkv.modules.json.state.path_parser import compile_path
+from ironkv.modules.json.state.paths import DocumentReader, JsonPath
+from ironkv.modules.json.state.size_limit import check_size
+from ironkv.modules.json.state.text import check_depth, check_syntax
 from ironkv.resp.replies import Reply
-from ironkv.state.commands.json.size_limit import check_size
 from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.editing import DOCUMENT_BYTES_MAX, NodeChange, edited
-from ironkv.state.types.json.effort import Effort
-from ironkv.state.types.json.nodes import Location, Node, kind_of
-from ironkv.state.types.json.path_parser import compile_path
-from ironkv.state.types.json.paths import DocumentReader, JsonPath
-from ironkv.state.types.json.text import check_depth, check_syntax
 
 CHECKED_BYTES_MAX: Final = 128 << 10
 """Bytes of paths and values up to which a write is parsed before it is logged.

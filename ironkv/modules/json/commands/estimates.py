@@ -2,7 +2,7 @@
 
 Each command finds the matches of a path, and then works on the matched values. For a definite path in a small
 document, the size of the document bounds both parts. In any other case, the estimate runs the path with a
-limit (`state.types.json.effort`), because nothing else tells how often `..` visits a value. That takes the
+limit (`modules.json.state.effort`), because nothing else tells how often `..` visits a value. That takes the
 time of the path once more.
 """
 
@@ -16,15 +16,15 @@ from typing import Final
 from msgspec import Struct
 
 from ironkv.errors import CommandError
+from ironkv.modules.json.commands.reads import parse_get
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.effort import MEMBER_NS, SCAN_BYTE_NS, Effort, TooMuchEffort, opened_max_for
+from ironkv.modules.json.state.nodes import Node
+from ironkv.modules.json.state.path_parser import PARSE_BYTE_NS, compile_path
+from ironkv.modules.json.state.paths import DocumentReader, JsonPath
+from ironkv.modules.json.state.text import DEPTH_MAX, count_slow_numbers, count_values
 from ironkv.state.commands.costs.model import Cost, Sizes
-from ironkv.state.commands.json.reads import parse_get
 from ironkv.state.commands.table import Args, cost_of
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import MEMBER_NS, SCAN_BYTE_NS, Effort, TooMuchEffort, opened_max_for
-from ironkv.state.types.json.nodes import Node
-from ironkv.state.types.json.path_parser import PARSE_BYTE_NS, compile_path
-from ironkv.state.types.json.paths import DocumentReader, JsonPath
-from ironkv.state.types.json.text import DEPTH_MAX, count_slow_numbers, count_values
 
 SMALL_BYTES: Final = 8 << 10
 """Bytes of a document or a value up to which its size alone gives the estimate."""

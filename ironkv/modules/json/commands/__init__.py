@@ -1,4 +1,4 @@
-"""JSON commands, with the replies and error texts of RedisJSON 8.4. `state.types.json` has the documents.
+"""JSON commands, with the replies and error texts of RedisJSON 8.4. `modules.json.state` has the documents.
 
 A path with `$` gets a reply for each match, and null for a match of the wrong type. A legacy path gets one
 reply: a read takes the first match, and a write changes all matches and reports the last.
@@ -10,5 +10,5 @@ Reading order
     arrays    the commands for arrays
     scalars   the commands for numbers, strings and booleans
 
-Their estimates are in `state.commands.costs.json_estimates`.
+Their estimates are in `modules.json.commands.estimates`.
 """

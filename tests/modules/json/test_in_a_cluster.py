@@ -13,11 +13,11 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.cli.offline.append_only import AppendOnlyReading
 from ironkv.errors import Fault
+from ironkv.modules.json.state import effort
 from ironkv.state.commands.table import CATEGORY_LEVELS
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables import feature_level
-from ironkv.state.types.json import effort
 from ironkv.state.types.value_types import VALUE_TYPES
 from tests.node.virtual import Cluster, VirtualNode
 from tests.state.commands.local import Local

@@ -20,9 +20,9 @@ import re
 from typing import Final
 
 from ironkv.errors import CommandError
-from ironkv.state.types.json.nodes import Member
-from ironkv.state.types.json.paths import JsonPath
-from ironkv.state.types.json.selectors import (
+from ironkv.modules.json.state.nodes import Member
+from ironkv.modules.json.state.paths import JsonPath
+from ironkv.modules.json.state.selectors import (
     Alternatives,
     ArraySlice,
     Descent,

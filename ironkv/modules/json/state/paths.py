@@ -8,9 +8,9 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import Raw, Struct
 
-from ironkv.state.types.json.document import JsonDocument
-from ironkv.state.types.json.effort import DECODE_BYTE_NS, MEMBER_NS, SCAN_BYTE_NS, Effort
-from ironkv.state.types.json.nodes import (
+from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.effort import DECODE_BYTE_NS, MEMBER_NS, SCAN_BYTE_NS, Effort
+from ironkv.modules.json.state.nodes import (
     ARRAY,
     OBJECT,
     Location,
@@ -20,8 +20,8 @@ from ironkv.state.types.json.nodes import (
     open_array,
     open_object,
 )
-from ironkv.state.types.json.selectors import STEP_NS, PathRun, Selector
-from ironkv.state.types.json.text import Decoded, decode, encode
+from ironkv.modules.json.state.selectors import STEP_NS, PathRun, Selector
+from ironkv.modules.json.state.text import Decoded, decode, encode
 
 ENCODE_BYTE_NS: Final = 5
 MATCH_BYTES: Final = 130

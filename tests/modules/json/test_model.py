@@ -7,12 +7,12 @@ from random import Random
 import hiredis
 import pytest
 
+from ironkv.modules.json.state import document
+from ironkv.modules.json.state.document import JsonDocument
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.slots import slot_of
-from ironkv.state.types.json import document
-from ironkv.state.types.json.document import JsonDocument
+from tests.modules.json.model import FAILS, Model
 from tests.profiles import scaled
-from tests.state.commands.json.model import FAILS, Model
 from tests.state.commands.local import Local
 
 KEY = b"key"
