@@ -162,11 +162,9 @@ def _serve(settings: Settings) -> int:
         check_unlocked(data_dir)
         script_activity = start_reporter(data_dir, settings.node.id)
         # Imported late, to keep the crash reporter's process small: it is a fork of this one.
-        from ironkv.modules.json.state.text import check_library
         from ironkv.node.http.node_adapter import open_http
         from ironkv.node.node import Node
 
-        check_library()
         with _free_ports(settings):
             node = Node(settings, script_activity, open_http)  # locks the data directory
             with _pidfile(settings.node.pidfile):

@@ -21,6 +21,8 @@ from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar
 
+from ironkv.modules.registry import MODULES
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 _MODULES: Final = {
@@ -33,7 +35,6 @@ _MODULES: Final = {
     "ironkv.state.types.definitions": True,
     "ironkv.state.types.geohash": True,
     "ironkv.state.types.hyperloglog": True,
-    "ironkv.modules.json.state": True,
     "ironkv.state.types.portable_math": True,
     "ironkv.state.rdb": True,
     "ironkv.resp": True,
@@ -41,6 +42,7 @@ _MODULES: Final = {
     "collections.abc": False,  # its methods may belong to any container
     "heapq": True,
     "re": True,
+    **{f"{each.package}.{name}": may for each in MODULES for name, may in each.interruptible.items()},
 }
 """Whether the code of a module or package may be interrupted. The longest matching name decides."""
 

@@ -10,13 +10,15 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ironkv.features.scripts.script_activity import ScriptActivity
+from ironkv.modules.registry import provided
 from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
+from ironkv.node.module_part import ModulePart, ModuleParts, merged
 from ironkv.node.ports import NodePorts, cluster_secret
 from ironkv.node.stall_watch import STOP_SIGNALS, StallWatch
 from ironkv.node.uploader_supervisor import UploaderSupervisor
@@ -37,9 +39,13 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+_PARTS: Final[list[type[ModulePart]]] = provided(lambda module: module.parts)
+ALL_GATES: Final = merged(GATES, [part.gates for part in _PARTS])
+ALL_WRAPPERS: Final = merged(WRAPPERS, [part.wrappers for part in _PARTS])
+
 
 class Node:
-    """One server process: a group, the server in front of it, and the features."""
+    """One server process: a group, the server in front of it, the features, and the parts of the modules."""
 
     def __init__(
         self,
@@ -63,8 +69,9 @@ class Node:
             lambda: statistics.commands_processed,
         )
         self.keyspace = self.group.keyspace
-        self.server = Server(self.group, statistics, GATES, WRAPPERS)
+        self.server = Server(self.group, statistics, ALL_GATES, ALL_WRAPPERS)
         self.features = Features(self.server, script_activity or ScriptActivity(), self.stop)
+        self.modules = ModuleParts(_PARTS, self.server, self.features)
         self._listener = Listener(self.server)
         self._uploader = UploaderSupervisor(self.server, self.features.archives)
         self._ports = NodePorts(self.server)
@@ -111,6 +118,8 @@ class Node:
     async def _start(self) -> None:
         cluster = self.settings.cluster
         self.features.scripts.runner.lua.build()
+        for part in self.modules.all:
+            part.start()
         self._uploader.start()
         if cluster.enabled:
             await self._ports.open_cluster_port(self.group.links)
@@ -140,9 +149,13 @@ class Node:
         log.info("%s stops", self.settings.node.id)
         sd_notify("STOPPING=1")
         if not self.group.loading:
+            for part in reversed(self.modules.all):
+                part.begin_stop()
             self._uploader.begin_stop()
             await hand_over(self.group, self.features)
-            self._listener.close_clients()  # so that no write follows the last upload
+            self._listener.close_clients()  # so that no write follows the last work of the modules
+            for part in reversed(self.modules.all):
+                await part.finish()
             await self._uploader.finish()
 
     async def _stop(self) -> None:
@@ -151,6 +164,8 @@ class Node:
         self._listener.close_clients()
         self._cpu_timer.stop()
         self.certificates.close()
+        for part in reversed(self.modules.all):
+            await part.close()
         self.features.migration.close()
         await self.features.shards.close()
         await self.group.links.close()

@@ -44,7 +44,7 @@ class Server:
         gate_order: Sequence[type[Gate]],
         wrapper_order: Sequence[type],
     ) -> None:
-        """Build the parts. The two orders are `GATES` and `WRAPPERS` of `node.features`."""
+        """Build the parts. The two orders are `ALL_GATES` and `ALL_WRAPPERS` of `node.node`."""
         self.group = group
         self.settings = group.settings
         self.statistics = statistics

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ironkv.node.features import GATES
+from ironkv.node.node import ALL_GATES
 from ironkv.server.states import Gate
 
 
@@ -12,4 +12,4 @@ def gates_below(base: type) -> set[type]:
 
 def test_each_gate_has_a_position() -> None:
     """A gate without one works alone, and fails only when its client meets a second gate."""
-    assert {gate for gate in gates_below(Gate) if gate.__module__.startswith("ironkv.")} == set(GATES)
+    assert {gate for gate in gates_below(Gate) if gate.__module__.startswith("ironkv.")} == set(ALL_GATES)

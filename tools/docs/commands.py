@@ -61,11 +61,6 @@ DIFFERING: Final = {
     "COMMAND DOCS": "summaries and names of arguments differ, and there is no `history`",
     "CONFIG GET": "only the parameters that IronKV has",
     "HGETALL, HKEYS, HVALS": "Redis lists the fields of a small hash with deadlines in another order",
-    "JSON.CLEAR, JSON.MERGE": "also work on an element of an array of numbers, where Redis 8.4 fails",
-    "JSON.DEBUG MEMORY": "an estimate of Python's memory",
-    "JSON.GET": "without FORMAT; the members for several paths are in the order of the request",
-    "JSON.MGET": "all keys count for ACL rules and slots; Redis declares only the first",
-    "JSON.SET": "without FORMAT and FPHA; a document has at most 127 levels and 512 MB",
     "LSET": "an index beyond 32 bits is out of range; Redis truncates it",
     "SET": "for ACL rules, IFEQ and its kind also read the key",
     "HSETEX": "also accepts NX and XX of Valkey 9, which Redis rejects",
@@ -96,11 +91,6 @@ DIFFERING: Final = {
     "FUNCTION DUMP": "in RDB version 10, which Redis 7.0 also restores; FUNCTION RESTORE accepts what RESTORE does",
     "FAILOVER": "transfers the leadership; it ends within an election timeout, so ABORT is always too late",
     "FLUSHALL, FLUSHDB": "ASYNC and SYNC are the same: memory is freed gradually",
-    "FT.AGGREGATE": "runs to its end at once, also with a cursor. Without the reducer COLLECT ([reference](aggregations.md))",
-    "FT.CURSOR READ": "each page comes with a new id. A cursor ends with its node",
-    "FT.CREATE": "not on shards. Without FILTER, TEMPORARY, PHONETIC, GEOSHAPE and SVS-VAMANA. HNSW is answered exactly, and "
-    "SKIPINITIALSCAN has no effect ([guide](../guides/search.md))",
-    "FT.INFO": "without the figures that describe the inner structures of Redis",
     "INFO": "fields without a meaning in IronKV are missing",
     "LATENCY": "events are command, fast-command, aof-fsync-always (the journal), expire-cycle and event-loop",
     "MONITOR": "shows requests when they arrive, and those of a transaction when they are queued",
@@ -128,7 +118,7 @@ DIFFERING: Final = {
     "XADD": "automatic ids contain the time of the cluster's clock; IDMP and IDMPAUTO of Redis 8.6 are missing",
     "XREAD, XREADGROUP": "without MAXCOUNT and MAXSIZE of Redis 8.10",
 }
-"""Commands -> how they differ from Redis or Valkey."""
+"""Commands -> how they differ from Redis or Valkey. Modules say that in `differences` of their command_docs.json."""
 
 HEAD: Final = """\
 # Commands
@@ -157,6 +147,9 @@ def _shown(row: Command) -> str:
 def text() -> str:
     """Return the page."""
     differing = _spread(DIFFERING)
+    for name, docs in documentation().items():
+        if "differences" in docs:
+            differing[name.replace("|", " ")] = docs["differences"]
     absent = _spread(ABSENT) | {name.decode(): why for name, why in UNSUPPORTED.items()}
     rows = {_shown(row): row for row in every()}
     unknown = [name for name in differing if name not in rows]

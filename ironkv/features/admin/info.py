@@ -21,7 +21,7 @@ from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
-from ironkv.state.commands.admin.modules import MODULES
+from ironkv.state.commands.admin.modules import REDIS_MODULES
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.command_info import listed
 from ironkv.state.commands.redis_version import REDIS_VERSION
@@ -123,7 +123,7 @@ class Info(Feature):
 
     @reports("modules")
     def _modules(self) -> Fields:
-        for name, number in MODULES.items():
+        for name, number in REDIS_MODULES.items():
             yield "module", f"name={name},ver={number},api=1,filters=0,usedby=[],using=[],options=[]"
 
     @reports("clients")

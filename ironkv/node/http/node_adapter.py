@@ -152,6 +152,7 @@ class NodeAdapter:
                 | {"prefix_count": len(each.prefixes), "field_count": len(each.fields)}
                 for each in definitions
             ],
+            **{name: value for part in node.modules.all for name, value in part.console_data().items()},
             "biggest": [{"bytes": size, "db": db, "key": key} for size, db, key in survey.biggest()],
             "prefixes": [
                 {"prefix": name, "keys": keys, "bytes": size} for name, keys, size in survey.prefixes()

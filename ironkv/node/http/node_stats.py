@@ -70,6 +70,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "search": _search(node),
         "tls": _tls(node),
         "histograms": _histograms(node),
+        **{name: value for part in node.modules.all for name, value in part.stats().items()},
         **({"shards": shards} if shards else {}),
     }  # fmt: skip
 

@@ -13,6 +13,7 @@ from importlib.resources import files
 from typing import Any, Final
 
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.modules.registry import MODULES
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.containers import help_of
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses, statuses
@@ -59,11 +60,12 @@ GETKEYSANDFLAGS <full-command>
 
 @cache
 def documentation() -> dict[str, dict[str, Any]]:
-    """Return the documentation by command name. Only the first call loads the file, so nodes start faster."""
-    found: dict[str, dict[str, Any]] = json.loads(
-        files(__package__).joinpath("command_docs.json").read_bytes()
-    )
-    return found
+    """Return the documentation by command name. Only the first call reads it, so nodes start faster."""
+    folders = [files(__package__), *(files(each.package) / "commands" for each in MODULES if each.commands)]
+    found: dict[str, dict[str, Any]] = {}
+    for folder in folders:
+        found |= json.loads((folder / "command_docs.json").read_bytes())
+    return dict(sorted(found.items()))
 
 
 def named(name: bytes) -> Command | None:

@@ -1,4 +1,4 @@
-"""Command registry: imports every command module, and holds the handlers of writes by name.
+"""Command registry: imports every file with commands, and holds the handlers of writes by name.
 
 Applying an entry looks up one handler per command here.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.modules.json.commands import arrays, reads, scalars, writes  # noqa: F401
+from ironkv.modules.registry import provided
 from ironkv.state.commands import (  # noqa: F401
     blocking,
     command_info,
@@ -48,15 +48,10 @@ from ironkv.state.commands.strings import (  # noqa: F401
 )
 from ironkv.state.commands.table import TABLE, Handler, Route
 
-# isort: split
-# These add to the rows above.
-from ironkv.modules.json.commands import estimates as json_estimates  # noqa: F401
-from ironkv.state.commands.costs import (
-    allocations,  # noqa: F401
-    estimates,  # noqa: F401
-    local_estimates,  # noqa: F401
-    plain_forms,  # noqa: F401
-)
+provided(lambda module: module.commands)
+
+# These add to the rows above, also to those of the modules.
+from ironkv.state.commands.costs import allocations, estimates, local_estimates, plain_forms  # noqa: E402, F401
 
 WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
     name: command.handler

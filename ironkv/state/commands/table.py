@@ -26,6 +26,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
+from ironkv.modules.registry import MODULES, UnknownData
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 from ironkv.state import slots
@@ -132,7 +133,8 @@ _CORE_CATEGORIES: Final = (
 )  # fmt: skip
 CATEGORY_LEVELS: Final = {each.category: each.level for each in VALUE_TYPES.values()}
 """Feature level from which ACL rules may name a category and its commands. Others are always known."""
-CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS, "search"]))
+_OF_MODULES: Final = [category for module in MODULES for category in module.acl_categories]
+CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS, *_OF_MODULES, "search"]))
 """ACL categories in the order of ACL CAT and COMMAND INFO. Those of Redis's modules come last."""
 
 NO_KEYS: Final = (0, 0, 0)
@@ -557,10 +559,8 @@ def logged_handler(args: Args) -> Handler:
         command = find(args)
     except CommandError as error:
         name = c_text(args[0])
-        text = (
-            f"the log holds the command {name}, which this version of IronKV does not know: upgrade this node"
-        )
-        raise Fault(text) from error
+        text = f"the log holds the command {name}, which this version of IronKV does not know"
+        raise UnknownData(text) from error
     if command.runs_on_leader:
         raise Fault(f"the log holds the command {command.name} instead of its effects")
     return command.handler
@@ -577,7 +577,7 @@ def check_failed(args: Args) -> None:
             command.check(args[:])  # a check may hide passwords in its arguments, as this node's settings say
     except CommandError as error:
         text = f"the log holds a form of {c_text(args[0])} that this version of IronKV does not know"
-        raise Fault(f"{text} ({error}): upgrade this node") from error
+        raise UnknownData(f"{text} ({error})") from error
     except Exception:  # this says nothing about the version, and the command has its reply
         log.exception("the check of %r has failed", args[0])
 

@@ -9,7 +9,6 @@ Reading order
     database            the keys of one database, the rules of expiry, and the invariants
     observers           how the parts of a node learn of changes
     draft               a private view on which a script runs
-    write_limits        the sizes that a client's write may create, which only the leader enforces
     slot_codec          the image of a slot in a snapshot, and digests
     garbage             frees large values in slices; this is not replicated
     counters            statistics; these are not replicated

@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
+from ironkv.modules.registry import UnknownData
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.registry import Tables
@@ -256,7 +257,7 @@ def _decoded(kind: bytes, encoding: bytes, items: Packed) -> Structure:
 
 def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:
     if kind not in TYPES_BY_STORED_NAME:
-        raise Fault(f"a value is of type {kind!r}, which this version does not know: upgrade this node")
+        raise UnknownData(f"a value is of type {kind!r}, which this version does not know")
     return TYPES_BY_STORED_NAME[kind].structures[kind].from_pieces(encoding, items)
 
 

@@ -14,12 +14,15 @@ from typing import Final
 
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt
-from ironkv.state.rdb.formats.numbers import HASH_VALKEY, VERSION, VERSION_VALKEY
+from ironkv.state.rdb.formats.modules import ModuleId
+from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_2, VERSION, VERSION_VALKEY
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import string
 from ironkv.state.rdb.values import encode, version_for
 from ironkv.state.rdb.versions import ValueReader, is_readable, skip_key_metadata
+from ironkv.state.types.value_types import TYPES_BY_RDB_ID
 from ironkv.state.types.values import Value
+from ironkv.state.types.write_limits import WriteLimits
 
 LIBRARY: Final = 0xF5
 LIBRARY_BEFORE_7: Final = 0xF6
@@ -76,6 +79,14 @@ def open_value(payload: bytes) -> tuple[int, ByteSource]:
         skip_key_metadata(source)
         kind = source.byte()
     return kind, source
+
+
+def check_limits(payload: bytes, old: Value | None, limits: WriteLimits) -> None:
+    """Pass a whole payload to `ValueType.check_payload` of its type. Raises LimitExceeded and Corrupt."""
+    kind, source = open_value(payload)
+    value_type = TYPES_BY_RDB_ID.get(ModuleId.from_number(source.length()) if kind == MODULE_2 else kind)
+    if value_type is not None:
+        value_type.check_payload(source, old, limits)
 
 
 def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> Value:

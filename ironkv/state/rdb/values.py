@@ -5,6 +5,7 @@ This module only finds the codec, which belongs to the definition of the value's
 
 from __future__ import annotations
 
+from ironkv.modules.registry import UnknownData, omitted
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.modules import ModuleId
 from ironkv.state.rdb.formats.numbers import MODULE_1, MODULE_2, VERSION
@@ -30,8 +31,14 @@ def find_decoder(rdb_id: int | ModuleId, level: int | None = None) -> RdbDecoder
     Code that applies an entry must pass the cluster's feature level. A type that a higher level has added
     then counts as unknown, as it does on the members that still run an older version. Otherwise a RESTORE
     during an upgrade would create the key on some replicas and fail on the others.
+
+    For the same reason, a build that omits a module with a value type must not treat an unknown type of a
+    Redis module as an error of the client. With a `level`, this raises UnknownData then.
     """
     value_type = TYPES_BY_RDB_ID.get(rdb_id)
+    is_of_unknown_module = value_type is None and isinstance(rdb_id, ModuleId)
+    if is_of_unknown_module and level is not None and any(module.value_types for module in omitted()):
+        raise UnknownData("a payload has the type of a Redis module that this version does not know")
     if value_type is None or (level is not None and value_type.level > level):
         return None
     return value_type.rdb_decoders[rdb_id]

@@ -17,7 +17,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
-from ironkv.errors import Fault
+from ironkv.modules.registry import UnknownData
 from ironkv.state.tables.change_feeds import ChangeFeedsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
@@ -120,7 +120,7 @@ class Tables:
         left = dict(fields)
         loaded = {table.name: table.from_fields(left) for table in TABLES}
         if left:
-            raise Fault(f"the state holds {min(left)!r}, which this version does not know: upgrade this node")
+            raise UnknownData(f"the state holds {min(left)!r}, which this version does not know")
         vars(self).update(loaded)
 
     def adopt(self, other: Tables) -> None:

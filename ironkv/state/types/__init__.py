@@ -5,10 +5,10 @@ Reading order
     value_types           the table of types, through which all generic code handles values
     definitions           the entries of that table: memory, RDB, import, export, listings and the console
     hashes, lists, sets, zsets, streams   the structures
-    json                  JSON documents and their paths
     field_expiry          hashes whose fields have deadlines
     packing               small collections as strings of bytes, while they are not in use
     overlay               cheap copies of large collections, for drafts
     bits, hyperloglog, geohash   computations on strings and on scores
+    write_limits          the sizes that the leader allows a write to create
     recent                caches of parsed arguments, which a node clears when it returns memory
 """

@@ -1,7 +1,7 @@
 """The table of value types. Code that handles values of any type finds the type's entry here.
 
-A new type is one more line in `_ENTRIES`; CONTRIBUTING.md has the recipe. All other tables of this module are
-derived from that line. `definitions.value_type` says what an entry contains.
+A type of the core is one line in `_ENTRIES`, and a module names its own in `Module.value_types`. All other
+tables here are derived from these. `definitions.value_type` says what an entry contains.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
-from ironkv.modules.json.state.json_type import JsonType
+from ironkv.modules.registry import provided
 from ironkv.resp.keyspace_events import GENERIC_EVENTS
 from ironkv.state.types.definitions.hash_type import EXPIRING, HashType
 from ironkv.state.types.definitions.list_type import ListType
@@ -31,7 +31,7 @@ _ENTRIES: Final[tuple[ValueType, ...]] = (
     HashType(),
     SortedSetType(),
     StreamType(),
-    JsonType(),
+    *(value_type() for value_type in provided(lambda module: module.value_types)),
 )
 
 

@@ -22,7 +22,7 @@ class WriteLimits(Struct, frozen=True):
     """Limits that handlers check. `Server` builds them from the settings."""
 
     json_document_bytes: int = 4 << 20
-    """Maximum size of a JSON document (`commands.json.size_limit`)."""
+    """Maximum size of a JSON document."""
     name_bytes: int = 1_024
     """Maximum length of a name that the state repeats: that of a consumer, a consumer group or a user."""
 

@@ -6,23 +6,21 @@ commands are covered. The attacker is even told the id of a session, which is a 
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from hashlib import sha1
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.state import commands
+from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.table import Args, Command, every
 from ironkv.state.machine import entry_codec
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
-DOCS = json.loads((Path(commands.__file__).parent / "command_docs.json").read_text())
+DOCS = documentation()
 SECRET = "top-secret"
 SCRIPT = b"return redis.call(unpack(ARGV))"
 RIGHTS = {"nobody": [], "reader": ["get", "multi", "exec", "watch", "evalsha"]}

@@ -24,7 +24,7 @@ Meaning = Callable[[Ask, list[bytes]], Any]
 # -- intended differences
 
 
-OF_MODULES = frozenset(row.name for row in every() if row.name.startswith(("JSON.", "FT.")))
+OF_MODULES = frozenset(row.name for row in every() if "." in row.name)
 """Commands that Redis has in modules, which the Redis of the tests lacks."""
 NOT_IN_REDIS = frozenset({"DELIFEQ", "LMOVEM", "SDIFFCARD", "SUNIONCARD", *OF_MODULES})
 """Data commands of Valkey, of Redis 8.10 and of modules."""

@@ -53,7 +53,7 @@ def test_each_command_is_documented() -> None:
 def test_the_documentation_is_complete() -> None:
     def check(row: Command) -> None:
         docs = documentation()[row.name]
-        assert set(docs) <= {*DOCS_FIELDS, "tips", "key_spec_notes", "syntax"}
+        assert set(docs) <= {*DOCS_FIELDS, "tips", "key_spec_notes", "syntax", "differences"}
         assert docs["summary"].endswith((".", ")"))
         without_complexity = row.name in ("LOLWUT", "MONITOR", "PSYNC", "SYNC")
         assert docs.get("complexity") or without_complexity, "Redis gives none of those"

@@ -4,11 +4,10 @@ A path with `$` gets a reply for each match, and null for a match of the wrong t
 reply: a read takes the first match, and a write changes all matches and reports the last.
 
 Reading order
-    access    what all commands share: finding a document and its matches, and storing the changed one
-    writes    JSON.SET, MSET, MERGE, DEL and CLEAR
-    reads     JSON.GET, MGET, TYPE, RESP, DEBUG, and the commands for objects
-    arrays    the commands for arrays
-    scalars   the commands for numbers, strings and booleans
-
-Their estimates are in `modules.json.commands.estimates`.
+    access      what all commands share: finding a document and its matches, and storing the changed one
+    writes      JSON.SET, MSET, MERGE, DEL and CLEAR
+    reads       JSON.GET, MGET, TYPE, RESP, DEBUG, and the commands for objects
+    arrays      the commands for arrays
+    scalars     the commands for numbers, strings and booleans
+    estimates   the cost of the reads, and of decoding a text
 """

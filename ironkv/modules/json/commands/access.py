@@ -12,8 +12,8 @@ from ironkv.modules.json.state.effort import Effort
 from ironkv.modules.json.state.nodes import Location, Node, kind_of
 from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.modules.json.state.paths import DocumentReader, JsonPath
-from ironkv.modules.json.state.size_limit import check_size
-from ironkv.modules.json.state.text import check_depth, check_syntax
+from ironkv.modules.json.state.size_limit import check_growth
+from ironkv.modules.json.state.text import canonical, check_depth, check_syntax
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
 from ironkv.state.keyspace.keyspace import Database
@@ -216,3 +216,16 @@ def all_or_last(path: JsonPath, changed: tuple[list[Reply], dict[int, Location]]
     if not suitable:
         raise no_path_or(problem)
     return replies[max(suitable)]
+
+
+def check_size(db: Database, key: bytes, size: int, *, is_sent: bool = False) -> None:
+    """Raise LimitExceeded if a client may not store so many bytes of JSON at a key (`check_growth`)."""
+    limits = db.keyspace.limits
+    if limits is not None and size > limits.json_document_bytes:
+        check_growth(db.find(key, True), size, limits, is_sent=is_sent)
+
+
+def parse_values(db: Database, key: bytes, *texts: bytes) -> list[bytes]:
+    """Return the canonical forms of texts that a request sends for one document. Raises CommandError."""
+    check_size(db, key, sum(map(len, texts)), is_sent=True)
+    return [canonical(text) for text in texts]

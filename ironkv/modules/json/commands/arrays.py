@@ -20,6 +20,7 @@ from ironkv.modules.json.commands.access import (
     json_write,
     no_path_or,
     optional_path,
+    parse_values,
     read_matches,
     reply_for_each,
     wrong_kind,
@@ -37,7 +38,6 @@ from ironkv.modules.json.state.nodes import (
 )
 from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.modules.json.state.paths import JsonPath
-from ironkv.modules.json.state.size_limit import parse_values
 from ironkv.modules.json.state.text import canonical, decode
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import integer

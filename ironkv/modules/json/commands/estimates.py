@@ -1,4 +1,4 @@
-"""Estimates for the JSON commands that read.
+"""Estimates for the JSON commands that read, and for the memory that the writes need to decode a text.
 
 Each command finds the matches of a path, and then works on the matched values. For a definite path in a small
 document, the size of the document bounds both parts. In any other case, the estimate runs the path with a
@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import Struct
 
 from ironkv.errors import CommandError
+from ironkv.modules.json.commands.access import check_size
 from ironkv.modules.json.commands.reads import parse_get
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.effort import MEMBER_NS, SCAN_BYTE_NS, Effort, TooMuchEffort, opened_max_for
@@ -23,8 +24,9 @@ from ironkv.modules.json.state.nodes import Node
 from ironkv.modules.json.state.path_parser import PARSE_BYTE_NS, compile_path
 from ironkv.modules.json.state.paths import DocumentReader, JsonPath
 from ironkv.modules.json.state.text import DEPTH_MAX, count_slow_numbers, count_values
-from ironkv.state.commands.costs.model import Cost, Sizes
-from ironkv.state.commands.table import Args, cost_of
+from ironkv.state.commands.costs.model import FREE, Cost, Sizes
+from ironkv.state.commands.table import Args, allocation_of, cost_of
+from ironkv.state.keyspace.keyspace import Database
 
 SMALL_BYTES: Final = 8 << 10
 """Bytes of a document or a value up to which its size alone gives the estimate."""
@@ -191,3 +193,31 @@ def _length(sizes: Sizes, args: Args) -> Cost:
 def _arrindex(sizes: Sizes, args: Args) -> Cost:
     parsing = _parsing_values(args[3:4])
     return parsing + parsing + Cost(_reading(sizes, args[1], args[2], 10, 400).work)
+
+
+# -- writes: the one allocation that no signal can end (`state.commands.costs.allocations`)
+
+SMALL_JSON_BYTES: Final = 16 << 10
+"""Bytes of JSON text whose decoding needs no check. It takes less than 1 MB."""
+DECODED_PER_BYTE: Final = 8
+DECODED_PER_VALUE: Final = 90
+"""Memory for decoding JSON. One emoji makes Python store its whole string with four bytes for each letter."""
+
+
+@allocation_of("JSON.SET", "JSON.MERGE", "JSON.ARRAPPEND", "JSON.ARRINSERT", "JSON.STRAPPEND")
+def _json_text(db: Database, args: Args) -> Cost:
+    return _decoding(db, args[1], max(args[2:], key=len))
+
+
+@allocation_of("JSON.MSET")
+def _json_texts(db: Database, args: Args) -> Cost:
+    pairs = zip(args[1::3], args[3::3], strict=False)  # the handler rejects an incomplete last triple
+    return _decoding(db, *max(pairs, key=lambda pair: len(pair[1])))
+
+
+def _decoding(db: Database, key: bytes, text: bytes) -> Cost:
+    """Count the decoding of a request's longest text. The texts are decoded one at a time."""
+    if len(text) <= SMALL_JSON_BYTES:
+        return FREE
+    check_size(db, key, len(text), is_sent=True)  # the client must learn of the limit, and not get OOM
+    return Cost(0, 0, DECODED_PER_BYTE * len(text) + DECODED_PER_VALUE * count_values(text))

@@ -21,13 +21,13 @@ from ironkv.modules.json.commands.access import (
     json_write,
     no_path_or,
     optional_path,
+    parse_values,
     read_matches,
     reply_for_each,
     wrong_kind,
 )
 from ironkv.modules.json.state.nodes import BOOLEANS, NUMBERS, STRING, Node, kind_of
 from ironkv.modules.json.state.path_parser import compile_path
-from ironkv.modules.json.state.size_limit import parse_values
 from ironkv.modules.json.state.text import canonical, check_syntax, decode, encode
 from ironkv.resp.replies import ByProtocol, Reply
 from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN

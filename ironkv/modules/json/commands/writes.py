@@ -7,11 +7,13 @@ from typing import Final, NamedTuple
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.modules.json.commands.access import (
     DocumentEditor,
+    check_size,
     check_texts,
     existing_document,
     find_document,
     json_write,
     optional_path,
+    parse_values,
     store,
 )
 from ironkv.modules.json.state.document import JsonDocument
@@ -19,7 +21,6 @@ from ironkv.modules.json.state.editing import merged, outermost
 from ironkv.modules.json.state.nodes import ARRAY, NUMBERS, OBJECT, Location, Node, kind_of
 from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.modules.json.state.paths import JsonPath
-from ironkv.modules.json.state.size_limit import check_size, parse_values
 from ironkv.modules.json.state.text import decode
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Args

@@ -15,4 +15,6 @@ Reading order
     path_parser   the grammar of paths
     editing       changes at the matches of a path
     cbor          documents in the RDB files of Redis 8.8 and later
+    json_type     the entry in the table of value types
+    size_limit    the limit on a document; `large_documents` collects those above it in an import
 """

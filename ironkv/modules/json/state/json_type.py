@@ -9,6 +9,7 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.modules.json.state import cbor
 from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.json.state.size_limit import check_growth
 from ironkv.modules.json.state.text import canonical, count_values, encode, trimmed
 from ironkv.state.rdb.formats import modules
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -24,6 +25,8 @@ from ironkv.state.types.definitions.value_type import (
     RdbDecoder,
     ValueType,
 )
+from ironkv.state.types.values import Value
+from ironkv.state.types.write_limits import WriteLimits
 
 AS_TEXT: Final = ModuleId("ReJSON-RL", 3)
 """The encoding of Redis up to 8.6, which is one string of JSON text. Later versions read it, too."""
@@ -51,6 +54,10 @@ def encoded_size(kind: int, source: ByteSource) -> int:
     """
     if kind != MODULE_2 or ModuleId.from_number(source.length()) not in (AS_TEXT, AS_CBOR):
         return 0
+    return _string_size(source)
+
+
+def _string_size(source: ByteSource) -> int:
     return source.skip_string(0)[1] if source.length() == modules.STRING else 0
 
 
@@ -115,6 +122,12 @@ class JsonType(ValueType):
     def rdb_encode(self, value: JsonDocument, version: int) -> bytes:
         head = length(AS_TEXT.number()) + length(modules.STRING)
         return typed(MODULE_2, head, string(value.text()), length(modules.END))
+
+    def check_payload(self, source: ByteSource, old: Value | None, limits: WriteLimits) -> None:
+        check_growth(old, _string_size(source), limits, is_sent=True)
+
+    def check_restored(self, value: JsonDocument, old: Value | None, limits: WriteLimits) -> None:
+        check_growth(old, value.size, limits)
 
     def record_fields(self, value: JsonDocument, limit: int) -> list[bytes]:
         return [b"value", value.text()] if value.size <= limit else []

@@ -4,7 +4,7 @@ Decoding takes up to 50 times the memory of a text, in one call that nothing can
 request is checked before it is decoded, and the resulting document once more, because its canonical form may
 be longer: `1e15` becomes 18 bytes.
 
-Only the leader checks, on a draft (`keyspace.write_limits`). So a key may hold a larger document, from an
+Only the leader checks, on a draft (`state.types.write_limits`). So a key may hold a larger document, from an
 older version or from a time with a higher setting. That document may change, but it may not grow.
 """
 
@@ -14,8 +14,8 @@ from typing import Final
 
 from ironkv.errors import LimitExceeded
 from ironkv.modules.json.state.document import JsonDocument
-from ironkv.modules.json.state.text import canonical
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.values import Value
+from ironkv.state.types.write_limits import WriteLimits
 
 SETTING: Final = "limits.max_json_document_bytes"
 SENT_PER_BYTE: Final = 2
@@ -25,23 +25,15 @@ Clients write blanks and escapes. Without this margin, they could not even store
 """
 
 
-def check_size(db: Database, key: bytes, size: int, *, is_sent: bool = False) -> None:
-    """Raise LimitExceeded if a client may not store so many bytes of JSON at a key.
+def check_growth(present: Value | None, size: int, limits: WriteLimits, *, is_sent: bool = False) -> None:
+    """Raise LimitExceeded if a client may not store so many bytes of JSON at a key that holds `present`.
 
     With `is_sent`, the size is that of text in the request, which is not decoded yet.
     """
-    limits = db.keyspace.limits
-    if limits is None or size <= limits.json_document_bytes:
+    if size <= limits.json_document_bytes:
         return
     refusal = f"ERR a JSON document may have at most {limits.json_document_bytes} bytes ({SETTING})"
-    present = db.find(key, True)
     if type(present) is not JsonDocument or present.size <= limits.json_document_bytes:
         raise LimitExceeded(refusal)
     if size > present.size * (SENT_PER_BYTE if is_sent else 1):
         raise LimitExceeded(f"{refusal}. This one has {present.size} bytes already, and may not grow")
-
-
-def parse_values(db: Database, key: bytes, *texts: bytes) -> list[bytes]:
-    """Return the canonical forms of texts that a request sends for one document. Raises CommandError."""
-    check_size(db, key, sum(map(len, texts)), is_sent=True)
-    return [canonical(text) for text in texts]

@@ -1,17 +1,20 @@
 """MODULE: names the modules of Redis whose commands are built in. IronKV cannot load any.
 
-Libraries look for these modules, in MODULE LIST, HELLO or INFO, before they send JSON.* or FT.*.
+Libraries look for these modules, in MODULE LIST, HELLO or INFO, before they send the commands of one.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from ironkv.modules.registry import MODULES
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.table import Args, Route, command
 
-MODULES: Final = {"search": 80002, "ReJSON": 80405}
+REDIS_MODULES: Final = {"search": 80002} | {
+    name: version for module in reversed(MODULES) for name, version in module.redis_modules.items()
+}
 """Name -> the version whose replies IronKV follows, as major * 10000 + minor * 100 + patch."""
 
 container(
@@ -32,5 +35,5 @@ def described_modules() -> list[dict[bytes, Reply]]:
     """Return the modules as MODULE LIST and HELLO show them. A built-in module has no path."""
     return [
         {b"name": name.encode(), b"ver": version, b"path": b"", b"args": []}
-        for name, version in MODULES.items()
+        for name, version in REDIS_MODULES.items()
     ]

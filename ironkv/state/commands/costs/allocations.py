@@ -18,8 +18,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.modules.json.state.size_limit import check_size
-from ironkv.modules.json.state.text import count_values
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.commands.arguments import FLOAT_TEXT_MAX, STRING_MAX
 from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost
@@ -38,12 +36,6 @@ from ironkv.state.types.stream_blocks import ID_MAX
 from ironkv.state.types.stream_groups import PENDING_BYTES
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import Value
-
-SMALL_JSON_BYTES: Final = 16 << 10
-"""Bytes of JSON text whose decoding needs no check. It takes less than 1 MB."""
-DECODED_PER_BYTE: Final = 8
-DECODED_PER_VALUE: Final = 90
-"""Memory for decoding JSON. One emoji makes Python store its whole string with four bytes for each letter."""
 
 _has_few_digits: Final = re.compile(rb"[-+.0-9]{0,40}(?:[eE][-+]?[0-9]{1,2})?").fullmatch
 
@@ -102,25 +94,6 @@ def _restore(db: Database, args: Args) -> Cost:
     size, elements, _ = extent(args[3])
     memory = size + WORD_BYTES * elements
     return Cost(0, memory, memory + size)
-
-
-@allocation_of("JSON.SET", "JSON.MERGE", "JSON.ARRAPPEND", "JSON.ARRINSERT", "JSON.STRAPPEND")
-def _json_text(db: Database, args: Args) -> Cost:
-    return _decoding(db, args[1], max(args[2:], key=len))
-
-
-@allocation_of("JSON.MSET")
-def _json_texts(db: Database, args: Args) -> Cost:
-    pairs = zip(args[1::3], args[3::3], strict=False)  # the handler rejects an incomplete last triple
-    return _decoding(db, *max(pairs, key=lambda pair: len(pair[1])))
-
-
-def _decoding(db: Database, key: bytes, text: bytes) -> Cost:
-    """Count the decoding of a request's longest text. The texts are decoded one at a time."""
-    if len(text) <= SMALL_JSON_BYTES:
-        return FREE
-    check_size(db, key, len(text), is_sent=True)  # the client must learn of the limit, and not get OOM
-    return Cost(0, 0, DECODED_PER_BYTE * len(text) + DECODED_PER_VALUE * count_values(text))
 
 
 # -- growth in place

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ironkv.errors import CommandError, SyntaxFault
-from ironkv.modules.json.state.document import JsonDocument
-from ironkv.modules.json.state.json_type import encoded_size
-from ironkv.modules.json.state.size_limit import check_size
+from ironkv.errors import CommandError, LimitExceeded, SyntaxFault
+from ironkv.modules.registry import UnknownData
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, integer
@@ -20,6 +18,7 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
 from ironkv.state.types.streams import Stream
+from ironkv.state.types.value_types import type_of
 
 
 @command("DUMP", 2, Route.READ, "readonly @keyspace", keys=ONE_KEY)
@@ -111,17 +110,22 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError("BUSYKEY Target key name already exists.")
     if not payload.is_whole(args[3]):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
+    limits = db.keyspace.limits
     try:
-        if db.keyspace.limits is not None:
-            check_size(db, key, encoded_size(*payload.open_value(args[3])), is_sent=True)
+        if limits is not None:
+            payload.check_limits(args[3], old, limits)
         value = payload.load(args[3], level=db.keyspace.feature_level)
     except Corrupt:
         raise CommandError("ERR Bad data format") from None
+    except UnknownData as error:
+        if limits is None:
+            raise
+        raise LimitExceeded(f"ERR {error}") from None  # in the log, this request would stop every node
     if type(value) is Stream:
         for name, group in value.groups.items():
             check_names(db, name, max(group.consumers, key=len, default=b""))
-    if type(value) is JsonDocument:
-        check_size(db, key, value.size)
+    if limits is not None:
+        type_of(value).check_restored(value, old, limits)
     deadline_ms = options.deadline_ms(now_ms)
     if deadline_ms is not None and deadline_ms > INT64_MAX:
         raise _invalid_ttl()

@@ -18,6 +18,7 @@ from ironkv.state.rdb.formats.modules import ModuleId
 from ironkv.state.rdb.formats.numbers import VERSION
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.types.values import Structure, Value, unshared
+from ironkv.state.types.write_limits import WriteLimits
 
 PIECE_ELEMENTS: Final = 4_096
 """Elements that a pass over a whole value takes at once."""
@@ -225,6 +226,16 @@ class ValueType(ABC):
     def rdb_version(self, value: Value) -> int:
         """Return the lowest RDB version that can hold the value."""
         return VERSION
+
+    def check_payload(self, source: ByteSource, old: Value | None, limits: WriteLimits) -> None:  # noqa: B027
+        """Raise LimitExceeded if a client may not RESTORE a value, before that value is decoded.
+
+        The source stands where `RdbDecoder.read` begins, and `old` is what the key holds now. Only the leader
+        asks, on a draft. This is for a type whose decoding alone can exhaust the memory. Raises Corrupt.
+        """
+
+    def check_restored(self, value: Value, old: Value | None, limits: WriteLimits) -> None:  # noqa: B027
+        """Do the same for the decoded value. Otherwise RESTORE would be a way around the type's limits."""
 
     def are_equal(self, one: Value, other: Value) -> bool:
         """Return whether two values have the same contents, so that an import need not write one again."""

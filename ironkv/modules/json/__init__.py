@@ -1,0 +1,18 @@
+"""JSON documents and the JSON.* commands of RedisJSON. Read DESIGN.md, then `state` and `commands`."""
+
+from ironkv.modules.module import Module
+
+MODULE = Module(
+    __name__,
+    value_types=["state.json_type:JsonType"],
+    commands=[
+        "commands.arrays",
+        "commands.reads",
+        "commands.scalars",
+        "commands.writes",
+        "commands.estimates",
+    ],
+    redis_modules={"ReJSON": 80405},
+    interruptible={"commands": True, "state": True},
+    parts=["node:JsonPart"],
+)

@@ -1,0 +1,80 @@
+"""Module: what one optional feature adds to the core.
+
+A module's `__init__.py` imports nothing but this file, and describes the module:
+
+    MODULE = Module(
+        __name__,
+        value_types=["state.counter_type:CounterType"],
+        commands=["commands.counters"],
+    )
+
+Each hook is a list of *references*. A reference names a file below the module's folder, and after a colon a
+name in that file. They are strings because each layer of the core loads only its own hooks. With imports, the
+table of value types would load the module's HTTP routes, and these would import the table of value types.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from importlib import import_module
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+
+class Module(NamedTuple):
+    """Description of a module. The class that a hook names has the rules for that hook, and an example."""
+
+    package: str
+    """`__name__` of the module's folder."""
+    needs: Sequence[str] = ()
+    """Names of the other modules that this one imports."""
+
+    # -- the replicated state. Every node and every offline tool loads these hooks.
+
+    value_types: Sequence[str] = ()
+    """Subclasses of `ValueType`. Each brings its ACL category, its events and its forms in RDB."""
+    tables: Sequence[str] = ()
+    """Instances of `Table`, for state outside the keys."""
+    commands: Sequence[str] = ()
+    """Files that add rows to the command table. `commands/command_docs.json` must document each row."""
+    write_guards: Sequence[str] = ()
+    """Instances of `WriteGuard`, which refuse writes while an entry is applied."""
+    recorders: Sequence[str] = ()
+    """A subclass of `Recorder`, which adds writes of its own to each entry. Only one module may have one."""
+    acl_categories: Sequence[str] = ()
+    """Names of ACL categories, other than those of the value types."""
+    redis_modules: Mapping[str, int] = MappingProxyType({})
+    """Name and version in MODULE LIST, as major * 10000 + minor * 100 + patch. Libraries look there."""
+    interruptible: Mapping[str, bool] = MappingProxyType({"commands": True})
+    """Whether a read may be ended anywhere in a file or folder of the module (`ironkv.interruption`)."""
+
+    # -- a node
+
+    parts: Sequence[str] = ()
+    """A subclass of `ModulePart`, which builds the module's features and places their gates."""
+    metrics: Sequence[str] = ()
+    """Functions (stats) -> Prometheus metrics. `ModulePart.stats` supplies the figures."""
+    console_routes: Sequence[str] = ()
+    """Tuples of `DataRoute`, for the console's API."""
+
+    # -- the tools
+
+    checks: Sequence[str] = ()
+    """Instances of `HealthChecks`, for the doctor, `ironkv status`, the console and /health."""
+    subcommands: Sequence[str] = ()
+    """Tuples of `Subcommand`, for the program `ironkv`."""
+    listings: Sequence[str] = ()
+    """Instances of `StateListing`, for `ironkv dump`."""
+    recovery_steps: Sequence[str] = ()
+    """Objects with the functions of `RecoveryStep`, for `ironkv recover`."""
+
+    @property
+    def name(self) -> str:
+        """Name of the module's folder."""
+        return self.package.rpartition(".")[2]
+
+    def load(self, reference: str) -> Any:
+        """Import the file of a reference, and return the name behind the colon, or else the file."""
+        file, _, name = reference.partition(":")
+        found = import_module(f"{self.package}.{file}")
+        return getattr(found, name) if name else found

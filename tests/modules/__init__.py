@@ -1,0 +1,1 @@
+"""Tests of `ironkv.modules`, with a folder for each module."""
