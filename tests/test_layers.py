@@ -49,11 +49,11 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "state.keyspace": {*STATE, "errors", "interruption", "message_pack"},
     "state.rdb": {*STATE, "errors"},
-    "state.search": {*STATE, "errors", "interruption", "resp"},
+    "modules.search.state": {*STATE, "errors", "interruption", "resp"},
     "state.lua": {"errors", "message_pack", "resp.doubles", "resp.replies"},
     "state.commands": {
         *STATE, "config.parameters", "errors", "histogram", "interruption", "message_pack", "resp",
-        "state.lua", "state.rdb", "state.search", "system.clock",
+        "state.lua", "state.rdb", "modules.search.state", "system.clock",
     },
     "state.machine": {
         *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "resp", "state.commands",

@@ -12,14 +12,14 @@ from types import FrameType
 from typing import Final
 
 from ironkv.features.scripts.runner import Runner, TakesLong
-from ironkv.features.search.indexing import free_for_query
 from ironkv.interruption import interrupt, reader_of
+from ironkv.modules.search.node.indexing import free_for_query
+from ironkv.modules.search.state.extraction_timer import running_timer
 from ironkv.replication.batch import RUNNING
 from ironkv.server.read_timer import NOBODY, ReadInterrupted, ReadLacksMemory
 from ironkv.server.server import Server
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs.write_meter import WriteMeter, meter_of
-from ironkv.state.search.extraction_timer import running_timer
 from ironkv.system import clock
 
 GROWTH_BYTES: Final = 256 << 10

@@ -65,9 +65,6 @@ from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
-from ironkv.features.search.backlog import IndexBacklog
-from ironkv.features.search.cursors import Cursors
-from ironkv.features.search.indexing import Indexing
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.features.sessions.sessions import SessionManager
@@ -83,6 +80,9 @@ from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
+from ironkv.modules.search.node.backlog import IndexBacklog
+from ironkv.modules.search.node.cursors import Cursors
+from ironkv.modules.search.node.indexing import Indexing
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage

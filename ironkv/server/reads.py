@@ -15,6 +15,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, internal_error
 from ironkv.interruption import runs_reads
+from ironkv.modules.search.state.aggregation.pages import PagedResult
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.ticks import Ticks
 from ironkv.resp.replies import COLLECTIONS, LARGE, NULL_ARRAY, PreEncoded, Reply
@@ -31,7 +32,6 @@ from ironkv.state.commands.slot_checks import refusal_of_request
 from ironkv.state.commands.table import READ, Args, Command, find
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.state.machine.items import Deferred, DraftRead, Transaction
-from ironkv.state.search.aggregation.pages import PagedResult
 from ironkv.state.slots import slot_of
 from ironkv.system import clock
 
@@ -63,7 +63,7 @@ class Reads:
         )
         """Raises CommandError unless the client may use the index of a read. `features.acl` provides it."""
         self.open_cursor = ExtensionPoint[Callable[[Client, Args, PagedResult], Reply]]("Reads.open_cursor")
-        """Returns the first page of a result, and keeps the rest. `features.search` provides it."""
+        """Returns the first page of a result, and keeps the rest. `modules.search.node` provides it."""
         group.cron.every(0.0, self._after_raft_timer)
         self._patience_ms = group.patience_ms if group.settings.forwards else 0.0
         """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""

@@ -37,8 +37,8 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
-from tests.state.search import model
-from tests.state.search.small_index import SmallIndex
+from tests.modules.search.state import model
+from tests.modules.search.state.small_index import SmallIndex
 
 BULK_MAX = 4096
 REQUEST_MAX = 16384

@@ -49,7 +49,7 @@ CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 JSON_LIMITS: Final = ("tests/modules/json/test_limits.py",)
-BROKEN_INDEXES: Final = ("tests/features/search/test_broken_indexes.py",)
+BROKEN_INDEXES: Final = ("tests/modules/search/node/test_broken_indexes.py",)
 JSON: Final = ("tests/modules/json",)
 ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
@@ -60,8 +60,8 @@ DISABLING: Final = ("tests/features/shards/test_disabling.py", SHARDS)
 GROWTH_CHECK: Final = ("tests/features/shards/test_growth_check.py",)
 DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
 SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
-QUERIES: Final = ("tests/features/search/test_queries.py", WHOLE)
-ENGINE: Final = ("tests/state/search/test_against_scan.py",)
+QUERIES: Final = ("tests/modules/search/node/test_queries.py", WHOLE)
+ENGINE: Final = ("tests/modules/search/state/test_against_scan.py",)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
 SOURCE_FAILOVERS: Final = ("tests/features/migration/test_failovers.py",)
 
@@ -1590,136 +1590,136 @@ PLANTS: Final = (
     ),
     Plant(
         "a query on a draft misses the draft's changes",
-        "state/commands/search/views.py",
+        "modules/search/commands/views.py",
         "    return [key for key in changes.keys if key.startswith(definition.prefixes)]",
         "    return []",
         QUERIES,
     ),
     Plant(
         "a query on a draft uses the index of a database that the draft has swapped",
-        "state/commands/search/views.py",
+        "modules/search/commands/views.py",
         "if changes is None or changes.is_replaced:",
         "if changes is None:",
         QUERIES,
     ),
     Plant(
         "a query leaves the dirty keys to the next slice",
-        "state/commands/search/views.py",
+        "modules/search/commands/views.py",
         "while index.has_dirty_key():",
         "while False:",
         QUERIES,
     ),
     Plant(
         "a query misses the changed keys that many indexes share",
-        "state/commands/search/views.py",
+        "modules/search/commands/views.py",
         "while indexer.shared.backlog_before(index):",
         "while False:",
         QUERIES,
     ),
     Plant(
         "a query uses an index that is half built",
-        "state/commands/search/views.py",
+        "modules/search/commands/views.py",
         "    if index is None or not index.is_built:\n        changed",
         "    if index is None:\n        changed",
-        ("tests/features/search/test_indexing.py", WHOLE),
+        ("tests/modules/search/node/test_indexing.py", WHOLE),
     ),
     Plant(
         "a query finds a key whose expiry is not logged yet",
-        "state/commands/search/views.py",
+        "modules/search/commands/views.py",
         "contents.due(keyspace.now_ms)",
         "contents.due(0)",
         QUERIES,
     ),
     Plant(
         "EXPIRE makes an index forget that a field has expired",
-        "state/search/indexer.py",
+        "modules/search/state/indexer.py",
         "elif has_new_value or contents.deadline(key) <= database.keyspace.stamp_ms:",
         "elif has_new_value:",
         QUERIES,
     ),
     Plant(
         "an index survives SWAPDB",
-        "state/search/indexer.py",
+        "modules/search/state/indexer.py",
         "                index.free_later()\n                index.restart()",
         "                pass",
         QUERIES,
     ),
     Plant(
         "an index misses a document that RENAME or COPY has created",
-        "state/search/indexer.py",
+        "modules/search/state/indexer.py",
         'frozenset({b"expire", b"persist"})',
         'frozenset({b"expire", b"persist", b"rename_to", b"copy_to", b"new"})',
         QUERIES,
     ),
     Plant(
         "an index keeps a document that was overwritten by another type",
-        "state/search/indexer.py",
+        "modules/search/state/indexer.py",
         "contents.remove(key)",
         "database.look_at(key, as_logged=True) or contents.remove(key)",
         QUERIES,
     ),
     Plant(
         "a reused document number inherits the frequency of a word",
-        "state/search/postings.py",
+        "modules/search/state/postings.py",
         "numbers.discard(number)",
         "pass",
         ENGINE,
     ),
     Plant(
         "the words of hidden documents count for the average length",
-        "state/search/view.py",
+        "modules/search/state/view.py",
         "self.total_length -= int(contents.lengths[number])",
         "pass",
         ENGINE,
     ),
     Plant(
         "the rarity of a term counts only one layer of a view",
-        "state/search/scoring.py",
+        "modules/search/state/scoring.py",
         "having += len(",
         "having = 1 + len(",
         ENGINE,
     ),
     Plant(
         "ties at the end of a page are decided by document number",
-        "state/search/matching.py",
+        "modules/search/state/matching.py",
         "first_in_order(tied, count - len(numbers), descending=descending)",
         "islice(tied, count - len(numbers))",
         ENGINE,
     ),
     Plant(
         "a moved vector keeps the owner of the removed one",
-        "state/search/vectors.py",
+        "modules/search/state/vectors.py",
         "self._owners[row] = owner",
         "pass",
         ENGINE,
     ),
     Plant(
         "the nearest vectors are chosen by inexact products",
-        "state/search/vectors.py",
+        "modules/search/state/vectors.py",
         "relative_error = (self._options.dimensions + 8) * float(limits.eps)",
         "relative_error = 0.0",
-        ("tests/state/search/test_vectors.py",),
+        ("tests/modules/search/state/test_vectors.py",),
     ),
     Plant(
         "a repeated FT.CURSOR READ skips a page",
-        "features/search/cursors.py",
+        "modules/search/node/cursors.py",
         "if cursor is None or (id_ != cursor.id and cursor.reader is not client):",
         "if cursor is None:",
-        ("tests/features/search/test_cursors.py",),
+        ("tests/modules/search/node/test_cursors.py",),
     ),
     Plant(
         "a user reads the cursor of another user",
-        "features/search/cursors.py",
+        "modules/search/node/cursors.py",
         "cursor is None or cursor.user != client.user or",
         "cursor is None or",
-        ("tests/features/search/test_cursors.py",),
+        ("tests/modules/search/node/test_cursors.py",),
     ),
     Plant(
         "a user deletes through an index what the user may only read",
         "features/scripts/runner.py",
         "if command.uses_index and context.env is not None:",
         "if False:",
-        ("tests/features/search/test_access.py",),
+        ("tests/modules/search/node/test_access.py",),
     ),
     Plant(
         "a draft changes the tables of its keyspace",
@@ -2097,14 +2097,14 @@ PLANTS: Final = (
     ),
     Plant(
         "a query runs on an index that is broken",
-        "state/commands/search/views.py",
+        "modules/search/commands/views.py",
         "    if index.breakage is not None:",
         "    if False:",
         BROKEN_INDEXES,
     ),
     Plant(
         "the timer of an extraction counts the time of earlier documents",
-        "state/search/extraction_timer.py",
+        "modules/search/state/extraction_timer.py",
         "        self._first_seen_s = None\n",
         "",
         BROKEN_INDEXES,
@@ -2118,7 +2118,7 @@ PLANTS: Final = (
     ),
     Plant(
         "the check of FT.CREATE refuses paths that an old log may contain",
-        "state/commands/search/definitions.py",
+        "modules/search/commands/definitions.py",
         "parse_create(args, LongPaths.SKIP)",
         "parse_create(args, LongPaths.REFUSE)",
         JSON_LIMITS,

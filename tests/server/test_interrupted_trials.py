@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ironkv.errors import CommandError
+from ironkv.modules.search.state.indexer import indexer_of
 from ironkv.resp.replies import encode
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.write_meter import Refused, WriteMeter, meter_of
@@ -21,7 +22,6 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.rdb import payload
-from ironkv.state.search.indexer import indexer_of
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types.packing import readable
 from tests.profiles import in_turn

@@ -15,10 +15,10 @@ from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.connection import ErrorReply, Reply
 from ironkv.errors import CommandError
+from ironkv.modules.search.commands.schema import parse_create
+from ironkv.modules.search.state.indexes import FIELD_FLAGS, IndexDefinition
 from ironkv.resp.quoting import quoted
-from ironkv.state.commands.search.schema import parse_create
 from ironkv.state.commands.table import Args
-from ironkv.state.tables.indexes import FIELD_FLAGS, IndexDefinition
 
 _RULE_OPTIONS: Final = {
     b"key_type": b"ON",

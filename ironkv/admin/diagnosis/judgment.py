@@ -15,13 +15,13 @@ from ironkv.admin.diagnosis import (
     migration_checks,
     node_checks,
     proxy_checks,
-    search_checks,
     setting_checks,
     shard_checks,
 )
 from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.admin.diagnosis.shard_checks import AllShards
+from ironkv.modules.search import checks as search_checks
 
 log = logging.getLogger(__name__)
 

@@ -19,12 +19,12 @@ from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
+from ironkv.modules.search.state.indexes import IndexCatalog
 from ironkv.resp.quoting import quoted
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.rdb.file import RdbKey
 from ironkv.state.rdb.formats.numbers import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
-from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.tables.registry import Tables
 
 _is_plain = re.compile(rb"[\w.:$*,-]+").fullmatch

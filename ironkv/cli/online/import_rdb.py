@@ -32,11 +32,11 @@ from ironkv.cli.online.migrate import PASSWORD, source_login
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
 from ironkv.modules.json.state.large_documents import LargeDocuments
+from ironkv.modules.search.state.indexes import IndexCatalog
 from ironkv.resp.quoting import quoted
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
-from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.types.write_limits import WriteLimits
 
 SHOWN_MAX: Final = 100

@@ -16,8 +16,8 @@ from ironkv.admin.client.source_indexes import IndexesRefused, definition_from, 
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.cli.online.import_target import run_batch
+from ironkv.modules.search.state.indexes import IndexCatalog, IndexDefinition, create_command
 from ironkv.resp.quoting import quoted
-from ironkv.state.tables.indexes import IndexCatalog, IndexDefinition, create_command
 
 NOT_COPIED: Final = "An alias that is not listed here is missing. PHONETIC and TEMPORARY are not copied"
 """What FT.INFO does not show."""

@@ -36,10 +36,10 @@ from ironkv.cli.online.source_fence import SourceFence, confirm, raised
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.json_type import encoded_size
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
+from ironkv.modules.search.state.indexes import INDEXED_DATABASE
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
-from ironkv.state.tables.indexes import INDEXED_DATABASE
 from ironkv.state.tables.registry import Tables
 from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.streams import Stream

@@ -37,12 +37,12 @@ from ironkv.features.forwarding.requests import (
     QueuedReplies,
     Selection,
 )
-from ironkv.features.search.cursors import Cursors
 from ironkv.features.tracking.tracked_client import ForwardedReads, TrackedClient
 from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watching
+from ironkv.modules.search.node.cursors import Cursors
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.client import Client

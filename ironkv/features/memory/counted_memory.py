@@ -16,9 +16,9 @@ from itertools import chain
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 
+from ironkv.modules.search.state.indexer import indexer_of
 from ironkv.state.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
 from ironkv.state.commands.admin.process_memory import USUAL, process_memory
-from ironkv.state.search.indexer import indexer_of
 
 if TYPE_CHECKING:
     from ironkv.state.keyspace.keyspace import Keyspace

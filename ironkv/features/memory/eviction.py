@@ -25,6 +25,8 @@ from typing import Final
 
 from ironkv.errors import ReplyError
 from ironkv.features.memory.counted_memory import CountedMemory
+from ironkv.modules.search.state.indexer import indexer_of
+from ironkv.modules.search.state.indexes import INDEXED_DATABASE
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.replication.item_keys import named_among
@@ -36,9 +38,7 @@ from ironkv.state.keyspace.accesses import AccessFrequencies, AccessTimes, Modif
 from ironkv.state.keyspace.keyspace import DATABASES, Database
 from ironkv.state.keyspace.victims import POLICIES, VictimChooser, Victims
 from ironkv.state.machine.items import Effect, Effects
-from ironkv.state.search.indexer import indexer_of
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.indexes import INDEXED_DATABASE
 from ironkv.system import clock
 
 SETTINGS: Final = (

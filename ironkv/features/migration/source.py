@@ -34,6 +34,7 @@ from ironkv.admin.client.source_indexes import IndexesRefused, SourceIndexes, re
 from ironkv.features.migration import stream as replication_stream
 from ironkv.features.migration.stream import ReplicationStream, Unusable
 from ironkv.modules.json.state.large_documents import LargeDocuments
+from ironkv.modules.search.state.indexes import create_command
 from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.commands.admin.memory import KEY_BYTES, SAMPLES, footprint
 from ironkv.state.commands.table import Args
@@ -43,7 +44,6 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.numbers import VERSION_MAX
 from ironkv.state.rdb.formats.reader import CHUNK
 from ironkv.state.rdb.saved_indexes import SavedIndexes
-from ironkv.state.tables.indexes import create_command
 from ironkv.state.tables.migration import Migration, Phase
 from ironkv.system import clock
 

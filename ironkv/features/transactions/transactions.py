@@ -14,11 +14,11 @@ from typing import Final
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.scripts.scripts import Scripts, runs_at_follower
-from ironkv.features.search.indexing import Indexing
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.watched_keys import KEY_BYTES, Watch, WatchedKeys, Watching
+from ironkv.modules.search.node.indexing import Indexing
 from ironkv.refusals import Consequence, consequence_of
 from ironkv.replication.batch import Decision, ReplyReceiver
 from ironkv.replication.events import Event

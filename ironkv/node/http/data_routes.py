@@ -14,7 +14,8 @@ from msgspec import Meta, Struct
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.outcomes import Outcome, is_redirect, outcome_of
-from ironkv.node.http import command_line, command_runner, index_browser, key_browser, key_editor
+from ironkv.modules.search.node import index_browser
+from ironkv.node.http import command_line, command_runner, key_browser, key_editor
 from ironkv.node.http.command_runner import Call, CommandRunner
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
 from ironkv.node.http.replies import Decoded

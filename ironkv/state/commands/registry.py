@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.modules.registry import provided
+from ironkv.modules.search.commands import definitions, index_info, queries, unsupported  # noqa: F401
 from ironkv.state.commands import (  # noqa: F401
     blocking,
     command_info,
@@ -25,7 +26,6 @@ from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, 
 from ironkv.state.commands.lists import list_elements, lists  # noqa: F401
 from ironkv.state.commands.scripting import eval, fcall, function_libraries, refused_scripts  # noqa: F401
 from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
-from ironkv.state.commands.search import definitions, index_info, queries, unsupported  # noqa: F401
 from ironkv.state.commands.sets import set_operations, sets  # noqa: F401
 from ironkv.state.commands.sorted_sets import set_operations as sorted_set_operations  # noqa: F401
 from ironkv.state.commands.streams import (  # noqa: F401

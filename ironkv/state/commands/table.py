@@ -27,12 +27,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
 from ironkv.modules.registry import MODULES, UnknownData
+from ironkv.modules.search.state.indexes import IndexCatalog
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 from ironkv.state import slots
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.traits import Traits
-from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.types.definitions.value_type import ValueType
 from ironkv.state.types.value_types import VALUE_TYPES
 

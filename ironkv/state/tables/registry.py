@@ -18,11 +18,11 @@ from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 from ironkv.modules.registry import UnknownData
+from ironkv.modules.search.state.indexes import IndexesTable
 from ironkv.state.tables.change_feeds import ChangeFeedsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.former_sharding import FormerShardingTable
-from ironkv.state.tables.indexes import IndexesTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
 from ironkv.state.tables.libraries import LibrariesTable
 from ironkv.state.tables.master_name import MasterNameTable

@@ -7,7 +7,7 @@ import pytest
 from ironkv.features.memory import counted_memory, lazy_free, room
 from ironkv.state.keyspace import garbage
 from tests.features.memory.test_eviction import KEYS, OOM, Gauge, fill, installed_gauge, keys_of, limit
-from tests.features.search import requests
+from tests.modules.search.node import requests
 from tests.node.virtual import Cluster, VirtualNode
 
 SADD = "SADD large " + " ".join(f"m{number}" for number in range(1_200))

@@ -19,13 +19,13 @@ from ironkv.cli.online.import_target import client_for_import
 from ironkv.features.migration import importer
 from ironkv.features.migration.source import Received, SourceLink
 from ironkv.features.migration.stream import ReplicationStream, Unusable
-from ironkv.features.search import indexing
+from ironkv.modules.search.commands.schema import parse_create
+from ironkv.modules.search.node import indexing
+from ironkv.modules.search.state.indexer import import_engine
+from ironkv.modules.search.state.indexes import IndexDefinition, create_command
 from ironkv.state.commands.admin.follow import EffectKind
-from ironkv.state.commands.search.schema import parse_create
 from ironkv.state.rdb import file
-from ironkv.state.search.indexer import import_engine
 from ironkv.state.tables import feature_level
-from ironkv.state.tables.indexes import IndexDefinition, create_command
 from ironkv.state.tables.migration import Migration, Phase
 from ironkv.testing import Server, wait_for
 from tests.features.migration.redis_with_modules import (

@@ -10,8 +10,8 @@ import pytest
 from ironkv.errors import CommandError, LimitExceeded
 from ironkv.modules.json.state import editing, effort, text
 from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.search.commands import schema
 from ironkv.resp.replies import OK
-from ironkv.state.commands.search import schema
 from ironkv.state.commands.table import check_failed, find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, reread
 from ironkv.state.rdb import payload

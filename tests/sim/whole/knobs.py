@@ -177,18 +177,18 @@ CONSTANTS: Final[Table] = {
     "features.memory.eviction.KEYS_MAX": (1, 2),
     "features.memory.eviction.NAMES_BYTES": (1, 20),
     # search
-    "features.search.indexing.SLICE_STEPS": (1, 3),
-    "features.search.indexing.PAUSE_S": (0.002, 0.02),
-    "features.search.indexing.BACKLOG_KEYS": (0, 2),
-    "features.search.indexing.TIMEOUT_MS": (0, 60),
-    "features.search.cursors.IDLE_MAX_MS": (20, 300),
-    "features.search.cursors.CURSORS_MAX": (2, 6),
-    "state.search.aggregation.pages.PAGE_BYTES_MAX": (1,),
-    "state.search.indexer.NOTES_MAX": (0, 1),
-    "state.search.indexer.SCANNED_SLOTS": (512, 16_384),
-    "state.search.indexer.SKIPPED_MAX": (5,),
-    "state.search.loading.DECODED_BYTES_MAX": (0, 40),
-    "state.commands.search.views.APART_MAX": (0, 4),
+    "modules.search.node.indexing.SLICE_STEPS": (1, 3),
+    "modules.search.node.indexing.PAUSE_S": (0.002, 0.02),
+    "modules.search.node.indexing.BACKLOG_KEYS": (0, 2),
+    "modules.search.node.indexing.TIMEOUT_MS": (0, 60),
+    "modules.search.node.cursors.IDLE_MAX_MS": (20, 300),
+    "modules.search.node.cursors.CURSORS_MAX": (2, 6),
+    "modules.search.state.aggregation.pages.PAGE_BYTES_MAX": (1,),
+    "modules.search.state.indexer.NOTES_MAX": (0, 1),
+    "modules.search.state.indexer.SCANNED_SLOTS": (512, 16_384),
+    "modules.search.state.indexer.SKIPPED_MAX": (5,),
+    "modules.search.state.loading.DECODED_BYTES_MAX": (0, 40),
+    "modules.search.commands.views.APART_MAX": (0, 4),
     # snapshots
     "storage.snapshots.chunks.CHUNK_BYTES": (1, 200),
     "storage.snapshots.writer.ORDER_BYTES": (1, 300),
@@ -221,8 +221,8 @@ CONSTANTS: Final[Table] = {
 """Constants by their module below `ironkv`. They also change in the modules that import them by name."""
 
 OF_QUERIES: Final[Table] = {
-    "state.search.postings.FEW_VARIANTS": (0, 1, 2),
-    "state.search.view.UNCHECKED_BYTES": (0, 300),
+    "modules.search.state.postings.FEW_VARIANTS": (0, 1, 2),
+    "modules.search.state.view.UNCHECKED_BYTES": (0, 300),
 }
 """Thresholds that also change what the clients of indexes send and meet (`searches.py`)."""
 

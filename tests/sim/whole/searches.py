@@ -25,8 +25,18 @@ from unittest import mock
 import hiredis
 
 from ironkv.errors import ReplyError
-from ironkv.features.search.indexing import Indexing
 from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.search.node.indexing import Indexing
+from ironkv.modules.search.state.extraction import Extractor
+from ironkv.modules.search.state.extraction_timer import LIMIT_S, running_timer
+from ironkv.modules.search.state.indexer import (
+    LocalIndex,
+    document_at,
+    import_engine,
+    indexer_of,
+    new_contents,
+)
+from ironkv.modules.search.state.indexes import DocumentType, IndexDefinition
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.resp.replies import Reply, encode
 from ironkv.server.reads import Reads
@@ -36,11 +46,7 @@ from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.items import Effects
 from ironkv.state.rdb import payload
-from ironkv.state.search.extraction import Extractor
-from ironkv.state.search.extraction_timer import LIMIT_S, running_timer
-from ironkv.state.search.indexer import LocalIndex, document_at, import_engine, indexer_of, new_contents
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.indexes import DocumentType, IndexDefinition
 from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.packing import readable
@@ -215,7 +221,7 @@ class Searches:
 
     def cat(self) -> str:
         """Return a word that the query for `cat` must find."""
-        if "state.search.postings.FEW_VARIANTS" in self.cluster.knobs.constants:
+        if "modules.search.state.postings.FEW_VARIANTS" in self.cluster.knobs.constants:
             return self._words.choice(CATS)
         return "cat"
 
@@ -280,7 +286,7 @@ class Searches:
             mock.patch.object(Reads, "execute", checked_read),
             mock.patch.object(Indexing, "_index_for_a_while", checked_slice),
             mock.patch.object(LocalIndex, "index_dirty_key", interrupted),
-            mock.patch("ironkv.features.search.indexing.free_for_query", self._free_for_query),
+            mock.patch("ironkv.modules.search.node.indexing.free_for_query", self._free_for_query),
         ):
             yield
 

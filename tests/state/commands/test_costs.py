@@ -14,6 +14,7 @@ import pytest
 
 from ironkv.errors import CommandError
 from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.search.state.indexer import indexer_of
 from ironkv.resp.replies import encode
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.costs.meter import Limits
@@ -31,7 +32,6 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.extent import extent
 from ironkv.state.rdb.formats.checksum import crc64
-from ironkv.state.search.indexer import indexer_of
 from ironkv.state.tables.feature_level import LEVEL
 
 COUNT = 5_000

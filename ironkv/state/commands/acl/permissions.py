@@ -8,12 +8,12 @@ from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.modules.search.state.indexes import IndexCatalog
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.acl.rules import matches
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses
 from ironkv.state.commands.patterns import beginning, matcher
 from ironkv.state.commands.table import Args, Command
-from ironkv.state.tables.indexes import IndexCatalog
 from ironkv.state.tables.users import READ, WRITE, Selector, User
 
 USERS_KNOWN: Final = 256

@@ -16,6 +16,10 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.modules.search.commands import definitions
+from ironkv.modules.search.commands.schema import parse_alter, parse_create
+from ironkv.modules.search.commands.views import catalog_of
+from ironkv.modules.search.state.indexes import IndexDefinition
 from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
@@ -23,14 +27,10 @@ from ironkv.state.commands.arguments import EXPIRY_UNITS, integer
 from ironkv.state.commands.hashes import find_hash
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.scripting.redis_call import Context
-from ironkv.state.commands.search import definitions
-from ironkv.state.commands.search.schema import parse_alter, parse_create
-from ironkv.state.commands.search.views import catalog_of
 from ironkv.state.commands.streams.streams import parse_trimming
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, find
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
-from ironkv.state.tables.indexes import IndexDefinition
 from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.state.types import hyperloglog
 from ironkv.state.types.field_expiry import DEADLINE_MAX

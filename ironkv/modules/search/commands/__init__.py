@@ -1,0 +1,10 @@
+"""The FT.* commands. `modules.search.state` has the query engine, and `modules.search.node` the work between entries.
+
+Reading order
+    schema        parses the definition of an index
+    definitions   FT.CREATE, FT.ALTER, FT.DROPINDEX and the aliases: writes to `modules.search.state.indexes`
+    views         what a query sees of an index: on the keyspace, within an entry, or on a draft
+    queries       FT.SEARCH and FT.TAGVALS
+    index_info    FT.INFO and the lists of indexes and aliases
+    unsupported   the commands that IronKV refuses by name
+"""

@@ -1,0 +1,245 @@
+"""Writes that change the definitions of indexes: FT.CREATE, FT.ALTER, FT.DROPINDEX and the aliases.
+
+Each of them only replaces the catalog (`modules.search.state.indexes`). The nodes then build or drop the contents by
+themselves. The error texts are those that libraries compare.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import accumulate, islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from ironkv.errors import CommandError
+from ironkv.modules.search.commands.schema import (
+    ELEMENT_BYTES,
+    LongPaths,
+    checked_word,
+    parse_alter,
+    parse_create,
+)
+from ironkv.modules.search.commands.views import catalog_of, definition_of, no_such_index
+from ironkv.modules.search.state.indexer import document_at
+from ironkv.modules.search.state.indexes import (
+    INDEXED_DATABASE,
+    FieldType,
+    IndexCatalog,
+    IndexDefinition,
+    IndexField,
+)
+from ironkv.resp.quoting import c_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.admin.memory import SAMPLES, footprint
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.table import WRITE, Args, allocation_of, command, cost_of_arguments, prefixes_of
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables import users
+from ironkv.state.tables.size_limits import INDEXES_BYTES, check_total
+
+SAMPLED_KEYS: Final = 256
+"""Keys from which the memory of a new index is estimated."""
+DOCUMENT_BYTES: Final = 250
+"""Memory of a document in an index, without its fields."""
+FIELD_BYTES: Final = 50
+"""Memory of one field of a document, without its text or vector."""
+
+_WRITE: Final = "write noscript @search +uses_index"
+
+
+def _store(db: Database, definitions: dict[bytes, IndexDefinition], aliases: dict[bytes, bytes]) -> None:
+    """Replace the catalog. Raises CommandError if it would be too large."""
+    tables = db.keyspace.tables
+    catalog = IndexCatalog(definitions, aliases)
+    if (size := catalog.size) > INDEXES_BYTES:
+        check_total("the definitions of indexes", tables.indexes.size, size, INDEXES_BYTES, "drop some")
+    tables.indexes = catalog
+    db.keyspace.counters.changes += 1
+
+
+# -- indexes
+
+
+def _preview(args: Args) -> IndexDefinition:
+    """Parse FT.CREATE before its trial, where nothing would bound the time. Raises CommandError."""
+    return parse_create(args, LongPaths.SKIP)
+
+
+def _long_paths(db: Database) -> LongPaths:
+    return LongPaths.COMPILE if db.keyspace.limits is None else LongPaths.REFUSE
+
+
+@command("FT.CREATE", -2, WRITE, f"{_WRITE} denyoom", check=_preview)
+def ft_create(db: Database, args: Args, now_ms: int) -> Reply:
+    """Create an index.
+
+    FT.CREATE index [ON (HASH | JSON)] [PREFIX numprefixes prefix [prefix ...]] [LANGUAGE language]
+    [SCORE score] [STOPWORDS numwords stopword [stopword ...]] [SKIPINITIALSCAN] SCHEMA field [AS name]
+    (TEXT | TAG | NUMERIC | GEO | VECTOR algorithm count attribute [attribute ...]) [SORTABLE] [field ...]
+    """
+    definition = parse_create(args, _long_paths(db))
+    catalog = catalog_of(db)
+    if db.index != INDEXED_DATABASE:
+        raise CommandError("Cannot create index on db != 0")
+    if catalog.get(definition.name) is not None:
+        raise CommandError("Index already exists")
+    _store(db, catalog.definitions | {definition.name: definition}, catalog.aliases)
+    return OK
+
+
+@command("FT.ALTER", -5, WRITE, f"{_WRITE} denyoom")
+def ft_alter(db: Database, args: Args, now_ms: int) -> Reply:
+    """Add fields to an index. Each node then builds the whole index again.
+
+    FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD field [AS name]
+    (TEXT | TAG | NUMERIC | GEO | VECTOR algorithm count attribute [attribute ...]) [SORTABLE] [field ...]
+    """
+    catalog = catalog_of(db)
+    before = definition_of(db, args[1])
+    after = replace(before, fields=parse_alter(args, before.on, before.fields, _long_paths(db)))
+    _store(db, catalog.definitions | {after.name: after}, catalog.aliases)
+    return OK
+
+
+def _deletes_documents(args: Args) -> bool:
+    """Return whether FT.DROPINDEX has the option DD. Raises CommandError."""
+    if len(args) > 3:
+        raise CommandError("ERR wrong number of arguments for 'ft.dropindex' command")
+    # Older versions of redis-py send an empty argument in place of DD.
+    option = args[2].upper() if len(args) == 3 else b""
+    if option not in (b"", b"DD"):
+        raise CommandError(f"Unknown argument `{c_text(args[2][:128])}`")
+    return option == b"DD"
+
+
+@command(
+    "FT.DROPINDEX",
+    -2,
+    WRITE,
+    f"{_WRITE} @write @slow @dangerous +deletes +plain",
+    check=_deletes_documents,
+)
+def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
+    """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD]."""
+    deletes_documents = _deletes_documents(args)
+    catalog = catalog_of(db)
+    dropped = catalog.get(args[1])
+    if dropped is None:
+        raise CommandError("Unknown Index name")
+    definitions = {name: each for name, each in catalog.definitions.items() if each is not dropped}
+    aliases = {alias: name for alias, name in catalog.aliases.items() if name != dropped.name}
+    _store(db, definitions, aliases)
+    if deletes_documents:
+        # The keys come from the keyspace. The contents of the index differ between replicas at this moment.
+        indexed = db.keyspace.database(INDEXED_DATABASE)
+        for key in [key for key in indexed.keys() if key.startswith(dropped.prefixes)]:  # noqa: SIM118
+            if document_at(indexed, dropped.on, key) is not None:
+                delete(indexed, key)
+    return OK
+
+
+# -- aliases
+
+
+@command("FT.ALIASADD", 3, WRITE, f"{_WRITE} denyoom")
+def ft_aliasadd(db: Database, args: Args, now_ms: int) -> Reply:
+    """Give an index a further name: FT.ALIASADD alias index."""
+    if args[1] in catalog_of(db).aliases:
+        raise CommandError("Alias already exists")
+    return ft_aliasupdate(db, args, now_ms)
+
+
+@command("FT.ALIASUPDATE", 3, WRITE, f"{_WRITE} denyoom")
+def ft_aliasupdate(db: Database, args: Args, now_ms: int) -> Reply:
+    """Add an alias, or move it to another index: FT.ALIASUPDATE alias index."""
+    catalog = catalog_of(db)
+    alias = checked_word(args[1], "the alias")
+    name = args[2]
+    if name not in catalog.definitions:  # an alias cannot stand for another alias
+        raise no_such_index(name)
+    if alias in catalog.definitions:
+        raise CommandError("Alias conflicts with an existing index name")
+    _store(db, catalog.definitions, catalog.aliases | {alias: name})
+    return OK
+
+
+@command("FT.ALIASDEL", 2, WRITE, _WRITE)
+def ft_aliasdel(db: Database, args: Args, now_ms: int) -> Reply:
+    """Remove an alias: FT.ALIASDEL alias."""
+    catalog = catalog_of(db)
+    if args[1] not in catalog.aliases:
+        raise CommandError("Alias does not exist")
+    aliases = {alias: name for alias, name in catalog.aliases.items() if alias != args[1]}
+    _store(db, catalog.definitions, aliases)
+    return OK
+
+
+# -- the keys to which a user needs access
+
+
+@prefixes_of("FT.CREATE")
+def _created_prefixes(catalog: IndexCatalog, args: Args) -> tuple[Sequence[bytes], int]:
+    return _preview(args).prefixes, users.READ
+
+
+@prefixes_of("FT.DROPINDEX")
+def _dropped_prefixes(catalog: IndexCatalog, args: Args) -> tuple[Sequence[bytes], int]:
+    uses = users.READ | users.WRITE if _deletes_documents(args) else users.READ
+    return _prefixes_of_names(catalog, args[1:2]), uses
+
+
+@prefixes_of("FT.ALIASADD", "FT.ALIASUPDATE")
+def _aliased_prefixes(catalog: IndexCatalog, args: Args) -> tuple[Sequence[bytes], int]:
+    """Return the prefixes of both indexes: the one that loses the alias, and the one that gets it."""
+    return _prefixes_of_names(catalog, args[1:]), users.READ
+
+
+def _prefixes_of_names(catalog: IndexCatalog, names: Sequence[bytes]) -> list[bytes]:
+    return [prefix for definition in map(catalog.get, names) if definition for prefix in definition.prefixes]
+
+
+# -- estimates
+
+cost_of_arguments(5_000, "FT.CREATE", "FT.ALTER")
+
+
+@allocation_of("FT.CREATE")
+def _cost_of_create(db: Database, args: Args) -> Cost:
+    definition = _preview(args)
+    if db.keyspace.tables.indexes.get(definition.name) is not None:
+        return Cost()
+    return _cost_of_contents(db, definition, definition.fields)
+
+
+@allocation_of("FT.ALTER")
+def _cost_of_alter(db: Database, args: Args) -> Cost:
+    definition = definition_of(db, args[1])
+    return _cost_of_contents(db, definition, parse_alter(args, definition.on, (), LongPaths.SKIP))
+
+
+def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequence[IndexField]) -> Cost:
+    """Estimate the memory that these fields of an index will need for the keys that exist, from a sample.
+
+    The work of indexing does not count, because it happens later and in slices.
+    """
+    indexed = db.keyspace.database(INDEXED_DATABASE)
+    slots = [*filter(None, indexed.values)]
+    ends = [*accumulate(map(len, slots), initial=0)]
+    stride = ends[-1] // SAMPLED_KEYS + 1
+    has_text = any(each.type is FieldType.TEXT for each in fields)
+    vectors = [each.vector for each in fields if each.vector is not None]
+    vector_bytes = sum(max(ELEMENT_BYTES[each.data_type], 4) * each.dimensions for each in vectors)
+    memory = 0
+    for position in range(0, ends[-1], stride):
+        number = bisect_right(ends, position) - 1
+        # One slot may hold most keys, if they have a hash tag. Only its first keys are cheap to reach.
+        key = next(islice(slots[number], (position - ends[number]) % SAMPLED_KEYS, None))
+        value = document_at(indexed, definition.on, key, as_logged=True) if definition.covers(key) else None
+        if value is not None:
+            value_bytes = footprint(slots[number][key], SAMPLES)
+            memory += DOCUMENT_BYTES + FIELD_BYTES * len(fields)
+            memory += min(vector_bytes, 4 * value_bytes) + has_text * value_bytes
+    return Cost(0, memory * stride)

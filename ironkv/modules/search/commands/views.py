@@ -1,0 +1,186 @@
+"""Views: what a query sees of an index. It is exactly the state on which the query runs.
+
+The contents of an index lag behind the keys, and know nothing of time or of drafts. `view_of` closes the gap:
+
+    dirty keys      are indexed now, one at a time.
+    expired keys    have no event until they are purged, so the contents keep the deadline of each document.
+                    A document whose deadline has passed is read again. If no entry has logged that time
+                    yet, the read raises ExpiryNotLogged, as a GET of the key would.
+    a draft's keys  must not enter the contents, because the draft may never be committed. The view hides
+                    them, and indexes them apart for this one query.
+
+A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait for an index that
+its own transaction has created, or that has been replaced since the query joined a batch. Then all documents
+are indexed apart, if they are few. Otherwise the query fails. It never returns a part of its result.
+
+A transaction may run in the thread of scripts. The event loop then neither applies entries nor indexes, so
+the contents have one user at a time.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Final
+
+from ironkv.errors import CommandError
+from ironkv.modules.search.state.indexer import (
+    DraftChanges,
+    Indexer,
+    LocalIndex,
+    document_at,
+    indexer_of,
+    new_contents,
+)
+from ironkv.modules.search.state.indexes import INDEXED_DATABASE, IndexCatalog, IndexDefinition
+from ironkv.resp.quoting import c_text
+from ironkv.state.commands.costs.model import Cost, Sizes
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+
+if TYPE_CHECKING:
+    from ironkv.modules.search.state.contents import IndexContents
+    from ironkv.modules.search.state.view import IndexView
+
+APART_MAX: Final = 2_000
+"""Maximum documents that a query indexes by itself if the index is not built."""
+SEARCHED_KEYS_MAX: Final = 200_000
+"""Maximum keys among which a query looks for these documents."""
+DOCUMENT_NS: Final = 100_000
+"""Estimated work for indexing one document."""
+NOTE_NS: Final = 1_000
+"""Estimated work for making a shared key dirty in one index."""
+
+
+class NotBuilt(CommandError):
+    """A query was not run, because its index is still being built."""
+
+    def __init__(self, name: bytes) -> None:
+        super().__init__(
+            f"Timeout limit was reached: the index {c_text(name)} is still being built. "
+            "FT.INFO shows the progress"
+        )
+
+
+class IndexBroken(CommandError):
+    """A query was not run, because its index is broken on this node."""
+
+
+def no_such_index(name: bytes) -> CommandError:
+    """Return the error for an unknown index. LangGraph for JavaScript needs the words in lower case."""
+    return CommandError(f"{c_text(name[:128])}: no such index")
+
+
+def catalog_of(db: Database) -> IndexCatalog:
+    """Return the definitions for an FT.* command. Raises CommandError on a shard.
+
+    A shard has only some keys, so its answer would be a part of the result.
+    """
+    if db.keyspace.sharding is not None:
+        raise CommandError("ERR IronKV does not support search indexes (FT.*) in a cluster with shards")
+    return db.keyspace.tables.indexes
+
+
+def definition_of(db: Database, name: bytes) -> IndexDefinition:
+    """Return the index that has this name or alias. Raises CommandError."""
+    definition = catalog_of(db).get(name)
+    if definition is None:
+        raise no_such_index(name)
+    return definition
+
+
+def local_index(keyspace: Keyspace, definition: IndexDefinition) -> LocalIndex | None:
+    """Return this node's index for a definition, or None if a draft has replaced it or all its keys."""
+    if isinstance(keyspace, Draft):
+        changes = keyspace.observers.find(DraftChanges)
+        if changes is None or changes.is_replaced:
+            return None
+        keyspace = keyspace.below
+    index = indexer_of(keyspace).indexes.get(definition.name)
+    if index is None or index.definition is not definition:
+        return None
+    return index
+
+
+def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> IndexView:
+    """Return the index with this name or alias, as a query on `db` must see it.
+
+    `apart_max` replaces `APART_MAX`. Raises CommandError and ExpiryNotLogged.
+    """
+    definition = definition_of(db, name)
+    keyspace = db.keyspace
+    indexed = keyspace.database(INDEXED_DATABASE)
+    index = local_index(keyspace, definition)
+    if index is not None and not index.is_building:
+        _catch_up(index, _indexer(keyspace))
+    if index is None or not index.is_built:
+        changed = _few_covered_keys(indexed, definition, APART_MAX if apart_max is None else apart_max)
+        contents = new_contents(definition)
+    else:
+        contents = index.ensure_contents()
+        changed = [*dict.fromkeys([*contents.due(keyspace.now_ms), *_keys_of_draft(keyspace, definition)])]
+
+    from ironkv.modules.search.state.view import (
+        IndexView,  # only now that there are contents, see `import_engine`
+    )
+
+    read = partial(document_at, indexed, definition.on)
+    return IndexView(contents, read, changed, _indexer(keyspace).free_bytes)
+
+
+def _catch_up(index: LocalIndex, indexer: Indexer) -> None:
+    """Index all dirty keys of an index. Raises IndexBroken."""
+    # These loops may be interrupted, but no single call in them.
+    while indexer.shared.backlog_before(index):
+        indexer.shared.step()
+    while index.has_dirty_key():
+        index.index_dirty_key()
+    if index.breakage is not None:
+        raise IndexBroken(f"ERR {index.breakage.explained(index.definition.name)}")
+
+
+def _indexer(keyspace: Keyspace) -> Indexer:
+    return indexer_of(keyspace.below if isinstance(keyspace, Draft) else keyspace)
+
+
+def _keys_of_draft(keyspace: Keyspace, definition: IndexDefinition) -> list[bytes]:
+    """Return the keys of an index that a draft has changed; none if the keyspace is no draft."""
+    changes = keyspace.observers.find(DraftChanges) if isinstance(keyspace, Draft) else None
+    if changes is None:
+        return []
+    return [key for key in changes.keys if key.startswith(definition.prefixes)]
+
+
+def _few_covered_keys(db: Database, definition: IndexDefinition, maximum: int) -> list[bytes]:
+    """Return all keys with the prefixes of an index. Raises NotBuilt if they are more than `maximum`."""
+    if len(db) > SEARCHED_KEYS_MAX:
+        raise NotBuilt(definition.name)
+    covered = (key for key in chain.from_iterable(db.values) if key.startswith(definition.prefixes))
+    keys = [*islice(covered, maximum + 1)]
+    if len(keys) > maximum:
+        raise NotBuilt(definition.name)
+    return keys
+
+
+# -- for estimates, which must change nothing
+
+
+def contents_of(db: Database, name: bytes) -> IndexContents | None:
+    """Return the contents of an index as they are, which may be behind, or None if there are none."""
+    definition = db.keyspace.tables.indexes.get(name)
+    index = None if definition is None else local_index(db.keyspace, definition)
+    return None if index is None else index.contents
+
+
+def cost_of_view(sizes: Sizes, name: bytes) -> Cost:
+    """Return the cost of `view_of`, without that of the query itself."""
+    keyspace = sizes.db.keyspace
+    definition = keyspace.tables.indexes.get(name)
+    if definition is None:
+        return Cost()
+    index = local_index(keyspace, definition)
+    if index is None or not index.is_built:
+        keys = min(len(keyspace.database(INDEXED_DATABASE)), SEARCHED_KEYS_MAX)
+        return Cost(5_000_000 + 100 * keys + DOCUMENT_NS * min(keys, APART_MAX))
+    documents = len(index.dirty) + len(_keys_of_draft(keyspace, definition))
+    return Cost(DOCUMENT_NS * documents + NOTE_NS * _indexer(keyspace).shared.backlog_before(index))

@@ -1,0 +1,34 @@
+"""Backlog: the gate that holds back writes of indexed keys while the leader has too many dirty keys.
+
+Applying a write takes a few microseconds, and indexing it ten to a hundred times as long. Without this gate,
+a bulk load would leave minutes of work behind, and each query would have to wait for all of it.
+"""
+
+from __future__ import annotations
+
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.modules.search.state.indexer import Indexer
+from ironkv.server.client import Client
+from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.named_keys import keys_of
+from ironkv.state.commands.table import WRITE, Args, Command
+
+
+class IndexBacklog(Gate):
+    """Gate in front of all clients while indexing is behind. Reads, and writes of other keys, pass."""
+
+    def __init__(self, indexer: Indexer) -> None:
+        self._indexer = indexer
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        queue = client.state(TransactionQueue) if command.name == "EXEC" else None
+        if queue is None:
+            return None if self._adds_work(command, args, client.db_index) else command
+        if any(self._adds_work(queued, its_args, client.db_index) for queued, its_args in queue.commands):
+            return None
+        return command
+
+    def _adds_work(self, command: Command, args: Args, database: int) -> bool:
+        """Return whether a request writes an indexed key. A script is judged by the keys that it declares."""
+        covered = self._indexer.covered
+        return command.route is WRITE and any((database, key) in covered for key in keys_of(command, args))

@@ -1,0 +1,391 @@
+"""Indexing: indexes dirty keys and builds new indexes in slices, and lets queries wait for that.
+
+A query is an ordinary read, with two more conditions:
+
+1. Its client is owed no reply. Other reads join the batch of their client's writes. But within an entry, a
+   query could not wait for an index that the same batch creates. And in a session it would run on a draft,
+   where each query would index the batch's documents once more.
+2. Its index is ready: the index is built, and has so few dirty keys that the query can index them itself.
+   A broken index is ready, too, because waiting would not repair it. The query then fails.
+
+A transaction with queries waits for the same at EXEC. Neither condition is needed for a correct result, which
+`commands.search.views` ensures in any case. They keep a query from failing or taking long.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from ironkv.errors import CommandError
+from ironkv.features.memory import machine_memory
+from ironkv.modules.search.commands.views import DOCUMENT_NS, NotBuilt
+from ironkv.modules.search.node.backlog import IndexBacklog
+from ironkv.modules.search.state.indexer import LocalIndex, import_engine, indexer_of, is_engine_imported
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+from ironkv.server.states import State
+from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.tables.migration import Phase
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
+from ironkv.system import clock
+
+log = logging.getLogger(__name__)
+
+SLICE_NS: Final = 5_000_000
+"""Time of one slice. A document is never divided, so a large one takes longer."""
+HURRIED_SLICE_NS: Final = 25_000_000
+"""Time of a slice on a node that is behind, but cannot slow the writers. It applies more slowly instead."""
+SLICE_STEPS: Final = 1_000
+"""Maximum steps of one slice."""
+PAUSE_S: Final = 0.0
+"""Seconds between two slices. The event loop serves its sockets and timers even in a pause of 0."""
+RETRY_S: Final = 1.0
+"""Seconds after a slice that has raised an exception, or has lacked memory."""
+MEMORY_CHECK_NS: Final = 25_000_000
+"""Time of indexing between two looks at the machine's memory. It adds a few megabytes."""
+RESERVE_SHARE: Final = 0.25
+"""Share of the machine's reserve that indexing may take. Writes end earlier, so their keys get indexed."""
+QUERY_RESERVE_SHARE: Final = 0.5
+"""Share of that reserve that a query may take. It gives the memory back, and must work on a full node."""
+BACKLOG_NS: Final = 50_000_000
+"""Work for the dirty keys above which writers and queries wait."""
+BACKLOG_KEYS: Final = 2_000
+"""Number of dirty keys above which they wait, however fast indexing has been."""
+STEP_MIN_NS: Final = 1_000
+"""Time that a step counts at least, even if the clock is too coarse to show it."""
+TIMEOUT_MS: Final = 30_000
+"""Time for which a query without the option TIMEOUT waits for its index.
+
+Redis's default of 500 ms would fail every query in the first seconds after a restart.
+"""
+
+
+class IndexStatus(NamedTuple):
+    """Figures of one index on this node."""
+
+    name: str
+    """Its name, with escapes for bytes that are not printable ASCII."""
+    documents: int
+    failed_documents: int
+    """Keys with its prefix and type that are left out now, because a value does not fit its field."""
+    dirty_keys: int
+    size_bytes: int
+    built_share: float
+    """Progress of the scan, from 0 to 1."""
+    is_broken: bool
+
+
+class SearchStatus(NamedTuple):
+    """Figures of all indexes on this node."""
+
+    indexes: list[IndexStatus]
+    index_count: int
+    building: int
+    """Number of indexes that are not built yet."""
+    broken: int
+    """Number of indexes that are broken on this node. They do not count as building."""
+    documents: int
+    failed_documents: int
+    dirty_keys: int
+    size_bytes: int
+    indexing_s: float
+    """Seconds of all slices since the node's start."""
+    waiting_queries: int
+    timed_out_queries: int
+    writers_slowed: bool
+
+
+class WaitingQuery(State):
+    """State of a client whose request waits for an index, from its first wait until it runs."""
+
+    def __init__(self, request: Args, began_ms: float, waiting: dict[Client, WaitingQuery]) -> None:
+        self.request = request
+        self.began_ms = began_ms
+        self.name = b""
+        """Name of the index for which the request waits now."""
+        self.until_ms = math.inf
+        self._waiting = waiting
+
+    def on_leave(self, client: Client) -> None:
+        self._waiting.pop(client, None)
+
+
+class Indexing(Feature, Observer):
+    """Background work for the indexes of this node. Without an index, none of its methods is called."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self.indexer = indexer_of(self.keyspace)
+        self.indexer.limit_queries(free_for_query)
+        self._gate = IndexBacklog(self.indexer)
+        self._waiting: dict[Client, WaitingQuery] = {}
+        """The clients that are suspended for an index."""
+        self._is_scheduled = False
+        """Whether a slice is about to run, or the engine is being imported for it."""
+        self._step_ns = float(DOCUMENT_NS)
+        """Average time of the recent steps."""
+        self._spent_ns = 0
+        self._memory_check_ns = 0
+        """Value of `_spent_ns` from which the next slice first looks at the machine's memory."""
+        self._lacks_memory = False
+        self._timeouts = 0
+        self.keyspace.observers.add(self, tables=[Tables.indexes])
+        self.route(self._run_query, lambda command: command.queries_index)
+
+    def table_changed(self, table: Table[Any]) -> None:
+        if self.indexer.indexes:
+            self.group.events.flush.subscribe(self._after_turn)
+
+    # -- slices
+
+    def _after_turn(self) -> None:
+        """Act on what the last entries or the last slice have changed. The Raft timer also leads here."""
+        self._slow_writers()
+        if self._waiting:
+            self._resume_queries()
+        if not self.indexer.indexes:
+            self.group.events.flush.unsubscribe(self._after_turn)
+        elif self.indexer.unfinished and self._may_index and not self._is_scheduled:
+            if is_engine_imported():
+                self.group.scheduler.call_later(PAUSE_S, self._run_slice)
+            else:  # on the event loop, the import would stop the node for longer than many slices
+                self.group.scheduler.run_in_thread(_try_import, lambda _: self._run_slice_soon(0.0))
+            self._is_scheduled = True
+
+    @property
+    def _may_index(self) -> bool:
+        """Whether a slice may run.
+
+        While the log is replayed, the same keys would be indexed many times. And while a transaction runs in
+        the thread of scripts, its queries use the contents.
+        """
+        return self.group.is_serving and self.group.abort_hold is None
+
+    def _run_slice_soon(self, delay_s: float) -> None:
+        self.group.scheduler.call_later(delay_s, self._run_slice)
+        self._is_scheduled = True
+
+    def _run_slice(self) -> None:
+        self._is_scheduled = False
+        if self._may_index and self.indexer.unfinished:
+            try:
+                if self._has_memory():
+                    self._index_for_a_while()
+                else:
+                    self._run_slice_soon(RETRY_S)
+            except Exception:
+                self._run_slice_soon(RETRY_S)
+                raise
+        self._after_turn()
+
+    def _has_memory(self) -> bool:
+        """Return whether the machine has room for another slice.
+
+        No estimate knows how large an index becomes: different words take ten times their text, and any
+        number of indexes may cover a key. Without this check, the system would kill every node, and again
+        after each start.
+        """
+        if self._spent_ns < self._memory_check_ns:
+            return True
+        available = machine_memory.available_bytes(process_memory.unused) - self.indexer.growth_bytes
+        lacks_memory = available < -RESERVE_SHARE * machine_memory.RESERVE
+        if lacks_memory and not self._lacks_memory:
+            log.warning(
+                "indexing waits, and so do queries, because this machine has too little free memory: "
+                "drop an index with FT.DROPINDEX, delete keys, or give the node more memory"
+            )
+        self._lacks_memory = lacks_memory
+        if not lacks_memory:
+            self._memory_check_ns = self._spent_ns + MEMORY_CHECK_NS
+        return not lacks_memory
+
+    def _index_for_a_while(self) -> None:
+        indexer = self.indexer
+        # The writers of a migration are the source's clients. Holding back its stream would fill the source's
+        # buffer, and cause a new transfer.
+        migration = self.keyspace.migration
+        slows_writers = self.group.leading and (migration is None or migration.phase is Phase.STOPPED)
+        is_hurried = not slows_writers and indexer.backlog > self._backlog_max
+        limit_ns = HURRIED_SLICE_NS if is_hurried else SLICE_NS
+        began_ns = clock.stopwatch_ns()
+        steps = 0
+        took_ns = 0
+        while indexer.unfinished and steps < SLICE_STEPS and took_ns < limit_ns:
+            indexer.step()
+            steps += 1
+            took_ns = clock.stopwatch_ns() - began_ns
+        self._spent_ns += took_ns
+        self._step_ns += (max(took_ns / steps, STEP_MIN_NS) - self._step_ns) / 4
+
+    # -- writers
+
+    @property
+    def _backlog_max(self) -> int:
+        """Number of dirty keys above which writers and queries wait."""
+        return min(BACKLOG_KEYS, int(BACKLOG_NS / self._step_ns))
+
+    def _slow_writers(self) -> None:
+        """Close or open the gate. It opens only at half the limit, because each change visits all clients."""
+        # Without memory the backlog does not shrink, and the gate would also hold the deletes that free some.
+        backlog = self.indexer.backlog if self.group.leading and not self._lacks_memory else 0
+        if backlog > self._backlog_max:
+            self.server.clients.close_gate(self._gate)
+        elif backlog <= self._backlog_max // 2:
+            self.server.clients.open_gate(self._gate)
+
+    # -- queries
+
+    def _run_query(self, client: Client, command: Command, args: Args) -> bool:
+        """Run a command that `queries_index`. This is a `Step`."""
+        reads = self.server.reads
+        # Only the current state tells which indexes there are.
+        if client.pending or not reads.is_current_for(client):
+            return False
+        try:
+            if not self.may_query(client, args, [(command, args)]):
+                return False
+        except CommandError as error:
+            client.refuse(command, args, error.as_reply())
+            return True
+        return reads.run(client, command, args)
+
+    def may_query(self, client: Client, request: Args, commands: Iterable[tuple[Command, Args]]) -> bool:
+        """Return whether the queries among the `commands` of a request may run now.
+
+        If not, the request must wait, and the client is resumed later. Raises NotBuilt after the timeout.
+        """
+        if client.pending:
+            return False
+        catalog = self.keyspace.tables.indexes
+        for command, args in commands:
+            definition = catalog.get(args[1]) if command.queries_index else None
+            if definition is not None:
+                index = self.indexer.indexes[definition.name]
+                if command.shows_progress and not index.is_built:
+                    continue
+                if not self._is_ready(index):
+                    self._suspend(client, request, definition.name, _timeout_ms(args))
+                    return False
+        client.leave(WaitingQuery)
+        return True
+
+    def _is_ready(self, index: LocalIndex) -> bool:
+        if index.breakage is not None:
+            return index.breakage.key not in self.indexer.shared.keys  # otherwise it is about to begin again
+        backlog = len(index.dirty) + index.count_expired() + self.indexer.shared.backlog_before(index)
+        return index.is_built and backlog <= self._backlog_max
+
+    def _suspend(self, client: Client, request: Args, name: bytes, timeout_ms: float) -> None:
+        """Suspend a client until an index is ready. Raises NotBuilt if its request has waited long enough."""
+        now_ms = self.group.scheduler.steady_ms()
+        waiting = client.state(WaitingQuery)
+        if waiting is None or waiting.request is not request:
+            waiting = client.enter(WaitingQuery(request, now_ms, self._waiting))
+        waiting.name = name
+        waiting.until_ms = waiting.began_ms + timeout_ms
+        if now_ms >= waiting.until_ms:
+            client.leave(WaitingQuery)
+            self._timeouts += 1
+            raise NotBuilt(name)
+        self._waiting[client] = waiting
+        client.suspend(waiting)
+        self.group.wake()  # `count_expired` may have found work
+
+    def _resume_queries(self) -> None:
+        """Resume the clients whose index is ready or gone, or whose time is up. They check all again."""
+        now_ms = self.group.scheduler.steady_ms()
+        for client, waiting in [*self._waiting.items()]:
+            index = self.indexer.indexes.get(waiting.name)
+            if index is None or self._is_ready(index) or now_ms >= waiting.until_ms:
+                if client.waits_for is waiting:
+                    client.resume()
+                del self._waiting[client]
+
+    # -- reports
+
+    def status(self) -> SearchStatus:
+        """Return the figures for INFO, the metrics and the console."""
+        indexes = [_status_of(index) for index in self.indexer.indexes.values()]
+        return SearchStatus(
+            indexes=indexes,
+            index_count=len(indexes),
+            building=sum(each.is_building for each in self.indexer.indexes.values()),
+            broken=sum(each.is_broken for each in indexes),
+            documents=sum(each.documents for each in indexes),
+            failed_documents=sum(each.failed_documents for each in indexes),
+            dirty_keys=self.indexer.backlog,
+            size_bytes=sum(each.size_bytes for each in indexes),
+            indexing_s=self._spent_ns / 1e9,
+            waiting_queries=len(self._waiting),
+            timed_out_queries=self._timeouts,
+            writers_slowed=self._gate in self.server.clients.gates,
+        )
+
+    @reports("search")
+    def _info(self) -> Fields:
+        status = self.status()
+        yield "search_number_of_indexes", status.index_count
+        yield "search_indexes_building", status.building
+        yield "search_broken_indexes", status.broken
+        yield "search_documents", status.documents
+        yield "search_failed_documents", status.failed_documents
+        yield "search_dirty_keys", status.dirty_keys
+        yield "search_used_memory_indexes", status.size_bytes
+        yield "search_total_indexing_time", int(1000 * status.indexing_s)
+        yield "search_waiting_queries", status.waiting_queries
+        yield "search_timed_out_queries", status.timed_out_queries
+        yield "search_writers_slowed", int(status.writers_slowed)
+        # Only FT.INFO shows the keys, because ACL rules for keys do not apply to INFO.
+        worst = max(status.indexes, key=lambda each: each.failed_documents, default=None)
+        if worst is not None and worst.failed_documents:
+            yield "search_most_failures_in", worst.name
+        if status.broken:
+            yield "search_first_broken_index", next(each.name for each in status.indexes if each.is_broken)
+
+
+def _status_of(index: LocalIndex) -> IndexStatus:
+    contents = index.contents
+    return IndexStatus(
+        name=repr(index.definition.name)[2:-1],
+        documents=0 if contents is None else len(contents),
+        failed_documents=0 if contents is None else len(contents.failures),
+        dirty_keys=len(index.dirty),
+        size_bytes=0 if contents is None else contents.size_bytes,
+        built_share=index.scanned_share,
+        is_broken=index.breakage is not None,
+    )
+
+
+def free_for_query() -> int:
+    """Return the bytes that a query, or any other read, may still take from the machine."""
+    available = machine_memory.available_bytes(process_memory.unused)
+    return available + int(QUERY_RESERVE_SHARE * machine_memory.RESERVE)
+
+
+def _try_import() -> None:
+    """Import the engine in a thread. If that fails, the next slice fails, too, and reports why."""
+    with contextlib.suppress(Exception):
+        import_engine()
+
+
+def _timeout_ms(args: Args) -> float:
+    """Return the option TIMEOUT of a query, where 0 means no limit. The handler checks it later."""
+    position = 3
+    while position < len(args) - 1:
+        option = args[position][:8].upper()
+        following = args[position + 1]
+        if following.isdigit() and len(following) < 19:
+            if option == b"TIMEOUT":
+                return int(following) or math.inf
+            if option == b"PARAMS":  # a parameter may be named `timeout`
+                position += 1 + int(following)
+        position += 1
+    return TIMEOUT_MS

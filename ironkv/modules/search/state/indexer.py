@@ -1,0 +1,532 @@
+"""Indexer: keeps the contents of a node's search indexes in step with its keys.
+
+Applying an entry only notes which keys have changed. Those keys are *dirty* until the node reads them again,
+which it does in slices between entries (`modules.search.node.indexing`), or right before a query
+(`commands.search.views`). A new index, a restart and a new state are one case: the contents begin empty, and
+a *scan* visits all slots. The index is *built* once its scan has ended. A key that many indexes cover is
+noted only once, and waits in `SharedKeys`. It counts as dirty in all of them.
+
+If indexing a key raises an exception or overruns its timer (`extraction_timer`), the index is *broken* on
+this node. It drops its contents and does no work, so writes go on and queries fail. Once that key changes,
+the index begins again.
+
+Invariant
+    I1  Take any key that an index covers. If the key is not dirty, and the scan has passed it, the contents
+        hold what the key held when it was read, together with the time from which that may be wrong because
+        the key or a field expires.
+
+Nothing here may be interrupted (`ironkv.interruption`), and each method does little at a time. So a query
+that is ended for taking too long stops between two documents, and leaves no document half indexed.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from importlib import import_module
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+from ironkv.modules.search.state.extraction_timer import ExtractionOverrun
+from ironkv.modules.search.state.indexes import INDEXED_DATABASE, DocumentType, IndexDefinition
+from ironkv.resp.quoting import c_text
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.keyspace.observers import Observer, Observers, Replacement
+from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
+from ironkv.state.types.values import Value, type_name
+
+if TYPE_CHECKING:
+    from ironkv.modules.search.state.contents import IndexContents
+
+log = logging.getLogger(__name__)
+
+SCANNED_SLOTS: Final = 64
+"""Slots whose keys a scan lists at once."""
+SKIPPED_MAX: Final = 500
+"""Keys with other prefixes that one step of a scan passes over."""
+NOTES_MAX: Final = 4
+"""Number of indexes up to which a write makes its key dirty in each of them at once."""
+
+_TYPE_NAMES: Final = {DocumentType.HASH: b"hash", DocumentType.JSON: b"ReJSON-RL"}
+_DEADLINE_EVENTS: Final = frozenset({b"expire", b"persist"})
+"""Events that change the deadline of a key, but not its value."""
+_ENGINE: Final = "ironkv.modules.search.state.aggregation.aggregate"
+"""The module that imports all others of the engine."""
+
+
+def is_engine_imported() -> bool:
+    return _ENGINE in sys.modules
+
+
+def import_engine() -> None:
+    """Import the modules that index and query. Any thread may call this.
+
+    They need numpy, which takes 18 MB and a tenth of a second. So a node imports them only for its first
+    index.
+    """
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # otherwise numpy starts a thread for each processor
+    import_module(_ENGINE)
+
+
+def new_contents(definition: IndexDefinition) -> IndexContents:
+    """Return empty contents for an index."""
+    import_engine()
+    from ironkv.modules.search.state.contents import IndexContents
+
+    return IndexContents(definition)
+
+
+def document_at(db: Database, on: DocumentType, key: bytes, *, as_logged: bool = False) -> Value | None:
+    """Return the value of a key if it is live and has this type, as `Database.look_at` does. Else None."""
+    value = db.look_at(key, as_logged=as_logged)
+    if value is None or type_name(value) != _TYPE_NAMES[on]:
+        return None
+    return value
+
+
+class Breakage(NamedTuple):
+    """Why an index is broken."""
+
+    key: bytes
+    problem: str
+    """What indexing the key did, such as `took more than 3 s`."""
+
+    def explained(self, index_name: bytes) -> str:
+        """Return the reason and the remedy, for a client that may read the keys of the index."""
+        return (
+            f"the index {c_text(index_name)} is broken on this node, because indexing the key "
+            f"{c_text(self.key[:256])} {self.problem}: change or delete that key, or drop the index"
+        )
+
+
+class LocalIndex:
+    """One index on this node: its contents, and the work that is left to make them current."""
+
+    __slots__ = (
+        "_database",
+        "_next_slot",
+        "_unfinished",
+        "_unscanned",
+        "breakage",
+        "contents",
+        "definition",
+        "dirty",
+    )
+
+    def __init__(self, definition: IndexDefinition, database: Database, unfinished: Unfinished) -> None:
+        """Begin an empty index. It enters itself into `unfinished` whenever it gets work."""
+        self.definition = definition
+        self._database = database
+        self._unfinished = unfinished
+        self.restart()
+
+    def restart(self) -> None:
+        """Drop the contents, and begin a new scan."""
+        self.contents: IndexContents | None = None
+        """None until they are first needed. Applying FT.CREATE must not import anything."""
+        self.breakage: Breakage | None = None
+        """Set while the index is broken. It then has no contents and no dirty keys, and is not built."""
+        self.dirty: dict[bytes, bool] = {}
+        """Dirty key -> whether its value may have changed, and not only its deadline."""
+        self._next_slot = 0
+        self._unscanned: list[bytes] = []
+        """Keys of the slots before `_next_slot` that the scan has not visited yet."""
+        self._unfinished[self] = None
+
+    @property
+    def is_built(self) -> bool:
+        """Whether the scan has ended, so that only the dirty keys are not current."""
+        return self._next_slot >= SLOTS and not self._unscanned
+
+    @property
+    def is_building(self) -> bool:
+        return not self.is_built and self.breakage is None
+
+    @property
+    def backlog(self) -> int:
+        return len(self.dirty)
+
+    @property
+    def scanned_share(self) -> float:
+        """Share of the slots that the scan has finished, from 0 to 1."""
+        if self.is_built:
+            return 1.0
+        return max(self._next_slot - SCANNED_SLOTS, 0) / SLOTS
+
+    def note(self, key: bytes, has_new_value: bool) -> None:
+        """Make a key dirty, unless the scan has yet to reach its slot.
+
+        Otherwise each key of the log that a starting node replays would be indexed twice. And as a leader,
+        the node would take these keys for a backlog, and hold back its writers until it had built the index.
+        """
+        if self.breakage is not None:
+            if key != self.breakage.key or not has_new_value:
+                return
+            self.restart()  # the key comes first, so that no scan is wasted if the key fails again
+        elif self._next_slot < SLOTS and slot_of(key) >= self._next_slot:
+            return
+        if has_new_value or key not in self.dirty:
+            self.dirty[key] = has_new_value
+        self._unfinished[self] = None
+
+    def count_expired(self) -> int:
+        """Return the number of documents that have expired or have expired fields, and give them turns.
+
+        Their events may come much later. Each query asks this, and all documents may share one deadline. So
+        the keys are not visited here, but become dirty one by one (`has_dirty_key`).
+        """
+        count = 0 if self.contents is None else self.contents.count_due(self._database.keyspace.stamp_ms)
+        if count:
+            self._unfinished[self] = None
+        return count
+
+    def has_dirty_key(self) -> bool:
+        """Return whether a key is dirty. If none is, first make one dirty whose deadline has passed."""
+        if not self.dirty and self.contents is not None:
+            key = self.contents.first_due(self._database.keyspace.stamp_ms)
+            if key is not None:
+                self.note(key, True)
+        return bool(self.dirty)
+
+    def step(self) -> bool:
+        """Index one dirty key, and one key of the scan. Return whether any work is left.
+
+        Both get a turn. If dirty keys came first, the scan would never end under a steady load of writes.
+        """
+        if self.dirty:
+            self.index_dirty_key()
+        if self.is_building:
+            self._scan()
+        return self.has_dirty_key() or self.is_building
+
+    def index_dirty_key(self) -> None:
+        """Index one of the dirty keys. There must be one."""
+        self._index(*self.dirty.popitem())
+
+    def ensure_contents(self) -> IndexContents:
+        if self.contents is None:
+            self.contents = new_contents(self.definition)
+        return self.contents
+
+    def _scan(self) -> None:
+        """Index the next key with one of the prefixes, unless many others come first."""
+        prefixes = self.definition.prefixes
+        for _ in range(SKIPPED_MAX):
+            while not self._unscanned:
+                if self._next_slot >= SLOTS:
+                    return
+                # A list, because the dicts may change between two steps. A key that is added then is dirty.
+                slots = self._database.values[self._next_slot : self._next_slot + SCANNED_SLOTS]
+                self._unscanned = list(chain.from_iterable(slots))
+                self._next_slot += SCANNED_SLOTS
+            key = self._unscanned.pop()
+            if key.startswith(prefixes):
+                self._index(key, True)
+                return
+
+    def _index(self, key: bytes, has_new_value: bool) -> None:
+        database = self._database
+        try:
+            contents = self.ensure_contents()
+        except BaseException:  # importing the engine has failed, which is not the fault of this key
+            self.restart()  # the key is no longer noted anywhere
+            raise
+        try:
+            value = document_at(database, self.definition.on, key, as_logged=True)
+            if value is None:
+                contents.remove(key)
+            # If the old deadline has passed, a field has expired, and nothing else would tell that any more.
+            elif has_new_value or contents.deadline(key) <= database.keyspace.stamp_ms:
+                contents.put(key, value, database.next_deadline(key))
+            else:  # caches send EXPIRE at each hit
+                contents.set_deadline(key, database.next_deadline(key))
+        except ExtractionOverrun as error:
+            self._break(Breakage(key, str(error)))
+        except Exception as error:
+            self._break(Breakage(key, f"failed with {type(error).__name__}"))
+
+    def _break(self, breakage: Breakage) -> None:
+        """Drop the contents, in which the key may be half indexed. Call this while handling the exception."""
+        log.exception("%s", breakage.explained(self.definition.name))
+        self.free_later()
+        self.restart()
+        self.breakage = breakage
+
+    def free_later(self) -> None:
+        """Let the contents be freed in slices, because they are about to be dropped."""
+        if self.contents is not None:
+            self._database.keyspace.garbage.add(self.contents, self.contents.size_bytes)
+
+
+class IndexedPrefix:
+    """A prefix of some indexes."""
+
+    __slots__ = ("count", "indexes", "outer", "prefix")
+
+    def __init__(self, prefix: bytes, indexes: list[LocalIndex], outer: IndexedPrefix | None) -> None:
+        self.prefix = prefix
+        self.indexes = indexes
+        self.outer = outer
+        """The longest other prefix with which this one begins."""
+        self.count: int = len(indexes) + (0 if outer is None else outer.count)
+        """Number of indexes of this prefix and of all outer ones. An index may count several times."""
+
+    def outwards(self) -> Iterator[IndexedPrefix]:
+        """Yield this prefix and all outer ones."""
+        each: IndexedPrefix | None = self
+        while each is not None:
+            yield each
+            each = each.outer
+
+    def note(self, key: bytes, has_new_value: bool) -> None:
+        """Make a key with this prefix dirty in all indexes that `count` counts."""
+        for each in self.outwards():
+            for index in each.indexes:
+                index.note(key, has_new_value)
+
+
+class CoveredKeys:
+    """The keys that any index covers, as `ObservedKeys`.
+
+    Every write asks this, and no estimate counts that work. So it must not grow with the prefixes, of which
+    the definitions may hold hundreds of thousands, in thousands of lengths. The keys with one prefix are a
+    range in the order of bytes. So the prefixes divide all keys into ranges, and one binary search suffices.
+    """
+
+    __slots__ = ("_longest", "_starts")
+
+    def __init__(self, indexes: Iterable[LocalIndex]) -> None:
+        by_prefix: dict[bytes, list[LocalIndex]] = {}
+        for index in indexes:
+            for prefix in dict.fromkeys(index.definition.prefixes):
+                by_prefix.setdefault(prefix, []).append(index)
+        self._starts = [b""]
+        """First key of each range, in ascending order. A range may be empty."""
+        self._longest: list[IndexedPrefix | None] = [None]
+        """For each range, the longest prefix of its keys."""
+        for prefix in sorted(by_prefix):
+            while (last := self._longest[-1]) is not None and not prefix.startswith(last.prefix):
+                self._end_range(last)
+            self._starts.append(prefix)
+            self._longest.append(IndexedPrefix(prefix, by_prefix[prefix], last))
+        # No key comes behind those of the empty prefix, or of one with only the highest byte.
+        while (last := self._longest[-1]) is not None and last.prefix.rstrip(b"\xff"):
+            self._end_range(last)
+
+    def _end_range(self, ended: IndexedPrefix) -> None:
+        """Begin a range at the first key behind those with a prefix."""
+        head = ended.prefix.rstrip(b"\xff")
+        self._starts.append(head[:-1] + bytes([head[-1] + 1]))
+        self._longest.append(ended.outer)
+
+    def __contains__(self, key: Any) -> bool:
+        return key[0] == INDEXED_DATABASE and self.longest_prefix(key[1]) is not None
+
+    def longest_prefix(self, key: bytes) -> IndexedPrefix | None:
+        """Return the longest prefix of a key that any index has, or None."""
+        return self._longest[bisect_right(self._starts, key) - 1]
+
+
+class SharedKeys:
+    """Changed keys that more than `NOTES_MAX` indexes cover, and that these indexes do not know of yet.
+
+    If apply made each key dirty in each index, the time and the memory of a write would grow with the product
+    of the two numbers, and no estimate counts that. So these keys take turns with the indexes. Each turn
+    passes on one key, which the indexes then index before the next one comes.
+    """
+
+    __slots__ = ("_indexer", "_most_indexes", "_prefixes", "keys")
+
+    def __init__(self, indexer: Indexer) -> None:
+        self._indexer = indexer
+        self.keys: dict[bytes, bool] = {}
+        """As `LocalIndex.dirty`."""
+        self._prefixes: dict[bytes, IndexedPrefix] = {}
+        self._most_indexes = 0
+        """Since `keys` was last empty: the prefixes of its keys, and the most indexes that cover one key."""
+
+    @property
+    def backlog(self) -> int:
+        """Upper bound of the dirty keys that these keys will become."""
+        return len(self.keys) * self._most_indexes
+
+    def backlog_before(self, index: LocalIndex) -> int:
+        """Return `backlog` if an index may have to learn of one of the keys, else 0."""
+        if not self.keys or self._prefixes.keys().isdisjoint(index.definition.prefixes):
+            return 0
+        return self.backlog
+
+    def note(self, key: bytes, has_new_value: bool, longest: IndexedPrefix) -> None:
+        """Note a key with its longest prefix."""
+        for each in longest.outwards():
+            if self._prefixes.get(each.prefix) is each:
+                break  # the outer ones were added with it
+            self._prefixes[each.prefix] = each
+        self._most_indexes = max(self._most_indexes, longest.count)
+        if has_new_value or key not in self.keys:
+            self.keys[key] = has_new_value
+        self._indexer.unfinished[self] = None
+
+    def step(self) -> bool:
+        """Make one key dirty in its indexes. Return whether any key is left."""
+        if self.keys:
+            key, has_new_value = next(reversed(self.keys.items()))
+            if (longest := self._indexer.covered.longest_prefix(key)) is not None:
+                longest.note(key, has_new_value)
+            self.keys.popitem()  # only now, so that an exception loses no change
+        if not self.keys:
+            self.clear()
+        return bool(self.keys)
+
+    def clear(self) -> None:
+        """Forget all keys and their prefixes. A prefix would keep its indexes in memory after their drop."""
+        self.keys.clear()
+        self._prefixes.clear()
+        self._most_indexes = 0
+
+
+Unfinished: TypeAlias = dict[LocalIndex | SharedKeys, None]
+
+
+class DraftChanges(Observer):
+    """What a draft has changed. The contents of indexes know only the keyspace below it."""
+
+    def __init__(self) -> None:
+        self.keys: dict[bytes, None] = {}
+        """The changed keys that any index covers."""
+        self.is_replaced = False
+        """Whether all keys may have changed."""
+
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        self.keys[key] = None
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if _concerns_indexes(replacement):
+            self.is_replaced = True
+
+
+class Indexer(Observer):
+    """All indexes of one keyspace. Without an index it observes no key, and so costs a write nothing."""
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        """Begin to observe a keyspace. Use `indexer_of`, because a keyspace must have only one indexer."""
+        self._keyspace = keyspace
+        self.indexes: dict[bytes, LocalIndex] = {}
+        """By name: one for each definition in the state."""
+        self.shared = SharedKeys(self)
+        self.unfinished: Unfinished = {}
+        """The indexes that may have work, and `shared` if it may, in the order of their turns."""
+        self._has_scanned = False
+        """Whether a step has run since all scans began. Until then, the scans will find every change."""
+        self.covered = CoveredKeys(())
+        self.free_bytes: Callable[[], int] | None = None
+        """Measures the memory that one query may take. Only a running node has such a limit."""
+        self.table_changed(Tables.indexes)
+
+    def limit_queries(self, free_bytes: Callable[[], int]) -> None:
+        """Refuse queries that need more bytes than `free_bytes` returns. Any thread may call it."""
+        self.free_bytes = free_bytes
+
+    # -- while an entry is applied
+
+    def table_changed(self, table: Table[Any]) -> None:
+        """Begin the indexes that are new or altered, and forget those that were dropped."""
+        before = self.indexes
+        indexes = {}
+        for name, definition in self._keyspace.tables.indexes.definitions.items():
+            index = before.get(name)
+            if index is None or index.definition is not definition:
+                index = LocalIndex(definition, self._keyspace.database(INDEXED_DATABASE), self.unfinished)
+            indexes[name] = index
+        self.indexes = indexes
+        for name, index in before.items():
+            if indexes.get(name) is not index:
+                self.unfinished.pop(index, None)
+                index.free_later()
+        if not indexes:
+            self._forget_shared()
+        self._observe_prefixes()
+
+    def _forget_shared(self) -> None:
+        """Forget the shared keys, because no index has any contents."""
+        self.shared.clear()
+        self.unfinished.pop(self.shared, None)
+        self._has_scanned = False
+
+    def _observe_prefixes(self) -> None:
+        self.covered = CoveredKeys(self.indexes.values())
+        keys = self.covered if self.indexes else None
+        self._keyspace.observers.add(self, keys=keys, tables=[Tables.indexes], drafts=bool(self.indexes))
+
+    def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        if database.index != INDEXED_DATABASE or not self._has_scanned:
+            return
+        longest = self.covered.longest_prefix(key)
+        if longest is None:
+            return
+        has_new_value = event not in _DEADLINE_EVENTS
+        if longest.count > NOTES_MAX:
+            self.shared.note(key, has_new_value, longest)
+        else:
+            longest.note(key, has_new_value)
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if _concerns_indexes(replacement):
+            for index in self.indexes.values():
+                index.free_later()
+                index.restart()
+            self._forget_shared()
+
+    def draft_begun(self, observers: Observers) -> None:
+        observers.add(DraftChanges(), keys=self.covered)
+
+    # -- between entries
+
+    def step(self) -> None:
+        """Do a little work for the index whose turn it is. `unfinished` must not be empty."""
+        self._has_scanned = True
+        index = next(iter(self.unfinished))
+        has_more = index.step()
+        if len(self.unfinished) > 1 or not has_more:
+            del self.unfinished[index]
+            if has_more:
+                self.unfinished[index] = None
+
+    @property
+    def backlog(self) -> int:
+        """Number of dirty keys. A key counts once for each of its indexes."""
+        return sum(each.backlog for each in [*self.unfinished])
+
+    @property
+    def size_bytes(self) -> int:
+        """Memory of the contents of all indexes."""
+        every = [index.contents for index in self.indexes.values()]
+        return sum(contents.size_bytes for contents in every if contents is not None)
+
+    @property
+    def growth_bytes(self) -> int:
+        """Memory that one of the next steps may take at once, apart from that for its own document."""
+        every = [each.contents for each in self.unfinished if isinstance(each, LocalIndex)]
+        return max((contents.growth_bytes for contents in every if contents is not None), default=0)
+
+    def bytes_for(self, key: bytes) -> int:
+        """Estimate the bytes that the indexes of a key free when the key is deleted."""
+        size = 0
+        for index in self.indexes.values():
+            if index.contents is not None and key in index.contents:
+                size += index.contents.size_bytes // len(index.contents)
+        return size
+
+
+def indexer_of(keyspace: Keyspace) -> Indexer:
+    """Return the indexer of a keyspace, which must not be a draft. The first call creates it."""
+    return keyspace.observers.find(Indexer) or Indexer(keyspace)
+
+
+def _concerns_indexes(replacement: Replacement) -> bool:
+    return any(database.index == INDEXED_DATABASE for database in replacement.databases)

@@ -1,0 +1,123 @@
+"""Scanner of the query language. Its tokens are those of Redis's dialect 2.
+
+Punctuation without a meaning separates tokens as a blank does. So `a.b` is two words, and `a\\.b` is one.
+"""
+
+from __future__ import annotations
+
+import re
+import string
+from enum import StrEnum
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.modules.search.state.literals import shown
+
+
+class TokenKind(StrEnum):
+    """The values are the names of the groups in the scanner's regular expression."""
+
+    WORD = "word"
+    """A word, a number, `$parameter` or a quoted text, perhaps with a star at either end."""
+    WILDCARD = "wildcard"
+    FIELD = "field"
+    SYMBOL = "symbol"
+    END = "end"
+
+
+_ESCAPES: Final = [b"\\%c" % byte for byte in ("\\" + string.punctuation + string.whitespace).encode()]
+"""An escaped backslash comes first, because its second byte escapes nothing."""
+_TERM: Final = rb"[0-9A-Za-z_\x80-\xff]++"
+_EXPONENT: Final = rb"(?:[eE][+-]?\d++)?"
+# A number without a sign or a point is a term, too, and a longer term must win against it: `12abc`.
+_NUMBER: Final = (
+    rb"[+-]?(?:\d++\.\d*+|\.\d++)%b|[+-]\d++%b|\d++[eE][+-]\d++|[+-](?i:inf)(?![\w\x80-\xff])"
+    % (_EXPONENT, _EXPONENT)
+)
+_QUOTED: Final = rb""""[^"]*+"|'[^']*+'"""
+_BODY: Final = rb"%b|\$?%b|%b" % (_NUMBER, _TERM, _QUOTED)
+_find_token: Final = re.compile(
+    rb"(?P<wildcard>w(?:%b))|(?P<word>\*?(?:%b)\*?)|(?P<field>@%b)"
+    rb"|(?P<symbol>=>|[-|(){}\[\]:;~*%%\"])|(?P<end>\Z)" % (_QUOTED, _BODY, _TERM)
+).search
+_match_comparison: Final = re.compile(rb"\s*+([<>]=?|[=!]=)").match
+_KINDS: Final[dict[str | None, TokenKind]] = {kind.value: kind for kind in TokenKind}
+
+
+def _mask_escapes(query: bytes) -> bytes:
+    """Return a query with two underscores in place of each escape, so that escapes count as part of a term.
+
+    A pattern that skips escapes itself must repeat a group, which takes 300 bytes for each repetition.
+    """
+    if b"\\" in query:
+        for escape in _ESCAPES:
+            query = query.replace(escape, b"__")
+    return query
+
+
+class QueryScanner:
+    """Reads one token ahead. Tokens are not collected, so a long query takes little memory here."""
+
+    def __init__(self, query: bytes) -> None:
+        self._query = query
+        self._masked = _mask_escapes(query)
+        self.kind = TokenKind.END
+        self.text = b""
+        """The current token as it is written. No other kind of token can have the text of a symbol."""
+        self.offset = 0
+        self._end = 0
+        self._previous_text = b""
+        self._previous_offset = 0
+        self.take()
+
+    def take(self) -> bytes:
+        """Return the current token's text, and go on to the next token."""
+        taken = self._previous_text = self.text
+        self._previous_offset = self.offset
+        token = self._next_token()
+        self.kind = _KINDS[token.lastgroup]
+        self.offset, self._end = token.span()
+        self.text = self._query[self.offset : self._end]
+        return taken
+
+    def take_if(self, symbol: bytes) -> bool:
+        if self.text != symbol:
+            return False
+        self.take()
+        return True
+
+    def expect(self, symbol: bytes) -> None:
+        """Take a symbol. Raises CommandError if the current token is another."""
+        if not self.take_if(symbol):
+            raise self.error()
+
+    def take_field(self) -> bytes | None:
+        """Take the current token, a field, and return the comparison behind it, such as `>=`, or None.
+
+        The characters of comparisons have a meaning only here.
+        """
+        comparison = _match_comparison(self._query, self._end)
+        if comparison is not None:
+            self._end = comparison.end()
+        self.take()
+        return None if comparison is None else comparison[1]
+
+    def peek(self) -> tuple[TokenKind, bytes]:
+        """Return the kind and the text of the token behind the current one."""
+        token = self._next_token()
+        return _KINDS[token.lastgroup], self._query[token.start() : token.end()]
+
+    def _next_token(self) -> re.Match[bytes]:
+        token = _find_token(self._masked, self._end)
+        assert token is not None  # the end is a token, too
+        return token
+
+    def error(self, complaint: str = "Syntax error") -> CommandError:
+        """Return the error for the current token, or for the last one at the end of the query."""
+        if self.kind is TokenKind.END:
+            return error_at(complaint, self._previous_offset, self._previous_text)
+        return error_at(complaint, self.offset, self.text)
+
+
+def error_at(complaint: str, offset: int, text: bytes) -> CommandError:
+    return CommandError(f"{complaint} at offset {offset} near {shown(text.removeprefix(b'@'))}")

@@ -1,0 +1,93 @@
+"""Every node ends a query or a JSON read that takes too long, because no estimate can refuse it cheaply."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+import pytest
+
+from ironkv.features.memory import machine_memory
+from ironkv.modules.search.state.evaluation import Evaluator
+from tests.modules.search.node.requests import COUNT, CREATE
+from tests.node.virtual import Client, Maker, VirtualNode
+from tests.server.long_reads import is_ended, signal, slow_down
+
+LIMIT_S = 6.0
+"""Twice the default of `limits.max_read_work_ms`."""
+
+
+def node_with_role(make_cluster: Maker, role: str) -> VirtualNode:
+    cluster = make_cluster(1 if role == "single" else 3, on_follower_write="forward").boot()
+    leader = cluster.elect()
+    leader.client().ask(CREATE)
+    cluster.advance(200)
+    return cluster.followers()[0] if role == "follower" else leader
+
+
+def slow_queries(monkeypatch: pytest.MonkeyPatch, node: VirtualNode, seconds: float) -> None:
+    """Let each query block the event loop of a node for so long, as far as its signal can tell."""
+    matches = Evaluator.matches
+
+    def slow(*arguments: Any) -> Any:
+        signal(node, sys._getframe(), seconds)
+        return matches(*arguments)
+
+    monkeypatch.setattr(Evaluator, "matches", slow)
+
+
+def ask(client: Client, *commands: str) -> list[Any]:
+    client.send(*commands).node.cluster.advance(600)
+    return client.take()
+
+
+@pytest.mark.parametrize("role", ["follower", "single"])
+def test_a_query_ends_after_twice_the_limit_for_reads(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    node = node_with_role(make_cluster, role)
+    client = node.client()
+    slow_queries(monkeypatch, node, LIMIT_S)
+    (error,) = ask(client, COUNT)
+    assert is_ended(error)
+    assert "limits.max_read_work_ms" in error
+    for setting in (3_001, 0):
+        assert ask(client, f"CONFIG SET limits.max_read_work_ms {setting}", COUNT) == [b"OK", [0]]
+
+
+@pytest.mark.parametrize("role", ["leader", "single"])
+def test_a_query_ends_once_it_has_taken_the_free_memory(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    node = node_with_role(make_cluster, role)
+    client = node.client()
+    slow_queries(monkeypatch, node, 0.2)
+    assert ask(client, COUNT) == [[0]]
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda *_: -machine_memory.RESERVE)
+    monkeypatch.setattr(node.busy_signal, "_has_grown", True)
+    assert str(ask(client, COUNT)[0]).startswith("-OOM")
+
+
+def test_json_reads_of_a_pipeline_take_turns_and_those_of_a_transaction_share_the_time(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = node_with_role(make_cluster, "single")
+    client = node.client()
+    slow_down(monkeypatch, node, b"slow", 0.6 * LIMIT_S)
+    assert client.ask(*["JSON.GET slow $..a"] * 3) == [None]
+    assert ask(client, "PING") == [None, None, b"PONG"]
+    replies = ask(client, "MULTI", *["JSON.GET slow $..a"] * 3, "EXEC")[-1]
+    assert [*map(is_ended, replies)] == [False, True, True]
+
+
+@pytest.mark.parametrize("role", ["leader", "single"])
+def test_a_query_ends_although_its_transaction_runs_in_the_script_thread(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    node = node_with_role(make_cluster, role)
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
+    slow_queries(monkeypatch, node, LIMIT_S)
+    script = "EVAL return(redis.call('INCR','a')) 0"
+    replies = ask(node.client(), "MULTI", script, COUNT, "INCR a", "EXEC")[-1]
+    assert is_ended(replies[1])
+    assert replies[::2] == [1, 2]
