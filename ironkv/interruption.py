@@ -28,9 +28,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 _MODULES: Final = {
     "ironkv.state.commands": True,
     "ironkv.state.commands.scripting": False,  # it changes the context of a script, and enters Lua
-    "ironkv.modules.search.state": True,
-    "ironkv.modules.search.state.contents": False,  # all changes of an index pass through it
-    "ironkv.modules.search.state.indexer": False,
     "ironkv.state.types.bits": True,
     "ironkv.state.types.definitions": True,
     "ironkv.state.types.geohash": True,

@@ -11,10 +11,9 @@ from __future__ import annotations
 from types import FrameType
 from typing import Final
 
+from ironkv.features.memory.machine_memory import free_for_query
 from ironkv.features.scripts.runner import Runner, TakesLong
 from ironkv.interruption import interrupt, reader_of
-from ironkv.modules.search.node.indexing import free_for_query
-from ironkv.modules.search.state.extraction_timer import running_timer
 from ironkv.replication.batch import RUNNING
 from ironkv.server.read_timer import NOBODY, ReadInterrupted, ReadLacksMemory
 from ironkv.server.server import Server
@@ -33,6 +32,7 @@ class BusySignal:
         self._group = server.group
         self._reads = server.reads
         self._admission = server.admission
+        self._blocked = server.blocked
         self._runner = runner
         self._handled_s = 0.0
         """Monotonic time of the last signal in seconds."""
@@ -63,10 +63,7 @@ class BusySignal:
 
     def on_blocked(self, frame: FrameType, blocked_s: float, elapsed_s: float) -> None:
         """Handle an event loop that has been blocked for `blocked_s`, for the last `elapsed_s` by `frame`."""
-        if (extraction := running_timer(frame)) is not None:
-            # Every other leader would have to index the same document.
-            self._group.links.send_busy_heartbeat()
-            extraction.check(clock.cpu_s())
+        self._blocked(frame)
         timer = self._reads.timer
         script = self._runner.context
         reader = reader_of(frame)

@@ -80,9 +80,6 @@ from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
-from ironkv.modules.search.node.backlog import IndexBacklog
-from ironkv.modules.search.node.cursors import Cursors
-from ironkv.modules.search.node.indexing import Indexing
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage
@@ -113,11 +110,13 @@ GATES: Final = (
     WritesPaused,  # waits
     PausedForTransfer,  # waits
     PausedForOldEntries,  # waits
-    IndexBacklog,  # waits
     TrackedClient,  # records the keys of reads
     NoTouch,  # hides reads from eviction
 )
-"""Every check between a valid request and its step, in the order of Redis's `processCommand`."""
+"""Every check between a valid request and its step, in the order of Redis's `processCommand`.
+
+Modules place their own gates among these (`ModulePart.gates`).
+"""
 
 WRAPPERS: Final = (
     Audit,  # first, because each of the others may answer a request without calling the step
@@ -158,9 +157,7 @@ class Features:
         self.protected_mode = ProtectedMode(server, authorizer)
         self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
         self.crash_reports = CrashReports(server, activity)
-        self.indexing = Indexing(server)
-        self.cursors = Cursors(server, authorizer)
-        self.transactions = transactions = Transactions(server, authorizer, scripts, self.indexing)
+        self.transactions = transactions = Transactions(server, authorizer, scripts)
         # This comes before Blocking, so that a request group is interrupted before its blocked command gets
         # an error.
         self.sessions = SessionManager(server)
@@ -207,7 +204,7 @@ class Features:
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)
         self.forwarding: Forwarding | None = None
         if server.settings.forwards:
-            self.forwarding = Forwarding(server, authorizer, transactions, self.cursors, self.config)
+            self.forwarding = Forwarding(server, authorizer, transactions, self.config)
         if server.settings.redirects:
             ReplicaForwarding(server, self.config)
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)

@@ -9,17 +9,17 @@ Any number of features may use these:
     settings            `server.live_settings.apply_and_watch`
     periodic work       `group.cron.every`
     changes of state    `keyspace.observers.add` (`state.keyspace.observers`)
-    events              `group.events`, and those of `server.clients`
+    events              `group.events`, `server.blocked`, and those of `server.clients`
 
 Each of these has one owner, and refuses a second one with SecondOwner:
     a LOCAL command     a method with `@serves`; `state.commands.local` declares the command
     a command's step    `route`
-    an extension point  `ExtensionPoint.provide`. The server has five, and features may declare their own:
+    an extension point  `ExtensionPoint.provide`. The server has these, and features may declare their own:
         Writes.to_leader   takes a request for the leader on another node; forwarding provides it
         Writes.on_draft    makes the item for a request that runs on a draft; scripts provide it
         Admission.memory   measures the memory, and makes room; the feature `memory` provides it
         Reads.check_index_access   applies ACL rules to a search index; the authorizer provides it
-        Reads.open_cursor  keeps the rows of an aggregation for its client; the cursors of search provide it
+        Reads.may_query, open_cursor, is_cursor_elsewhere   for the commands that query an index
 
 A feature never assigns an attribute of the server, of the group, of another feature or of their parts. The
 owner could not rely on that attribute, and a second feature would silently undo the first one's assignment.

@@ -9,13 +9,12 @@ ends a read that takes too long (`server.read_timer`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from ironkv.errors import CommandError, internal_error
 from ironkv.interruption import runs_reads
-from ironkv.modules.search.state.aggregation.pages import PagedResult
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.ticks import Ticks
 from ironkv.resp.replies import COLLECTIONS, LARGE, NULL_ARRAY, PreEncoded, Reply
@@ -27,7 +26,7 @@ from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.read_timer import ReadInterrupted, ReadTimer
 from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.costs.model import Cost
-from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.reply_future import PagedReply, WouldBlock
 from ironkv.state.commands.slot_checks import refusal_of_request
 from ironkv.state.commands.table import READ, Args, Command, find
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
@@ -62,8 +61,15 @@ class Reads:
             "Reads.check_index_access"
         )
         """Raises CommandError unless the client may use the index of a read. `features.acl` provides it."""
-        self.open_cursor = ExtensionPoint[Callable[[Client, Args, PagedResult], Reply]]("Reads.open_cursor")
-        """Returns the first page of a result, and keeps the rest. `modules.search.node` provides it."""
+        # Whoever has commands with the trait `queries_index` or `uses_cursor` provides these three.
+        self.may_query = ExtensionPoint[Callable[[Client, Args, Iterable[tuple[Command, Args]]], bool]](
+            "Reads.may_query"
+        )
+        """Returns whether the queries of a transaction may run now. If not, it resumes the client later."""
+        self.open_cursor = ExtensionPoint[Callable[[Client, Args, Any], Reply]]("Reads.open_cursor")
+        """Returns the first page of a `PagedReply`, and keeps the rest."""
+        self.is_cursor_elsewhere = ExtensionPoint[Callable[[Args], bool]]("Reads.is_cursor_elsewhere")
+        """Returns whether a request names a cursor that this node does not have."""
         group.cron.every(0.0, self._after_raft_timer)
         self._patience_ms = group.patience_ms if group.settings.forwards else 0.0
         """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""
@@ -128,7 +134,7 @@ class Reads:
             reply = handler(database, args, now_ms)
             # Encoding may take much longer than reading. Later, it could not end with an error any more.
             if command.queries_index:
-                if type(reply) is PagedResult:
+                if isinstance(reply, PagedReply):
                     reply = self.open_cursor.current(client, args, reply)
                 else:
                     reply = PreEncoded(reply, client.proto)

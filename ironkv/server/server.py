@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Iterable, Sequence
+from types import FrameType
 from typing import Any, TypeAlias
 
 from ironkv.config.settings import LIVE
@@ -55,6 +56,11 @@ class Server:
         """Sources of the fields of INFO, by the name of their section."""
         self.statistics_reset: Event[[]] = Event()
         """A client has sent CONFIG RESETSTAT."""
+        self.blocked: Event[[FrameType]] = Event()
+        """The event loop has been blocked for two heartbeats: (the innermost frame).
+
+        Callbacks run in a signal handler (`node.busy_signal`). One that raises ends the work of that frame.
+        """
         self.clients = clients = Clients(group, statistics, gate_order)
         self.command_stats = clients.command_stats
         self.records: list[Callable[[], dict[Any, Any]]] = []

@@ -9,7 +9,6 @@ Reading order
     types      the types of values
     tables     the state outside the keys, such as users and sessions
     commands   one row and one handler for each Redis command
-    search     the contents of search indexes, and queries. Each node derives these for itself
     machine    how a log entry is applied
     lua        the sandbox of EVAL and FCALL
     rdb        the file format of Redis, and DUMP payloads

@@ -8,9 +8,9 @@ import pytest
 
 from ironkv.admin.client.shards import MoveInfo, ShardInfo, ShardingStatus
 from ironkv.admin.diagnosis.findings import Finding, Level
+from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
 from ironkv.admin.diagnosis.node_status import NodeStatus
-from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli import output
 from ironkv.cli.online.status import ClusterView
 from tests.cli.test_doctor import CONFIG, GIB, IDS, INFO

@@ -120,6 +120,8 @@ class OpenNode(Node):
         with _without_care_for_the_process():
             super().__init__(settings)
         group = self.group
+        self.parts = SimpleNamespace(**{k: v for part in self.modules.all for k, v in vars(part).items()})
+        """The features of all modules, by the names of their attributes in their `ModulePart`."""
         self.links = group.links
         self.scheduler = group.scheduler
         self.cron = group.cron

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from ironkv.admin.diagnosis import (
     archive_checks,
@@ -19,37 +19,32 @@ from ironkv.admin.diagnosis import (
     shard_checks,
 )
 from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
+from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
-from ironkv.admin.diagnosis.shard_checks import AllShards
-from ironkv.modules.search import checks as search_checks
+from ironkv.modules.registry import provided
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-NodesCheck: TypeAlias = Callable[[Sequence[NodeStatus]], Iterable[Finding]]
 
-OF_ALL_MEMBERS: Final[tuple[NodesCheck, ...]] = (cluster_checks.judge,)
-"""Checks of one shard that get all its members, including those that are down."""
-OF_ANSWERING_NODES: Final[tuple[NodesCheck, ...]] = (
-    node_checks.judge,
-    setting_checks.judge,
-    credential_checks.judge,
-    host_checks.judge,
-)
-"""Checks of one shard that get its nodes that have answered, including those that are loading."""
-OF_LOADED_NODES: Final[tuple[NodesCheck, ...]] = (
-    archive_checks.judge,
-    migration_checks.judge,
-    search_checks.judge,
-    change_feed_checks.judge,
-)
-"""Checks of one shard that get its nodes that have answered and have loaded their state."""
-ACROSS_SHARDS: Final[tuple[Callable[[AllShards], Iterable[Finding]], ...]] = (
-    shard_checks.judge,
-    setting_checks.judge_shards,
-)
-WHOLE_CLUSTER: Final[tuple[NodesCheck, ...]] = (proxy_checks.judge, archive_checks.advise)
-"""Checks that run once, and get the loaded nodes of all shards."""
+CHECKS: Final[list[HealthChecks]] = [
+    HealthChecks(
+        of_all_members=[cluster_checks.judge],
+        of_answering_nodes=[
+            node_checks.judge,
+            setting_checks.judge,
+            credential_checks.judge,
+            host_checks.judge,
+        ],
+        across_shards=[setting_checks.judge_shards],
+        of_whole_cluster=[proxy_checks.judge],
+    ),
+    HealthChecks(of_loaded_nodes=[archive_checks.judge], of_whole_cluster=[archive_checks.advise]),
+    HealthChecks(of_loaded_nodes=[migration_checks.judge]),
+    HealthChecks(of_loaded_nodes=[change_feed_checks.judge]),
+    HealthChecks(across_shards=[shard_checks.judge]),
+    *provided(lambda module: module.checks),
+]
 
 
 class ClusterFacts(NamedTuple):
@@ -71,14 +66,16 @@ def judge(cluster: ClusterFacts) -> list[Finding]:
     """Run all checks, and return their findings, including those of the level FINE."""
     found: list[Finding] = []
     for name, nodes in cluster.by_shard.items():
-        if not nodes:  # `shard_checks` reports what other shards know of this one
+        if not nodes:  # a check across the shards reports what other shards know of this one
             continue
         own = [*_of_shard(nodes)]
         found += _in_brief(name, nodes, own) if name else own
     if cluster.shards is not None:
-        found += _run(ACROSS_SHARDS, cluster.shards)
+        for each in CHECKS:
+            found += _run(each.across_shards, cluster.shards)
     loaded = [node for nodes in cluster.by_shard.values() for node in nodes if node.is_loaded]
-    found += _run(WHOLE_CLUSTER, loaded)
+    for each in CHECKS:
+        found += _run(each.of_whole_cluster, loaded)
     return found
 
 
@@ -87,10 +84,16 @@ def judge_alone(node: NodeStatus) -> list[Finding]:
     return [*_run([node_checks.judge], [node])]
 
 
+def notes_of(leader: NodeStatus) -> list[str]:
+    """Return the lines about work in progress in the shard of this leader."""
+    return [line for each in CHECKS for note in each.notes if (line := note(leader.info))]
+
+
 def _of_shard(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
-    yield from _run(OF_ALL_MEMBERS, nodes)
-    yield from _run(OF_ANSWERING_NODES, [node for node in nodes if not node.why])
-    yield from _run(OF_LOADED_NODES, [node for node in nodes if node.is_loaded])
+    for each in CHECKS:
+        yield from _run(each.of_all_members, nodes)
+        yield from _run(each.of_answering_nodes, [node for node in nodes if not node.why])
+        yield from _run(each.of_loaded_nodes, [node for node in nodes if node.is_loaded])
 
 
 def _in_brief(shard: str, nodes: Sequence[NodeStatus], found: Sequence[Finding]) -> list[Finding]:
@@ -108,6 +111,6 @@ def _run(checks: Iterable[Callable[[T], Iterable[Finding]]], facts: T) -> Iterat
         try:
             yield from check(facts)
         except Exception as error:
-            name = check.__module__.rpartition(".")[2]
+            name = check.__module__.removeprefix("ironkv.")
             log.exception("%s failed", name)
             yield trouble("checks", f"{name} failed with {error!r}. Please report this as a bug")

@@ -17,7 +17,7 @@ from ironkv.config.parameters import ALIASES
 from ironkv.system.units import size
 
 if TYPE_CHECKING:
-    from ironkv.admin.diagnosis.shard_checks import AllShards
+    from ironkv.admin.diagnosis.health_checks import AllShards
 
 OF_ONE_NODE: Final = (
     # Addresses, files and the role of the node.

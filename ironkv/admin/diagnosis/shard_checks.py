@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from ironkv.admin.diagnosis.findings import Finding, advice, fine, trouble, warning
+from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.node_status import NodeStatus, by_value, fields, leader_of
 from ironkv.system.units import duration, size
 
 if TYPE_CHECKING:
-    from ironkv.admin.client.shards import ShardingStatus
+    pass
 
 HELD_S: Final = 3
 """Seconds of a hand-over after which its requests are refused."""
@@ -23,24 +23,6 @@ UNEVEN_SLOTS: Final = 0.2
 UNEVEN_MEMORY: Final = 2
 UNEVEN_BYTES: Final = 256 << 20
 """Factor and bytes by which the memory of two shards must differ for a warning."""
-
-
-@dataclass(frozen=True, slots=True)
-class AllShards:
-    """Facts about a sharded cluster."""
-
-    status: ShardingStatus
-    nodes: Mapping[str, Sequence[NodeStatus]]
-    """Nodes by the name of their shard, which may be missing from the map.
-
-    A shard has no nodes here if they could not be asked.
-    """
-
-    @property
-    def leaders(self) -> dict[str, NodeStatus]:
-        """Leaders that have answered, by the name of their shard in the map."""
-        found = {each.name: leader_of(self.nodes.get(each.name, ())) for each in self.status.shards}
-        return {name: leader for name, leader in found.items() if leader is not None}
 
 
 def judge(cluster: AllShards) -> Iterator[Finding]:

@@ -15,6 +15,7 @@ from ironkv.cli.offline.create import load_libraries
 from ironkv.cli.offline.export_rdb import items
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
+from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.state.commands.admin import source_commands
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.scripting.redis_call import Context
@@ -80,7 +81,7 @@ class AppendOnlyReading:
                 raise type(error)(f"{each.name} {error}") from None
         keyspace = self._machine.keyspace
         self.libraries = [library.text for library in keyspace.tables.libraries]
-        self.catalog = keyspace.tables.indexes
+        self.catalog = INDEXES.of(keyspace)
         """The search indexes that the commands have created."""
         self.keys = sum(map(len, keyspace.used()))
 
@@ -135,7 +136,7 @@ class AppendOnlyReading:
         if not self.indexes.number or row.name == "FT.CREATE":
             return False
         name = command[-1] if row.name.startswith("FT.ALIAS") else command[1]
-        return self._machine.keyspace.tables.indexes.get(name) is None
+        return INDEXES.of(self._machine.keyspace).get(name) is None
 
     def _apply(self, command: Args) -> None:
         """Apply a command. Raises CommandError: a command that failed would not be in the file."""

@@ -19,13 +19,12 @@ from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
-from ironkv.modules.search.state.indexes import IndexCatalog
+from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
 from ironkv.resp.quoting import quoted
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.rdb.file import RdbKey
 from ironkv.state.rdb.formats.numbers import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
-from ironkv.state.tables.registry import Tables
 
 _is_plain = re.compile(rb"[\w.:$*,-]+").fullmatch
 """Matches an argument that redis-cli reads without quotes."""
@@ -107,7 +106,7 @@ def _warn_of_indexes(catalog: IndexCatalog) -> None:
     if not catalog.definitions:
         return
     print("warning: the file has no search indexes. Create them with redis-cli:", file=sys.stderr)
-    for command in Tables.indexes.as_commands(catalog):
+    for command in INDEXES.as_commands(catalog):
         words = [word.decode() if _is_plain(word) else quoted(word) for word in command]
         print(f"  {' '.join(words)}", file=sys.stderr)
 
@@ -130,7 +129,7 @@ def run(options: argparse.Namespace) -> int:
             )
         if machine.keyspace.tables.change_feeds.by_stream:
             print("warning: the file has the streams of change feeds, but not their rules", file=sys.stderr)
-        catalog = machine.keyspace.tables.indexes
+        catalog = INDEXES.of(machine.keyspace)
         _warn_of_indexes(catalog)
         with destination.open() as stream:
             keys = _reported(machine.keyspace, report)

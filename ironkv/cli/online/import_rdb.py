@@ -32,7 +32,7 @@ from ironkv.cli.online.migrate import PASSWORD, source_login
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
 from ironkv.modules.json.state.large_documents import LargeDocuments
-from ironkv.modules.search.state.indexes import IndexCatalog
+from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
 from ironkv.resp.quoting import quoted
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import file
@@ -218,7 +218,7 @@ def _into_directories(options: argparse.Namespace) -> int:
     except CommandError as error:
         raise Refused(f"a function library cannot be loaded: {error}") from None
     catalog = _with_saved_aliases(catalog, contents)
-    machine.keyspace.tables.indexes = catalog
+    machine.keyspace.tables.replace(INDEXES, catalog)
     machine.skip(1)
     with output.progress(options.quiet) as report:
         manifest = build(machine, 1, nodes, options.cluster, report, founders(nodes), options.file)

@@ -9,9 +9,9 @@ from typing import Final
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
 from ironkv.admin.client.shards import ShardInfo, ShardingStatus, status_of
+from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.judgment import ClusterFacts
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus
-from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli.online.node_queries import ANSWER_S, ask_node, read_status
 
 AT_ONCE: Final = 64

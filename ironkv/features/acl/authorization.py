@@ -279,7 +279,7 @@ class Authorizer(Feature, Observer):
         permissions = self.rights_of(client)
         if permissions is None:
             return
-        denial = permissions.index_denial(command, args, db.keyspace.tables.indexes)
+        denial = permissions.index_denial(command, args, db.keyspace.tables)
         if denial is not None:
             error = PermissionDenied(CommandError(_NO_INDEX_ACCESS), denial)
             self.group.scheduler.run_on_loop(partial(self._on_refusal, client, command, args, error))

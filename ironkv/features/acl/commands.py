@@ -69,7 +69,7 @@ class AclCommands(Feature):
         permissions = permissions_of(user)
         denial = permissions.denial(command, args[3:])
         if denial is None and command.uses_index:
-            denial = permissions.index_denial(command, args[3:], self.keyspace.tables.indexes)
+            denial = permissions.index_denial(command, args[3:], self.keyspace.tables)
         return OK if denial is None else denial.describe().encode("utf-8", "surrogateescape")
 
     @serves("ACL|LOG")

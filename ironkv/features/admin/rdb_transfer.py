@@ -22,7 +22,6 @@ from itertools import compress
 from typing import ClassVar, Final, TypeAlias
 
 from ironkv.errors import CommandError, IronKVError
-from ironkv.resp.quoting import quoted
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.server import Server
@@ -32,6 +31,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.numbers import FORMATS, VERSION_FIELDS
+from ironkv.state.tables.registry import TABLES
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore, open_record
 
 log = logging.getLogger(__name__)
@@ -186,9 +186,9 @@ class RdbTransfer:
         created = str(int(self._scheduler.wall_ms() / 1000))
         self._aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": created, "ironkv-index": str(index)}
         self._rdb_version = self._version()
-        if self._options.has_keys and (indexes := self._group.keyspace.tables.indexes.definitions):
-            names = ", ".join(map(quoted, indexes))
-            log.warning("the file for %s lacks the search indexes %s", self._client.address, names)
+        for table in TABLES:
+            if self._options.has_keys and (missing := table.missing_in_rdb(table.of(self._group.keyspace))):
+                log.warning("the file for %s lacks %s", self._client.address, missing)
         self._begin_pass()
 
     def _begin_pass(self) -> None:

@@ -42,7 +42,6 @@ from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watching
-from ironkv.modules.search.node.cursors import Cursors
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.client import Client
@@ -151,13 +150,11 @@ class Forwarding(_SendsToLeader):
         server: Server,
         authorizer: Authorizer,
         transactions: Transactions,
-        cursors: Cursors,
         config: ConfigCommands,
     ) -> None:
         super().__init__(server, config)
         self._authorizer = authorizer
         self._transactions = transactions
-        self._cursors = cursors
         self._grouping = Grouping(server, transactions)
         Handover(server, self.forwarder, self._transaction_of)
         server.writes.to_leader.provide(self._forward)
@@ -172,7 +169,9 @@ class Forwarding(_SendsToLeader):
     def _needs_leader(self, command: Command, args: Args) -> bool:
         """Return whether a request is LOCAL, and only the leader can answer it."""
         # An aggregation in a request group or in a forwarded transaction has left its cursor at the leader.
-        return command.needs_leader or (command.uses_cursor and self._cursors.is_elsewhere(args))
+        return command.needs_leader or (
+            command.uses_cursor and self.server.reads.is_cursor_elsewhere.current(args)
+        )
 
     def _run_local(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Forward a LOCAL command if only the leader can answer it. This is a `Wrapper`."""

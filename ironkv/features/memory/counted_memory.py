@@ -16,7 +16,6 @@ from itertools import chain
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 
-from ironkv.modules.search.state.indexer import indexer_of
 from ironkv.state.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
 from ironkv.state.commands.admin.process_memory import USUAL, process_memory
 
@@ -142,6 +141,6 @@ class CountedMemory:
                 getsizeof(each) if type(each) is bytes else footprint(each, SAMPLES) for each in values
             )
             total += DEADLINE_BYTES * sum(map(len, filter(None, database.deadlines)))
-        if self._keyspace.tables.indexes.definitions:
-            total += indexer_of(self._keyspace).size_bytes
+        for derived in self._keyspace.derived:
+            total += derived.size_bytes
         return total

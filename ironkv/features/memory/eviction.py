@@ -25,8 +25,6 @@ from typing import Final
 
 from ironkv.errors import ReplyError
 from ironkv.features.memory.counted_memory import CountedMemory
-from ironkv.modules.search.state.indexer import indexer_of
-from ironkv.modules.search.state.indexes import INDEXED_DATABASE
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.replication.item_keys import named_among
@@ -353,6 +351,6 @@ def _size_of(database: Database, key: bytes) -> int:
     deadlines = database.deadlines[slot]
     deadline = DEADLINE_BYTES if deadlines and key in deadlines else 0
     size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
-    if database.index == INDEXED_DATABASE and database.keyspace.tables.indexes.definitions:
-        size += indexer_of(database.keyspace).bytes_for(key)
+    for derived in database.keyspace.derived:
+        size += derived.bytes_for(database.index, key)
     return KEY_BYTES + getsizeof(key) + deadline + size

@@ -7,6 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.system.cgroups import memory_limit
 
 UNLIMITED: Final = 1 << 60
@@ -14,6 +15,8 @@ SHARE_OF_MACHINE: Final = 0.25
 """Share of the machine's available memory that writes may take at once. Other nodes may need as much."""
 RESERVE: Final = 64 << 20
 """Bytes that stay free for the log's caches, for snapshots and for deletes."""
+QUERY_RESERVE_SHARE: Final = 0.5
+"""Share of that reserve that a read may take. It gives the memory back, and must work on a full node."""
 
 _container_limit: Final = cache(memory_limit)
 
@@ -26,6 +29,11 @@ def available_bytes(unused: int) -> int:
     machine = _fields("/proc/meminfo")
     free = int(machine["MemAvailable"] * SHARE_OF_MACHINE) if "MemAvailable" in machine else UNLIMITED
     return min(free - RESERVE, below_limits()) + min(unused, RESERVE // 2)
+
+
+def free_for_query() -> int:
+    """Return the bytes that a query, or any other read, may still take from the machine."""
+    return available_bytes(process_memory.unused) + int(QUERY_RESERVE_SHARE * RESERVE)
 
 
 def below_limits() -> int:

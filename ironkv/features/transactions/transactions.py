@@ -18,7 +18,6 @@ from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.watched_keys import KEY_BYTES, Watch, WatchedKeys, Watching
-from ironkv.modules.search.node.indexing import Indexing
 from ironkv.refusals import Consequence, consequence_of
 from ironkv.replication.batch import Decision, ReplyReceiver
 from ironkv.replication.events import Event
@@ -65,11 +64,10 @@ Checking the arguments of its writes would already block the event loop for a lo
 class Transactions(Feature):
     """Transactions of all clients."""
 
-    def __init__(self, server: Server, authorizer: Authorizer, scripts: Scripts, indexing: Indexing) -> None:
+    def __init__(self, server: Server, authorizer: Authorizer, scripts: Scripts) -> None:
         super().__init__(server)
         self._authorizer = authorizer
         self._scripts = scripts
-        self._indexing = indexing
         self._admission = server.admission
         self.watches = WatchedKeys(self.group)
         self._exec_command = TABLE[EXEC]
@@ -246,7 +244,7 @@ class Transactions(Feature):
             return True
         if queue.has_query:
             try:
-                if not self._indexing.may_query(client, args, queue.commands):
+                if not self.server.reads.may_query.current(client, args, queue.commands):
                     return False
             except CommandError as error:
                 return self._abort(client, error.as_reply())

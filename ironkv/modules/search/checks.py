@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from ironkv.admin.diagnosis.findings import Finding, warning
+from ironkv.admin.diagnosis.health_checks import HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus
 
 
@@ -39,3 +41,6 @@ def _failed_documents(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         f"queries cannot find {documents}, because a value does not fit the type of its field. "
         f"`FT.INFO {name}` shows the last such key and the reason: correct or delete the key",
     )
+
+
+CHECKS: Final = HealthChecks(of_loaded_nodes=[judge])

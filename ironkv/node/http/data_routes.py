@@ -1,4 +1,4 @@
-"""Routes of the console that run commands: the shell, reading and editing keys, and queries.
+"""Routes of the console that run commands: the shell, reading and editing keys, and those of modules.
 
 All of them take POST with JSON. So the names of keys stay out of URLs and logs, and no page of another site
 can make a browser send such a request.
@@ -7,14 +7,15 @@ can make a browser send such a request.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Annotated, Protocol, TypeVar
+from functools import partial
+from typing import Annotated, Any, NamedTuple, Protocol, TypeVar
 
 from aiohttp import web
 from msgspec import Meta, Struct
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.outcomes import Outcome, is_redirect, outcome_of
-from ironkv.modules.search.node import index_browser
+from ironkv.modules.registry import provided
 from ironkv.node.http import command_line, command_runner, key_browser, key_editor
 from ironkv.node.http.command_runner import Call, CommandRunner
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
@@ -33,6 +34,16 @@ class Line(Struct):
     db: DatabaseIndex = 0
 
 
+class DataRoute(NamedTuple):
+    """A route of a module (`Module.console_routes`)."""
+
+    path: str
+    body: type
+    """Struct for the body of a request. Its attribute `db` is the database in which the commands run."""
+    work: Callable[[key_browser.RunCommand, Any], Awaitable[object]]
+    """Runs the commands for a body, and returns the response. It may raise ErrorReply."""
+
+
 class DataRoutes:
     """Handlers of the routes."""
 
@@ -40,6 +51,7 @@ class DataRoutes:
         self._runner = runner
 
     def routes(self) -> list[web.RouteDef]:
+        further = [each for routes in provided(lambda module: module.console_routes) for each in routes]
         return [
             web.get("/api/commands", self._commands),
             web.post("/api/command", self._command),
@@ -48,8 +60,7 @@ class DataRoutes:
             web.post("/api/types", self._types),
             web.post("/api/value", self._value),
             web.post("/api/edit", self._edit),
-            web.post("/api/index", self._index),
-            web.post("/api/query", self._query),
+            *(web.post(each.path, partial(self._answer, kind=each.body, work=each.work)) for each in further),
         ]
 
     async def _commands(self, request: web.Request) -> web.Response:
@@ -79,12 +90,6 @@ class DataRoutes:
         if not self._runner.may_write:
             raise web.HTTPForbidden(text="changes from the console need the setting http.token\n")
         return await self._answer(request, key_editor.EditRequest, key_editor.edit)
-
-    async def _index(self, request: web.Request) -> web.Response:
-        return await self._answer(request, index_browser.IndexRequest, index_browser.describe)
-
-    async def _query(self, request: web.Request) -> web.Response:
-        return await self._answer(request, index_browser.QueryRequest, index_browser.search)
 
     async def _answer(
         self,

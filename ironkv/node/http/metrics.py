@@ -13,13 +13,15 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector, CollectorRegistry
 
-Stats = Mapping[str, Any]
+from ironkv.modules.registry import provided
+from ironkv.node.http.metric_families import Stats, counter, gauge, labelled
 
 ROLES: Final = ("follower", "candidate", "leader")
 DOUBLINGS: Final = range(1, 27)
 """Exponents n of the latency buckets: 2ⁿ - 1 microseconds, from 1 µs to 67 s."""
 COUNT_DOUBLINGS: Final = range(1, 14)
 """Exponents n of the buckets for numbers of commands: 2ⁿ - 1."""
+_OF_MODULES: Final = provided(lambda module: module.metrics)
 
 
 class Collected(Collector):
@@ -32,8 +34,18 @@ class Collected(Collector):
         storage = _journal, _snapshots, _archives
         yield from _change_feeds(self._stats)
         yield from _health(self._stats)
-        data = _keyspace, _search
-        for part in (_node, _raft, _commands, _clients, *data, *storage, _migration, _shards, _times):
+        for part in (
+            _node,
+            _raft,
+            _commands,
+            _clients,
+            _keyspace,
+            *storage,
+            _migration,
+            _shards,
+            *_OF_MODULES,
+            _times,
+        ):
             yield from part(self._stats)
 
 
@@ -44,21 +56,6 @@ def render(stats: Stats, accept: str = "") -> tuple[bytes, str]:
     registry.register(ProcessCollector(registry=None))
     encoder, content_type = choose_encoder(accept)
     return encoder(registry), content_type
-
-
-def _gauge(name: str, what: str, value: float) -> Metric:
-    return GaugeMetricFamily(f"ironkv_{name}", what, value=float(value))
-
-
-def _count(name: str, what: str, value: float) -> Metric:
-    return CounterMetricFamily(f"ironkv_{name}", what, value=float(value))
-
-
-def _labelled(family: type[Metric], name: str, what: str, label: str, values: Mapping[str, float]) -> Metric:
-    metric: Any = family(f"ironkv_{name}", what, labels=[label])  # type: ignore[call-arg]
-    for key, value in values.items():
-        metric.add_metric([key], float(value))
-    return metric  # type: ignore[no-any-return]
 
 
 def _histogram(
@@ -88,7 +85,7 @@ def _buckets(seen: Sequence[Sequence[int]], unit: float, doublings: range) -> li
 def _health(stats: Stats) -> Iterator[Metric]:
     if "health" not in stats:  # the verdict is no part of the node's own stats (`node.http.findings`)
         return
-    yield _gauge(
+    yield gauge(
         "health", "State of the whole cluster: 0 if healthy, 1 with warnings, 2 with errors.", stats["health"]
     )
     labels = ["level", "subject", "shard", "node"]
@@ -108,75 +105,75 @@ def _node(stats: Stats) -> Iterator[Metric]:
     )
     info.add_metric([stats["id"], stats["version"], stats["cluster"] or ""], 1)
     yield info
-    yield _gauge("uptime_seconds", "Time since the node started.", stats["uptime"])
-    yield _gauge("loading", "1 while the node loads its state from disk.", stats["loading"])
-    yield _gauge(
+    yield gauge("uptime_seconds", "Time since the node started.", stats["uptime"])
+    yield gauge("loading", "1 while the node loads its state from disk.", stats["loading"])
+    yield gauge(
         "recovery_seconds", "Time to load the state from disk at the start.", stats["recovery_seconds"]
     )
     memory = stats["memory"]
-    yield _gauge(
+    yield gauge(
         "memory_resident_bytes",
         "Memory of the process, including mapped files.",
         memory["resident"],
     )
-    yield _gauge("memory_used_bytes", "Private memory, which maxmemory limits.", memory["used"])
-    yield _gauge("memory_limit_bytes", "maxmemory; 0 means no limit.", memory["limit"])
-    yield _gauge("memory_peak_bytes", "Peak of the private memory.", memory["peak"])
+    yield gauge("memory_used_bytes", "Private memory, which maxmemory limits.", memory["used"])
+    yield gauge("memory_limit_bytes", "maxmemory; 0 means no limit.", memory["limit"])
+    yield gauge("memory_peak_bytes", "Peak of the private memory.", memory["peak"])
     if stats["tls"]:
         yield from _tls(stats["tls"])
 
 
 def _tls(tls: Stats) -> Iterator[Metric]:
     validity = tls["validity"].items()
-    yield _labelled(
+    yield labelled(
         GaugeMetricFamily,
         "tls_expiry_timestamp_seconds",
         "Unix time at which the certificate in use, or its authority, expires.",
         "of",
         {name: each["not_after"] for name, each in validity},
     )
-    yield _labelled(
+    yield labelled(
         GaugeMetricFamily,
         "tls_lifetime_seconds",
         "Length of the period in which the certificate in use, or its authority, is valid.",
         "of",
         {name: each["not_after"] - each["not_before"] for name, each in validity},
     )
-    yield _gauge("tls_reload_failed", "1 while changed TLS files are invalid and unused.", bool(tls["error"]))
+    yield gauge("tls_reload_failed", "1 while changed TLS files are invalid and unused.", bool(tls["error"]))
 
 
 def _raft(stats: Stats) -> Iterator[Metric]:
     raft = stats["raft"]
     roles = {role: role == raft["role"] for role in ROLES}
-    yield _labelled(GaugeMetricFamily, "raft_role", "1 for the current role of this node.", "role", roles)
-    yield _gauge("raft_term", "The current term.", raft["term"])
-    yield _gauge("raft_has_leader", "1 if a leader is known.", bool(raft["leader"]))
-    yield _gauge("raft_lease", "1 if reads are served locally under a lease.", raft["lease"])
-    yield _gauge("raft_fresh", "1 while a node with a new or lost disk is recovering.", raft["fresh"])
-    yield _gauge("raft_last_index", "Index of the newest log entry.", raft["last_index"])
-    yield _gauge("raft_durable_index", "Index of the newest entry on this disk.", raft["durable"])
-    yield _gauge("raft_commit_index", "Index of the newest entry known to be committed.", raft["commit"])
-    yield _gauge("raft_applied_index", "Index of the newest applied entry.", raft["applied"])
-    yield _count("raft_elections_total", "Elections started by this node.", raft["elections"])
-    yield _count("raft_elections_won_total", "Elections won by this node.", raft["elections_won"])
-    yield _count(
+    yield labelled(GaugeMetricFamily, "raft_role", "1 for the current role of this node.", "role", roles)
+    yield gauge("raft_term", "The current term.", raft["term"])
+    yield gauge("raft_has_leader", "1 if a leader is known.", bool(raft["leader"]))
+    yield gauge("raft_lease", "1 if reads are served locally under a lease.", raft["lease"])
+    yield gauge("raft_fresh", "1 while a node with a new or lost disk is recovering.", raft["fresh"])
+    yield gauge("raft_last_index", "Index of the newest log entry.", raft["last_index"])
+    yield gauge("raft_durable_index", "Index of the newest entry on this disk.", raft["durable"])
+    yield gauge("raft_commit_index", "Index of the newest entry known to be committed.", raft["commit"])
+    yield gauge("raft_applied_index", "Index of the newest applied entry.", raft["applied"])
+    yield counter("raft_elections_total", "Elections started by this node.", raft["elections"])
+    yield counter("raft_elections_won_total", "Elections won by this node.", raft["elections_won"])
+    yield counter(
         "raft_leader_changes_total", "Changes of the leader seen by this node.", raft["leader_changes"]
     )
-    yield _count("raft_proposals_total", "Write batches appended to the log.", raft["proposals"])
-    yield _count(
+    yield counter("raft_proposals_total", "Write batches appended to the log.", raft["proposals"])
+    yield counter(
         "raft_proposals_refused_total", "Write batches that were refused.", raft["proposals_refused"]
     )
-    yield _gauge("raft_proposals_bytes", "Bytes of writes queued or in flight.", raft["in_flight_bytes"])
+    yield gauge("raft_proposals_bytes", "Bytes of writes queued or in flight.", raft["in_flight_bytes"])
     if raft["standby_lag_ms"] is not None:
         what = "Age of the oldest acknowledged write that this node may lack (standby only)."
-        yield _gauge("standby_lag_seconds", what, raft["standby_lag_ms"] / 1000)
+        yield gauge("standby_lag_seconds", what, raft["standby_lag_ms"] / 1000)
     others = [each for each in stats["nodes"] if each["id"] != stats["id"]]
     online = {each["id"]: each["online"] for each in others}
-    yield _labelled(
+    yield labelled(
         GaugeMetricFamily, "peer_online", "1 if this node is connected to the peer.", "peer", online
     )
     lag = {each["id"]: each["lag"] for each in others if each["lag"] is not None}
-    yield _labelled(
+    yield labelled(
         GaugeMetricFamily,
         "follower_lag_entries",
         "Entries that a follower does not have on disk (leader only).",
@@ -184,7 +181,7 @@ def _raft(stats: Stats) -> Iterator[Metric]:
         lag,
     )
     silent = {each["id"]: each["lag_ms"] / 1000 for each in others if each["lag_ms"] is not None}
-    yield _labelled(
+    yield labelled(
         GaugeMetricFamily,
         "follower_silent_seconds",
         "Time since the last message from a follower (leader only).",
@@ -194,11 +191,11 @@ def _raft(stats: Stats) -> Iterator[Metric]:
 
 
 def _commands(stats: Stats) -> Iterator[Metric]:
-    yield _count(
+    yield counter(
         "commands_processed_total", "Commands received from clients.", stats["commands"]["processed"]
     )
     yield from _by_command(stats["calls"])
-    yield _labelled(
+    yield labelled(
         CounterMetricFamily,
         "error_replies_total",
         "Error replies, by error code.",
@@ -206,8 +203,8 @@ def _commands(stats: Stats) -> Iterator[Metric]:
         stats["errors"],
     )
     network = stats["network"]
-    yield _count("network_received_bytes_total", "Bytes of requests.", network["in"])
-    yield _count("network_sent_bytes_total", "Bytes of replies.", network["out"])
+    yield counter("network_received_bytes_total", "Bytes of requests.", network["in"])
+    yield counter("network_sent_bytes_total", "Bytes of replies.", network["out"])
 
 
 def _by_command(calls: Stats) -> Iterator[Metric]:
@@ -239,17 +236,17 @@ def _by_command(calls: Stats) -> Iterator[Metric]:
 
 def _clients(stats: Stats) -> Iterator[Metric]:
     clients = stats["clients"]
-    yield _gauge("clients_connected", "Clients connected now.", clients["connected"])
-    yield _gauge("clients_limit", "maxclients.", clients["most"])
-    yield _gauge(
+    yield gauge("clients_connected", "Clients connected now.", clients["connected"])
+    yield gauge("clients_limit", "maxclients.", clients["most"])
+    yield gauge(
         "clients_blocked", "Clients that wait for a key, or for the end of a pause.", clients["blocked"]
     )
-    yield _gauge("clients_subscribed", "Clients with a subscription.", clients["subscribed"])
-    yield _count("connections_received_total", "Connections accepted.", clients["received"])
-    yield _count(
+    yield gauge("clients_subscribed", "Clients with a subscription.", clients["subscribed"])
+    yield counter("connections_received_total", "Connections accepted.", clients["received"])
+    yield counter(
         "connections_rejected_total", "Connections refused because of maxclients.", clients["rejected"]
     )
-    yield _count(
+    yield counter(
         "obstacles_total",
         "Requests and background work that failed for lack of memory or by an internal error.",
         stats["obstacles"],
@@ -260,9 +257,9 @@ def _clients(stats: Stats) -> Iterator[Metric]:
 
 def _limits(limited: Stats) -> Iterator[Metric]:
     refused = "Requests refused by the rate limit of an address or a user."
-    yield _labelled(CounterMetricFamily, "limited_total", refused, "by", limited["commands"])
-    yield _count("limited_bytes_total", "Bytes of requests refused by a rate limit.", limited["bytes"])
-    yield _gauge("rate_limit_known", "Addresses and users tracked for rate limits.", limited["known"])
+    yield labelled(CounterMetricFamily, "limited_total", refused, "by", limited["commands"])
+    yield counter("limited_bytes_total", "Bytes of requests refused by a rate limit.", limited["bytes"])
+    yield gauge("rate_limit_known", "Addresses and users tracked for rate limits.", limited["known"])
     allowed = GaugeMetricFamily(
         "ironkv_rate_limit", "Allowed per second; 0 means no limit.", labels=["by", "unit"]
     )
@@ -273,29 +270,29 @@ def _limits(limited: Stats) -> Iterator[Metric]:
 
 
 def _forwarded(forwarded: Stats) -> Iterator[Metric]:
-    yield _gauge(
+    yield gauge(
         "relay_sessions", "Clients of this node that have a session on the leader.", forwarded["sessions"]
     )
-    yield _gauge(
+    yield gauge(
         "relay_sessions_served", "Sessions here for clients of other nodes.", forwarded["sessions_here"]
     )
-    yield _gauge(
+    yield gauge(
         "relay_clients_waiting", "Clients with requests that wait for a leader.", forwarded["waiting"]
     )
-    yield _count(
+    yield counter(
         "relay_requests_total", "Requests forwarded to a leader for local clients.", forwarded["requests"]
     )
-    yield _count("relay_unknown_total", "Forwarded writes with unknown outcome.", forwarded["unknown"])
+    yield counter("relay_unknown_total", "Forwarded writes with unknown outcome.", forwarded["unknown"])
 
 
 def _keyspace(stats: Stats) -> Iterator[Metric]:
     by_db = {str(each["db"]): each for each in stats["keys"]}
     keys = {db: each["keys"] for db, each in by_db.items()}
     expires = {db: each["expires"] for db, each in by_db.items()}
-    yield _labelled(GaugeMetricFamily, "keys", "Keys.", "db", keys)
-    yield _labelled(GaugeMetricFamily, "keys_expiring", "Keys with an expiry time.", "db", expires)
-    yield _count("expired_keys_total", "Expired keys.", stats["expired"])
-    yield _count("evicted_keys_total", "Keys evicted to make room.", stats["evicted"])
+    yield labelled(GaugeMetricFamily, "keys", "Keys.", "db", keys)
+    yield labelled(GaugeMetricFamily, "keys_expiring", "Keys with an expiry time.", "db", expires)
+    yield counter("expired_keys_total", "Expired keys.", stats["expired"])
+    yield counter("evicted_keys_total", "Keys evicted to make room.", stats["evicted"])
 
 
 def _change_feeds(stats: Stats) -> Iterator[Metric]:
@@ -320,62 +317,39 @@ def _change_feeds(stats: Stats) -> Iterator[Metric]:
 def _journal(stats: Stats) -> Iterator[Metric]:
     journal = stats["journal"]
     snapshot = stats["snapshot"]
-    yield _gauge("journal_bytes", "Size of the journal on disk.", journal["bytes_used"])
-    yield _gauge("journal_free_bytes", "Free bytes within the journal.", journal["bytes_free"])
-    yield _gauge(
+    yield gauge("journal_bytes", "Size of the journal on disk.", journal["bytes_used"])
+    yield gauge("journal_free_bytes", "Free bytes within the journal.", journal["bytes_free"])
+    yield gauge(
         "journal_limit_bytes", "Maximum size of the journal (journal.map_size).", journal["bytes_mapped"]
     )
-    yield _gauge("journal_first_index", "Index of the oldest entry in the journal.", journal["first_index"])
-    yield _gauge("journal_waits", "1 while a write waits for disk space.", snapshot["journal_waits"])
+    yield gauge("journal_first_index", "Index of the oldest entry in the journal.", journal["first_index"])
+    yield gauge("journal_waits", "1 while a write waits for disk space.", snapshot["journal_waits"])
     refused = bool(snapshot["lacking"] or stats["memory"]["full"])
-    yield _gauge("writes_refused", "1 while commands that add data are or would be refused.", refused)
+    yield gauge("writes_refused", "1 while commands that add data are or would be refused.", refused)
 
 
 def _snapshots(stats: Stats) -> Iterator[Metric]:
     snapshot = stats["snapshot"]
-    yield _gauge("snapshot_index", "Index of the newest snapshot's last entry.", snapshot["index"])
-    yield _gauge("snapshot_bytes", "Size of the snapshots on disk.", snapshot["bytes_used"])
-    yield _gauge("snapshot_in_progress", "1 while the node takes a snapshot.", snapshot["in_progress"])
-    yield _gauge("snapshot_failed", "1 if the last snapshot failed.", bool(snapshot["error"]))
-    yield _gauge("snapshot_last_seconds", "Duration of the last snapshot.", snapshot["last_took_ms"] / 1000)
-    yield _gauge(
+    yield gauge("snapshot_index", "Index of the newest snapshot's last entry.", snapshot["index"])
+    yield gauge("snapshot_bytes", "Size of the snapshots on disk.", snapshot["bytes_used"])
+    yield gauge("snapshot_in_progress", "1 while the node takes a snapshot.", snapshot["in_progress"])
+    yield gauge("snapshot_failed", "1 if the last snapshot failed.", bool(snapshot["error"]))
+    yield gauge("snapshot_last_seconds", "Duration of the last snapshot.", snapshot["last_took_ms"] / 1000)
+    yield gauge(
         "snapshot_last_written_bytes", "Bytes written by the last snapshot.", snapshot["last_bytes_written"]
     )
-    yield _gauge("snapshot_timestamp_seconds", "Unix time of the last snapshot.", snapshot["saved_s"])
-    yield _gauge(
+    yield gauge("snapshot_timestamp_seconds", "Unix time of the last snapshot.", snapshot["saved_s"])
+    yield gauge(
         "snapshot_changes_since", "Changes of keys since the last snapshot.", snapshot["changes_since"]
     )
-    yield _gauge("replicas_differing", "Replicas whose state differs (leader only).", snapshot["differing"])
-    yield _count("replica_differences_total", "Differences found between replicas.", snapshot["differences"])
-    yield _gauge(
+    yield gauge("replicas_differing", "Replicas whose state differs (leader only).", snapshot["differing"])
+    yield counter("replica_differences_total", "Differences found between replicas.", snapshot["differences"])
+    yield gauge(
         "replicas_equal_index", "Index of the newest entry with equal replicas.", snapshot["equal_index"]
     )
-    yield _count("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
-    yield _gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
-    yield _gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
-
-
-def _search(stats: Stats) -> Iterator[Metric]:
-    """Yield sums over all indexes. A label for each index would allow thousands of series."""
-    search = stats["search"]
-    for name, field, what in (
-        ("indexes", "index_count", "Search indexes."),
-        ("indexes_building", "building", "Indexes that this node is still building."),
-        ("indexes_broken", "broken", "Indexes whose queries fail on this node."),
-        ("documents", "documents", "Documents in all indexes."),
-        ("failed_documents", "failed_documents", "Keys that indexes leave out for an unfit value."),
-        ("dirty_keys", "dirty_keys", "Changed keys that are not indexed yet."),
-        ("memory_bytes", "size_bytes", "Estimated memory of all indexes."),
-    ):
-        yield _gauge(f"search_{name}", what, search[field])
-    yield _gauge("search_waiting_queries", "Queries that wait for an index.", search["waiting_queries"])
-    yield _gauge("search_writers_slowed", "1 while writes wait for indexing.", search["writers_slowed"])
-    yield _count("search_indexing_seconds_total", "Time of indexing between entries.", search["indexing_s"])
-    yield _count(
-        "search_timed_out_queries_total",
-        "Queries whose index was not ready in time.",
-        search["timed_out_queries"],
-    )
+    yield counter("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
+    yield gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
+    yield gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
 
 
 def _archives(stats: Stats) -> Iterator[Metric]:
@@ -394,40 +368,40 @@ def _archives(stats: Stats) -> Iterator[Metric]:
         if field == "problem":
             values = {archive: int(bool(problem)) for archive, problem in values.items()}
         if values:
-            yield _labelled(GaugeMetricFamily, f"archive_{name}", what, "archive", values)
+            yield labelled(GaugeMetricFamily, f"archive_{name}", what, "archive", values)
 
 
 def _migration(stats: Stats) -> Iterator[Metric]:
     migration = stats["migration"]
     phase = migration["phase"] if migration else None
     phases = {name: name == phase for name in ("connecting", "transfer", "following", "stopped")}
-    yield _labelled(
+    yield labelled(
         GaugeMetricFamily, "migration_phase", "1 for the current phase of a migration.", "phase", phases
     )
     if migration:
         lost = migration["source_lost"]
-        yield _gauge("migration_source_lost", "1 while the source is lost, so that reads are refused.", lost)
+        yield gauge("migration_source_lost", "1 while the source is lost, so that reads are refused.", lost)
         without_s = migration["without_source_s"]
-        yield _gauge("migration_without_source_seconds", "Time without the source; 0 in contact.", without_s)
+        yield gauge("migration_without_source_seconds", "Time without the source; 0 in contact.", without_s)
     if migration and migration["sentinels_agreeing"] is not None:
-        yield _gauge("migration_sentinels", "Sentinels of the source.", migration["sentinels"])
+        yield gauge("migration_sentinels", "Sentinels of the source.", migration["sentinels"])
         agreeing = migration["sentinels_agreeing"]
-        yield _gauge("migration_sentinels_agreeing", "Sentinels that name the followed primary.", agreeing)
+        yield gauge("migration_sentinels_agreeing", "Sentinels that name the followed primary.", agreeing)
     if migration and "lag_s" in migration:
-        yield _gauge("migration_link_up", "1 while the source sends its stream.", migration["link"] == "up")
-        yield _gauge("migration_keys", "Keys transferred from the source.", migration["keys"])
-        yield _gauge("migration_offset", "Offset in the source's stream.", migration["offset"])
-        yield _gauge("migration_lag_seconds", "Delay behind the source.", migration["lag_s"])
+        yield gauge("migration_link_up", "1 while the source sends its stream.", migration["link"] == "up")
+        yield gauge("migration_keys", "Keys transferred from the source.", migration["keys"])
+        yield gauge("migration_offset", "Offset in the source's stream.", migration["offset"])
+        yield gauge("migration_lag_seconds", "Delay behind the source.", migration["lag_s"])
 
 
 def _shards(stats: Stats) -> Iterator[Metric]:
     if not (shards := stats.get("shards")):
         return
     up = {each["name"]: each["up"] for each in shards["shards"]}
-    yield _labelled(
+    yield labelled(
         GaugeMetricFamily, "shard_up", "1 for each shard whose leader this node hears.", "shard", up
     )
-    yield _gauge("shard_moves", "Moves of slots in the map, including those that wait.", len(shards["moves"]))
+    yield gauge("shard_moves", "Moves of slots in the map, including those that wait.", len(shards["moves"]))
     for name, field, what in (
         ("in_map", "in_map", "0 if the node's shard was removed, or is not added yet."),
         ("map_version", "version", "Version of the map that the node has."),
@@ -438,7 +412,7 @@ def _shards(stats: Stats) -> Iterator[Metric]:
         ("move_keys", "move_keys", "Keys of the running move from this shard (leader only)."),
         ("move_copied_keys", "move_copied", "Keys of that move that have been copied (leader only)."),
     ):
-        yield _labelled(GaugeMetricFamily, f"shard_{name}", what, "shard", {shards["shard"]: shards[field]})
+        yield labelled(GaugeMetricFamily, f"shard_{name}", what, "shard", {shards["shard"]: shards[field]})
 
 
 def _times(stats: Stats) -> Iterator[Metric]:

@@ -32,7 +32,6 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 SLOW_MAX: Final = 20
-SHOWN_PREFIXES: Final = 3
 
 
 def open_http(node: Node, context: ssl.SSLContext | None) -> HttpServer | None:
@@ -124,8 +123,6 @@ class NodeAdapter:
             for each in islice(node.server.command_stats.slow_log.entries, SLOW_MAX)
         ]
         now = collect_stats(node)
-        # The page pairs these with the figures in `now["search"]`, which have the same order.
-        definitions = [each.definition for each in node.features.indexing.indexer.indexes.values()]
         return {
             **now,
             "failing": health.failures(health.readiness(now)),
@@ -146,11 +143,6 @@ class NodeAdapter:
                     "dropping": each.is_dropping,
                 }
                 for each in node.features.change_feeds.status()
-            ],
-            "index_rules": [
-                {"name": each.name, "on": each.on, "prefixes": each.prefixes[:SHOWN_PREFIXES]}
-                | {"prefix_count": len(each.prefixes), "field_count": len(each.fields)}
-                for each in definitions
             ],
             **{name: value for part in node.modules.all for name, value in part.console_data().items()},
             "biggest": [{"bytes": size, "db": db, "key": key} for size, db, key in survey.biggest()],

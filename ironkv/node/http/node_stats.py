@@ -67,17 +67,11 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "archives": [each._asdict() for each in node.features.archives.marks.status()],
         "change_feeds": _change_feeds(node),
         "migration": _migration(node),
-        "search": _search(node),
         "tls": _tls(node),
         "histograms": _histograms(node),
         **{name: value for part in node.modules.all for name, value in part.stats().items()},
         **({"shards": shards} if shards else {}),
     }  # fmt: skip
-
-
-def _search(node: Node) -> dict[str, Any]:
-    status = node.features.indexing.status()
-    return status._asdict() | {"indexes": [each._asdict() for each in status.indexes]}
 
 
 def _recent(node: Node) -> dict[str, int]:

@@ -515,21 +515,3 @@ declare("SENTINEL|SLAVES", 3, "loading stale +for_discovery")
 declare("SENTINEL|SENTINELS", 3, "loading stale +for_discovery")
 declare("SENTINEL|CKQUORUM", 3, "loading stale")
 declare("SENTINEL|MYID", 2, "loading stale")
-
-# -- cursors of FT.AGGREGATE
-
-container(
-    "FT.CURSOR",
-    """
-READ <index> <cursor-id> [COUNT <count>]
-    Return the next rows of an FT.AGGREGATE WITHCURSOR, and the id for the rows after
-    these. The id is 0 at the end.
-DEL <index> <cursor-id>
-    Close a cursor before its end.
-""",
-    flags="noscript loading stale @search",
-    traits="noscript @search",
-)
-_CURSOR: Final = "readonly noscript @read @search +uses_index +uses_cursor +after_pending"
-declare("FT.CURSOR|READ", -4, _CURSOR)
-declare("FT.CURSOR|DEL", 4, _CURSOR)

@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.modules.registry import provided
-from ironkv.modules.search.commands import definitions, index_info, queries, unsupported  # noqa: F401
 from ironkv.state.commands import (  # noqa: F401
     blocking,
     command_info,

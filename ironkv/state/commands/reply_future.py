@@ -60,3 +60,12 @@ class ReplyFuture:
         self._on_reply = None
         self.on_cancel = None
         self.interrupt = None
+
+
+class PagedReply:
+    """Base of a result that a query's handler returns in place of a reply, for a client to fetch in pages.
+
+    Only the server knows the client and can keep the result (`Reads.open_cursor`).
+    """
+
+    __slots__ = ()

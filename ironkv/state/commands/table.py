@@ -27,12 +27,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
 from ironkv.modules.registry import MODULES, UnknownData
-from ironkv.modules.search.state.indexes import IndexCatalog
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 from ironkv.state import slots
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.traits import Traits
+from ironkv.state.tables.registry import Tables
 from ironkv.state.types.definitions.value_type import ValueType
 from ironkv.state.types.value_types import VALUE_TYPES
 
@@ -75,8 +75,8 @@ With a higher number, a blocked client's attempt could find nothing, and a later
 Fills: TypeAlias = Callable[[Args, int, Collection[Key]], Filled]
 """(request, index of its database, keys that clients wait for) -> the keys that it fills (`fills`)."""
 
-FindPrefixes: TypeAlias = Callable[[IndexCatalog, Args], tuple[Sequence[bytes], int]]
-"""(indexes, request) -> (prefixes of the keys that it uses, `users.READ` or `users.WRITE` or both)."""
+FindPrefixes: TypeAlias = Callable[[Tables, Args], tuple[Sequence[bytes], int]]
+"""(tables, request) -> (prefixes of the keys that it uses, `users.READ` or `users.WRITE` or both)."""
 
 F = TypeVar("F", bound=Handler)
 
@@ -134,7 +134,7 @@ _CORE_CATEGORIES: Final = (
 CATEGORY_LEVELS: Final = {each.category: each.level for each in VALUE_TYPES.values()}
 """Feature level from which ACL rules may name a category and its commands. Others are always known."""
 _OF_MODULES: Final = [category for module in MODULES for category in module.acl_categories]
-CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS, *_OF_MODULES, "search"]))
+CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS, *_OF_MODULES]))
 """ACL categories in the order of ACL CAT and COMMAND INFO. Those of Redis's modules come last."""
 
 NO_KEYS: Final = (0, 0, 0)
@@ -257,7 +257,7 @@ class Command(Traits):
         self.find_keys = find_keys
         """Finds the keys of commands that (first, last, step) cannot describe."""
         self.find_prefixes: FindPrefixes | None = None
-        """With `uses_index`: finds the prefixes that it uses. None if it reads the index that it names."""
+        """With `uses_index`: finds the prefixes that it uses."""
         self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
         """Use of the keys at (first, last, step), for ACL rules. The default is the widest of its kind."""
         self.key_flags_of = key_flags_of
@@ -517,7 +517,7 @@ def allocation_of(*names: str) -> Callable[[Allocation], Allocation]:
 
 
 def prefixes_of(*names: str) -> Callable[[FindPrefixes], FindPrefixes]:
-    """Add the function that finds the prefixes of keys which these commands of search use."""
+    """Add the function that finds the prefixes of keys which these commands use through an index."""
 
     def enter(find_prefixes: FindPrefixes) -> FindPrefixes:
         for command in map(_named, names):

@@ -21,7 +21,7 @@ from ironkv.state.keyspace.accesses import Accesses
 from ironkv.state.keyspace.counters import KeyspaceCounters
 from ironkv.state.keyspace.database import Database, ExpiryNotLogged
 from ironkv.state.keyspace.garbage import Garbage
-from ironkv.state.keyspace.observers import Cause, Observers, Replacement
+from ironkv.state.keyspace.observers import Cause, DerivedData, Observers, Replacement
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.state.tables.registry import TABLES, Tables
@@ -64,8 +64,9 @@ class Keyspace:
 
     __slots__ = (
         "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "counters", "databases",
-        "for_others", "garbage", "limits", "logged_form", "now_ms", "observers", "outdated_members",
-        "packing_due", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables", "unpacked",
+        "derived", "for_others", "garbage", "limits", "logged_form", "now_ms", "observers",
+        "outdated_members", "packing_due", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables",
+        "unpacked",
     )  # fmt: skip
 
     # These three tables decide how commands of all kinds behave, so they have shorter names.
@@ -104,6 +105,7 @@ class Keyspace:
 
         # -- the parts of this node that follow the state
         self.observers = Observers()
+        self.derived: list[DerivedData] = []
         self.counters = KeyspaceCounters()
         self.before_write: Callable[[dict[bytes, Value]], None] | None = None
         """Callback of the snapshot in progress. It gets the values of a slot before their first change."""

@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping, Sequence
 from enum import Enum
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges
 from ironkv.state.tables.table import Table
@@ -276,3 +276,17 @@ class _SeveralObservers:
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         for observer in self._observers:
             observer.key_changed(database, event, key)
+
+
+class DerivedData(Protocol):
+    """Memory that an observer holds for keys, such as an index. It belongs in `Keyspace.derived`.
+
+    Otherwise eviction would underestimate what it frees, and remove more keys than necessary.
+    """
+
+    @property
+    def size_bytes(self) -> int:
+        """Memory for all keys."""
+
+    def bytes_for(self, database: int, key: bytes) -> int:
+        """Estimate the bytes that are freed when a key of the database with this index is deleted."""

@@ -3,6 +3,7 @@
 Reading order
     table                      what each table must provide
     registry                   the list of all tables, and the two ways to change one
+    views                      what the core reads from the tables of modules
 
 The tables
     scripts, refused_scripts   the script cache, and the scripts that have crashed a node
@@ -14,6 +15,5 @@ The tables
     master_name                the name under which Sentinel knew that server
     sharding, shard_map        the slots of this shard, and of all others
     former_sharding            the last map of a cluster that no longer has shards
-    indexes                    the definitions of search indexes, and their aliases
     change_feeds               the rules that record changes of keys in streams
 """

@@ -2,7 +2,7 @@
 
 There are two ways to change a table, and both report the change to the observers of the keyspace:
 
-    keyspace.tables.migration = replace(migration, offset=end)    # new contents
+    keyspace.tables.master_name = b"mymaster"                     # new contents
 
     with keyspace.tables.changing(Tables.users) as users:         # a change in place
         users[name] = user
@@ -17,8 +17,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
-from ironkv.modules.registry import UnknownData
-from ironkv.modules.search.state.indexes import IndexesTable
+from ironkv.modules.registry import UnknownData, provided
 from ironkv.state.tables.change_feeds import ChangeFeedsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
@@ -33,6 +32,7 @@ from ironkv.state.tables.sessions import SessionsTable
 from ironkv.state.tables.sharding import ShardingTable
 from ironkv.state.tables.table import Table, TableFields
 from ironkv.state.tables.users import UsersTable
+from ironkv.state.tables.views import Recording, SlotOwnership, Upstream
 
 T = TypeVar("T")
 
@@ -40,21 +40,24 @@ T = TypeVar("T")
 class Tables:
     """Contents of all tables of one keyspace."""
 
-    # Add a new table at the end. This is the order of the fields in a snapshot, so it determines the digest.
-    scripts = ScriptsTable()
-    libraries = LibrariesTable()
-    encoding_limits = EncodingLimitsTable()
-    users = UsersTable()
-    refused_scripts = RefusedScriptsTable()
-    feature_level = FeatureLevelTable()
-    migration = MigrationTable()
-    sessions = SessionsTable()
-    sharding = ShardingTable()
-    indexes = IndexesTable()
-    master_name = MasterNameTable()
-    change_feeds = ChangeFeedsTable()
-    keyspace_events = KeyspaceEventsTable()
-    former_sharding = FormerShardingTable()
+    # The missing positions belong to the tables of modules, which become attributes, too.
+    scripts = ScriptsTable(1)
+    libraries = LibrariesTable(2)
+    encoding_limits = EncodingLimitsTable(3)
+    users = UsersTable(4)
+    refused_scripts = RefusedScriptsTable(5)
+    feature_level = FeatureLevelTable(6)
+    migration = MigrationTable(7)
+    sessions = SessionsTable(8)
+    sharding = ShardingTable(9)
+    master_name = MasterNameTable(11)
+    change_feeds = ChangeFeedsTable(12)
+    keyspace_events = KeyspaceEventsTable(13)
+    former_sharding = FormerShardingTable(14)
+
+    slot_ownership: SlotOwnership | None = None
+    upstream: Upstream | None = None
+    recording: Recording | None = None
 
     def __init__(
         self, on_change: Callable[[Table[Any], Any], None] | None = None, below: Tables | None = None
@@ -64,11 +67,18 @@ class Tables:
         `on_change` is called after each change, with the table and the object that held its contents before.
         """
         if below is None:
-            vars(self).update({table.name: table.empty() for table in TABLES})
+            for table in TABLES:
+                self._store(table, table.empty())
         else:
             vars(self).update(vars(below))
         self._on_change = on_change
         self._below = below
+
+    def _store(self, table: Table[T], contents: T) -> None:
+        """Set the contents of a table, and its view. No other method does, so the two always agree."""
+        vars(self)[table.name] = contents
+        if table.view is not None:
+            vars(self)[table.view] = table.as_view(contents)
 
     def contents(self, table: Table[T]) -> T:
         """Return the contents of a table, for code that loops over `TABLES`."""
@@ -78,7 +88,7 @@ class Tables:
     def replace(self, table: Table[T], contents: T) -> None:
         """Give a table new contents. An assignment to its attribute does the same."""
         before = vars(self)[table.name]
-        vars(self)[table.name] = contents
+        self._store(table, contents)
         if self._on_change is not None:
             self._on_change(table, before)
 
@@ -87,7 +97,8 @@ class Tables:
         """Yield the contents of a table to be changed in place, and report the change afterwards."""
         contents = self.contents(table)
         if self._below is not None and contents is self._below.contents(table):
-            contents = vars(self)[table.name] = table.copy(contents)
+            contents = table.copy(contents)
+            self._store(table, contents)
         yield contents
         if self._on_change is not None:
             self._on_change(table, contents)
@@ -118,15 +129,30 @@ class Tables:
         # A level that is too high explains all other errors, so it is checked first.
         Tables.feature_level.from_fields(dict(fields))
         left = dict(fields)
-        loaded = {table.name: table.from_fields(left) for table in TABLES}
+        loaded = {table: table.from_fields(left) for table in TABLES}
         if left:
             raise UnknownData(f"the state holds {min(left)!r}, which this version does not know")
-        vars(self).update(loaded)
+        for table, contents in loaded.items():
+            self._store(table, contents)
 
     def adopt(self, other: Tables) -> None:
         """Take over the contents of `other`, which must not be used any more."""
-        vars(self).update({table.name: other.contents(table) for table in TABLES})
+        for table in TABLES:
+            self._store(table, other.contents(table))
 
 
-TABLES: Final[Sequence[Table[Any]]] = [each for each in vars(Tables).values() if isinstance(each, Table)]
-"""All tables, in the order of their declaration in `Tables`."""
+def _all_tables() -> list[Table[Any]]:
+    """Add the tables of the modules to `Tables`, and return all. Raises ValueError if two collide."""
+    for table in provided(lambda module: module.tables):
+        if hasattr(Tables, table.name):
+            raise ValueError(f"two tables are named {table.name}")
+        setattr(Tables, table.name, table)
+    tables = [each for each in vars(Tables).values() if isinstance(each, Table)]
+    for claims in ([each.position for each in tables], [each.view for each in tables if each.view]):
+        if len(set(claims)) < len(claims):
+            raise ValueError(f"two tables claim the same position or view: {claims}")
+    return sorted(tables, key=lambda table: table.position)
+
+
+TABLES: Final[Sequence[Table[Any]]] = _all_tables()
+"""All tables, in the order of their positions."""

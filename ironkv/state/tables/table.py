@@ -4,6 +4,13 @@ A `Table` describes its contents but does not hold them, like a column of a data
 description, and `keyspace.tables.users` are the users of one keyspace. So the contents can be whatever suits
 them best: a dict, a number, a frozen struct, or an object of their own class.
 
+A module keeps its description in a constant, and names that in `Module.tables`:
+
+    ALIASES = AliasesTable(15, "aliases")
+
+    aliases = ALIASES.of(keyspace)
+    keyspace.tables.replace(ALIASES, {**aliases, name: key})
+
 Snapshots, digests, drafts, flushes, shards, migrations and the offline tools know no particular table. They
 loop over `registry.TABLES` and call the methods below. CONTRIBUTING.md has the recipe for a new table.
 """
@@ -11,9 +18,10 @@ loop over `registry.TABLES` and call the methods below. CONTRIBUTING.md has the 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from copy import deepcopy
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeAlias, TypeVar, overload
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, Self, TypeAlias, TypeVar, overload
 
 T = TypeVar("T")
 
@@ -26,6 +34,11 @@ class Table(ABC, Generic[T]):
 
     name: str
     """Name of its attribute in `registry.Tables`."""
+    of: Callable[[Any], T]
+    """Returns the contents in a keyspace, without a call of Python code."""
+
+    view: ClassVar[Literal["slot_ownership", "upstream", "recording"] | None] = None
+    """Attribute of the keyspace through which the core reads `as_view` of this table (`views`)."""
 
     for_all_shards: ClassVar[bool] = False
     """Whether the first shard decides about the contents, and all other shards hold a copy.
@@ -39,6 +52,16 @@ class Table(ABC, Generic[T]):
     Set it for the data of applications. The text completes "the cluster is in use: " and names the remedy.
     A migration also empties such a table whenever it deletes all keys.
     """
+
+    def __init__(self, position: int, name: str = "") -> None:
+        """Describe a table. One that is declared in `registry.Tables` gets its name from there.
+
+        `position` orders the fields in a snapshot, so it determines the digest and must never change. A new
+        table takes the next free number.
+        """
+        self.position = position
+        if name:
+            self.__set_name__(object, name)
 
     @abstractmethod
     def empty(self) -> T:
@@ -75,6 +98,21 @@ class Table(ABC, Generic[T]):
         """Return the commands that create the contents on another server, for `ironkv dump --format resp`."""
         return ()
 
+    def as_view(self, contents: T) -> object:
+        """Return the object for `view`, or None if the core may behave as without this table."""
+        return contents
+
+    def check_swap(self, contents: T, databases: Container[int]) -> None:
+        """Raise CommandError if SWAPDB must not swap the databases with these indexes."""
+
+    def obstacle_to_sharding(self, contents: T) -> str:
+        """Return why these contents keep a cluster from becoming a shard, and the remedy; or nothing."""
+        return ""
+
+    def missing_in_rdb(self, contents: T) -> str:
+        """Return what an RDB file lacks although its reader would expect it, for a warning; or nothing."""
+        return ""
+
     def is_empty(self, contents: T) -> bool:
         """Return whether the contents equal those in a new cluster."""
         return self.to_fields(contents) == self.to_fields(self.empty())
@@ -83,6 +121,7 @@ class Table(ABC, Generic[T]):
 
     def __set_name__(self, owner: type, name: str) -> None:
         self.name = name
+        self.of = attrgetter(f"tables.{name}")
 
     def __set__(self, tables: Any, contents: T) -> None:
         """Report each assignment, such as `keyspace.tables.users = {}`, so that none can be forgotten."""

@@ -284,7 +284,7 @@ def test_leader_hurries_to_index_what_it_cannot_slow(
     for name, value in {"BACKLOG_KEYS": 2, "SLICE_NS": 1, "HURRIED_SLICE_NS": 10**10, "PAUSE_S": 0.1}.items():
         monkeypatch.setattr(indexing, name, value)
     post(cluster, EffectKind.COMMANDS, 0, 1, 0, [[b"HSET", b"%d" % each, b"x", b"1"] for each in range(20)])
-    assert cluster.leader().features.indexing.status().documents == 20
+    assert cluster.leader().parts.indexing.status().documents == 20
 
 
 # -- the tools

@@ -345,7 +345,7 @@ class Searches:
         """Check after the calm that indexing has ended on every node, and that nobody waits for it."""
         for computer in self.cluster.computers.values():
             if computer.process is not None and computer.process.group.is_serving:
-                status = computer.process.features.indexing.status()
+                status = computer.process.parts.indexing.status()
                 must(not status.building, f"{computer.name} has not built its indexes after the storm")
                 must(not status.waiting_queries, f"a query still waits on {computer.name}")
                 self._check_indexes(computer.process.keyspace)

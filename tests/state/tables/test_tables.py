@@ -1,6 +1,7 @@
 """What holds for every table. A new table takes part as soon as it is listed in `Tables`.
 
-Its sample comes from the function `sample()` of its own test module, `test_<name>.py` in this folder.
+Its sample comes from the function `sample()` of its own test module, `test_<name>.py`. That is in this
+folder, or for the table of a module in the folder `state` of that module's tests.
 """
 
 from __future__ import annotations
@@ -53,8 +54,7 @@ class TrialTable(Table[dict[bytes, bytes]]):
         return {} if 3 in databases else contents
 
 
-TRIAL = TrialTable()
-TRIAL.__set_name__(Tables, "trial")
+TRIAL = TrialTable(1_000, "trial")
 
 
 @pytest.fixture(autouse=True)
@@ -89,7 +89,8 @@ each_table = pytest.mark.parametrize("table", [*TABLES, TRIAL], ids=lambda table
 def sample_of(table: Table[Any]) -> Any:
     if table.name in SAMPLES:
         return SAMPLES[table.name]()
-    return import_module(f"tests.state.tables.test_{table.name}").sample()
+    folder = type(table).__module__.removeprefix("ironkv.").rpartition(".")[0]
+    return import_module(f"tests.{folder}.test_{table.name}").sample()
 
 
 def holding(table: Table[Any]) -> Keyspace:
@@ -100,6 +101,15 @@ def holding(table: Table[Any]) -> Keyspace:
 
 def image_of(table: Table[Any], keyspace: Keyspace) -> bytes:
     return pack(table.to_fields(keyspace.tables.contents(table)))
+
+
+def test_order_of_the_tables_is_that_of_earlier_versions() -> None:
+    """The order is part of the digest, which replicas of different versions compare."""
+    assert [table.name for table in TABLES][:14] == [
+        "scripts", "libraries", "encoding_limits", "users", "refused_scripts", "feature_level", "migration",
+        "sessions", "sharding", "indexes", "master_name", "change_feeds", "keyspace_events",
+        "former_sharding",
+    ]  # fmt: skip
 
 
 def test_unused_tables_leave_no_trace_in_a_snapshot() -> None:

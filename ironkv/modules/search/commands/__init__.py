@@ -1,4 +1,4 @@
-"""The FT.* commands. `modules.search.state` has the query engine, and `modules.search.node` the work between entries.
+"""The FT.* commands. The module's `state` has the query engine, and its `node` the work between entries.
 
 Reading order
     schema        parses the definition of an index

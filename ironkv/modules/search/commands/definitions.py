@@ -1,7 +1,7 @@
 """Writes that change the definitions of indexes: FT.CREATE, FT.ALTER, FT.DROPINDEX and the aliases.
 
-Each of them only replaces the catalog (`modules.search.state.indexes`). The nodes then build or drop the contents by
-themselves. The error texts are those that libraries compare.
+Each of them only replaces the catalog (`modules.search.state.indexes`). The nodes then build or drop the
+contents by themselves. The error texts are those that libraries compare.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from ironkv.modules.search.commands.views import catalog_of, definition_of, no_s
 from ironkv.modules.search.state.indexer import document_at
 from ironkv.modules.search.state.indexes import (
     INDEXED_DATABASE,
+    INDEXES,
     FieldType,
     IndexCatalog,
     IndexDefinition,
@@ -35,9 +36,18 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.deletion import delete
-from ironkv.state.commands.table import WRITE, Args, allocation_of, command, cost_of_arguments, prefixes_of
+from ironkv.state.commands.table import (
+    WRITE,
+    Args,
+    allocation_of,
+    command,
+    cost_of_arguments,
+    prefixes_of,
+    tried_when,
+)
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables import users
+from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import INDEXES_BYTES, check_total
 
 SAMPLED_KEYS: Final = 256
@@ -55,8 +65,10 @@ def _store(db: Database, definitions: dict[bytes, IndexDefinition], aliases: dic
     tables = db.keyspace.tables
     catalog = IndexCatalog(definitions, aliases)
     if (size := catalog.size) > INDEXES_BYTES:
-        check_total("the definitions of indexes", tables.indexes.size, size, INDEXES_BYTES, "drop some")
-    tables.indexes = catalog
+        check_total(
+            "the definitions of indexes", tables.contents(INDEXES).size, size, INDEXES_BYTES, "drop some"
+        )
+    tables.replace(INDEXES, catalog)
     db.keyspace.counters.changes += 1
 
 
@@ -181,35 +193,43 @@ def ft_aliasdel(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @prefixes_of("FT.CREATE")
-def _created_prefixes(catalog: IndexCatalog, args: Args) -> tuple[Sequence[bytes], int]:
+def _created_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]:
     return _preview(args).prefixes, users.READ
 
 
 @prefixes_of("FT.DROPINDEX")
-def _dropped_prefixes(catalog: IndexCatalog, args: Args) -> tuple[Sequence[bytes], int]:
+def _dropped_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]:
     uses = users.READ | users.WRITE if _deletes_documents(args) else users.READ
-    return _prefixes_of_names(catalog, args[1:2]), uses
+    return _prefixes_of_names(tables, args[1:2]), uses
 
 
 @prefixes_of("FT.ALIASADD", "FT.ALIASUPDATE")
-def _aliased_prefixes(catalog: IndexCatalog, args: Args) -> tuple[Sequence[bytes], int]:
+def _aliased_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]:
     """Return the prefixes of both indexes: the one that loses the alias, and the one that gets it."""
-    return _prefixes_of_names(catalog, args[1:]), users.READ
+    return _prefixes_of_names(tables, args[1:]), users.READ
 
 
-def _prefixes_of_names(catalog: IndexCatalog, names: Sequence[bytes]) -> list[bytes]:
+@prefixes_of("FT.ALTER", "FT.ALIASDEL")
+def named_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]:
+    """Return the prefixes of the index in the first argument."""
+    return _prefixes_of_names(tables, args[1:2]), users.READ
+
+
+def _prefixes_of_names(tables: Tables, names: Sequence[bytes]) -> list[bytes]:
+    catalog = tables.contents(INDEXES)
     return [prefix for definition in map(catalog.get, names) if definition for prefix in definition.prefixes]
 
 
 # -- estimates
 
+tried_when("FT.DROPINDEX", minimum=3)(lambda args: True)  # DD searches all keys
 cost_of_arguments(5_000, "FT.CREATE", "FT.ALTER")
 
 
 @allocation_of("FT.CREATE")
 def _cost_of_create(db: Database, args: Args) -> Cost:
     definition = _preview(args)
-    if db.keyspace.tables.indexes.get(definition.name) is not None:
+    if INDEXES.of(db.keyspace).get(definition.name) is not None:
         return Cost()
     return _cost_of_contents(db, definition, definition.fields)
 

@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Final
 
 from ironkv.modules.search.commands import views
+from ironkv.modules.search.commands.definitions import named_prefixes
 from ironkv.modules.search.commands.views import (
     IndexBroken,
     NotBuilt,
@@ -19,10 +20,10 @@ from ironkv.modules.search.commands.views import (
     local_index,
     no_such_index,
 )
-from ironkv.modules.search.state.indexes import FieldType, IndexDefinition, IndexField
+from ironkv.modules.search.state.indexes import INDEXES, FieldType, IndexDefinition, IndexField
 from ironkv.resp.replies import ByProtocol, Members, Reply
 from ironkv.state.commands.costs.model import Cost, Sizes
-from ironkv.state.commands.table import READ, Args, command, cost_of
+from ironkv.state.commands.table import READ, Args, command, cost_of, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
 
 MEGABYTE: Final = 1 << 20
@@ -140,7 +141,7 @@ def _statistics(db: Database, definition: IndexDefinition) -> dict[bytes, Reply]
 
 @cost_of("FT._LIST", "FT.ALIASLIST")
 def _cost_of_list(sizes: Sizes, args: Args) -> Cost:
-    catalog = sizes.db.keyspace.tables.indexes
+    catalog = INDEXES.of(sizes.db.keyspace)
     return Cost(300 * (len(catalog.definitions) + len(catalog.aliases)))
 
 
@@ -149,3 +150,6 @@ def _cost_of_info(sizes: Sizes, args: Args) -> Cost:
     definition = definition_of(sizes.db, args[1])
     words = len(definition.prefixes) + len(definition.stopwords or ())
     return views.cost_of_view(sizes, args[1]) + Cost(100_000 + 20_000 * len(definition.fields) + 300 * words)
+
+
+prefixes_of("FT.INFO", "FT.ALIASLIST")(named_prefixes)

@@ -1,7 +1,7 @@
 """The queries: FT.SEARCH, FT.AGGREGATE and FT.TAGVALS.
 
-`modules.search.state` runs them, and is imported only once there is an index. `modules.search.node.cursors` serves
-FT.CURSOR.
+`modules.search.state` runs them, and is imported only once there is an index. `modules.search.node.cursors`
+serves FT.CURSOR.
 """
 
 from __future__ import annotations
@@ -9,10 +9,13 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final
 
+from ironkv.modules.search.commands.definitions import named_prefixes
 from ironkv.modules.search.commands.views import contents_of, cost_of_view, view_of
 from ironkv.resp.replies import Reply
+from ironkv.state.commands.containers import container
 from ironkv.state.commands.costs.model import Cost, Sizes
-from ironkv.state.commands.table import READ, Args, command, cost_of
+from ironkv.state.commands.local import declare
+from ironkv.state.commands.table import READ, Args, command, cost_of, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
 
 QUERY_NS: Final = 300_000
@@ -114,3 +117,25 @@ def _cost_of_tag_values(sizes: Sizes, args: Args) -> Cost:
     contents = contents_of(sizes.db, args[1])
     tags = 0 if contents is None else contents.tag_count(args[2])
     return cost_of_view(sizes, args[1]) + Cost(QUERY_NS + TAG_NS * tags)
+
+
+# -- cursors of FT.AGGREGATE, which `modules.search.node.cursors` serves
+
+container(
+    "FT.CURSOR",
+    """
+READ <index> <cursor-id> [COUNT <count>]
+    Return the next rows of an FT.AGGREGATE WITHCURSOR, and the id for the rows after
+    these. The id is 0 at the end.
+DEL <index> <cursor-id>
+    Close a cursor before its end.
+""",
+    flags="noscript loading stale @search",
+    traits="noscript @search",
+)
+_CURSOR: Final = "readonly noscript @read @search +uses_index +uses_cursor +after_pending"
+declare("FT.CURSOR|READ", -4, _CURSOR)
+declare("FT.CURSOR|DEL", 4, _CURSOR)
+
+prefixes_of("FT.SEARCH", "FT.AGGREGATE", "FT.TAGVALS")(named_prefixes)
+prefixes_of("FT.CURSOR|READ", "FT.CURSOR|DEL")(lambda tables, args: named_prefixes(tables, args[1:]))

@@ -9,9 +9,10 @@ The contents of an index lag behind the keys, and know nothing of time or of dra
     a draft's keys  must not enter the contents, because the draft may never be committed. The view hides
                     them, and indexes them apart for this one query.
 
-A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait for an index that
-its own transaction has created, or that has been replaced since the query joined a batch. Then all documents
-are indexed apart, if they are few. Otherwise the query fails. It never returns a part of its result.
+A query normally waits until its index is built (`modules.search.node.indexing`). It cannot wait for an index
+that its own transaction has created, or that has been replaced since the query joined a batch. Then all
+documents are indexed apart, if they are few. Otherwise the query fails. It never returns a part of its
+result.
 
 A transaction may run in the thread of scripts. The event loop then neither applies entries nor indexes, so
 the contents have one user at a time.
@@ -32,7 +33,7 @@ from ironkv.modules.search.state.indexer import (
     indexer_of,
     new_contents,
 )
-from ironkv.modules.search.state.indexes import INDEXED_DATABASE, IndexCatalog, IndexDefinition
+from ironkv.modules.search.state.indexes import INDEXED_DATABASE, INDEXES, IndexCatalog, IndexDefinition
 from ironkv.resp.quoting import c_text
 from ironkv.state.commands.costs.model import Cost, Sizes
 from ironkv.state.keyspace.draft import Draft
@@ -78,7 +79,7 @@ def catalog_of(db: Database) -> IndexCatalog:
     """
     if db.keyspace.sharding is not None:
         raise CommandError("ERR IronKV does not support search indexes (FT.*) in a cluster with shards")
-    return db.keyspace.tables.indexes
+    return INDEXES.of(db.keyspace)
 
 
 def definition_of(db: Database, name: bytes) -> IndexDefinition:
@@ -167,7 +168,7 @@ def _few_covered_keys(db: Database, definition: IndexDefinition, maximum: int) -
 
 def contents_of(db: Database, name: bytes) -> IndexContents | None:
     """Return the contents of an index as they are, which may be behind, or None if there are none."""
-    definition = db.keyspace.tables.indexes.get(name)
+    definition = INDEXES.of(db.keyspace).get(name)
     index = None if definition is None else local_index(db.keyspace, definition)
     return None if index is None else index.contents
 
@@ -175,7 +176,7 @@ def contents_of(db: Database, name: bytes) -> IndexContents | None:
 def cost_of_view(sizes: Sizes, name: bytes) -> Cost:
     """Return the cost of `view_of`, without that of the query itself."""
     keyspace = sizes.db.keyspace
-    definition = keyspace.tables.indexes.get(name)
+    definition = INDEXES.of(keyspace).get(name)
     if definition is None:
         return Cost()
     index = local_index(keyspace, definition)

@@ -6,10 +6,12 @@ Guarantees
     A leader slows the writers of indexed keys before the backlog grows.
 
 Reading order
+    part       builds the features
     indexing   the slices, the queries that wait, and the fields of INFO
     backlog    the gate that slows writers
     cursors    the rows that FT.AGGREGATE leaves for FT.CURSOR READ
+    metrics, index_browser   for the HTTP port
 
-`modules.search.state.indexer` notes the changed keys and indexes them, and `modules.search.commands.views` makes a
-query exact. docs/decisions/0049-search.md has the reasons.
+`modules.search.state.indexer` notes the changed keys and indexes them, and `modules.search.commands.views`
+makes a query exact. docs/decisions/0049-search.md has the reasons.
 """

@@ -80,6 +80,7 @@ class Cursors(Feature):
         self._by_id: dict[int, AggregationCursor] = {}
         """Each cursor by its first id, and by the id of its next page."""
         server.reads.open_cursor.provide(self._open_from_any_thread)
+        server.reads.is_cursor_elsewhere.provide(self.is_elsewhere)
         self.group.cron.every(1.0, self._close_idle)
 
     def is_elsewhere(self, args: Args) -> bool:

@@ -11,6 +11,7 @@ from msgspec import Meta, Struct
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE
+from ironkv.node.http.data_routes import DataRoute
 from ironkv.node.http.json_api import DatabaseIndex
 from ironkv.node.http.key_browser import NAME_MAX, RunCommand
 from ironkv.node.http.replies import Decoded
@@ -103,3 +104,9 @@ def _array(reply: Decoded) -> list[Any]:
 
 def _pairs(words: list[Any]) -> dict[bytes, Any]:
     return dict(zip(words[::2], words[1::2], strict=True))
+
+
+ROUTES: Final = (
+    DataRoute("/api/index", IndexRequest, describe),
+    DataRoute("/api/query", QueryRequest, search),
+)

@@ -18,13 +18,17 @@ import contextlib
 import logging
 import math
 from collections.abc import Iterable
+from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.memory import machine_memory
+from ironkv.features.memory.machine_memory import free_for_query
 from ironkv.modules.search.commands.views import DOCUMENT_NS, NotBuilt
 from ironkv.modules.search.node.backlog import IndexBacklog
+from ironkv.modules.search.state.extraction_timer import running_timer
 from ironkv.modules.search.state.indexer import LocalIndex, import_engine, indexer_of, is_engine_imported
+from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -33,7 +37,6 @@ from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.migration import Phase
-from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.system import clock
 
@@ -53,8 +56,6 @@ MEMORY_CHECK_NS: Final = 25_000_000
 """Time of indexing between two looks at the machine's memory. It adds a few megabytes."""
 RESERVE_SHARE: Final = 0.25
 """Share of the machine's reserve that indexing may take. Writes end earlier, so their keys get indexed."""
-QUERY_RESERVE_SHARE: Final = 0.5
-"""Share of that reserve that a query may take. It gives the memory back, and must work on a full node."""
 BACKLOG_NS: Final = 50_000_000
 """Work for the dirty keys above which writers and queries wait."""
 BACKLOG_KEYS: Final = 2_000
@@ -137,8 +138,17 @@ class Indexing(Feature, Observer):
         """Value of `_spent_ns` from which the next slice first looks at the machine's memory."""
         self._lacks_memory = False
         self._timeouts = 0
-        self.keyspace.observers.add(self, tables=[Tables.indexes])
+        self.keyspace.observers.add(self, tables=[INDEXES])
         self.route(self._run_query, lambda command: command.queries_index)
+        server.reads.may_query.provide(self.may_query)
+        server.blocked.subscribe(self._on_blocked)
+
+    def _on_blocked(self, frame: FrameType) -> None:
+        """End the extraction of a document if it takes too long. This runs in a signal handler."""
+        if (extraction := running_timer(frame)) is not None:
+            # Every other leader would have to index the same document.
+            self.group.links.send_busy_heartbeat()
+            extraction.check(clock.cpu_s())
 
     def table_changed(self, table: Table[Any]) -> None:
         if self.indexer.indexes:
@@ -264,7 +274,7 @@ class Indexing(Feature, Observer):
         """
         if client.pending:
             return False
-        catalog = self.keyspace.tables.indexes
+        catalog = INDEXES.of(self.keyspace)
         for command, args in commands:
             definition = catalog.get(args[1]) if command.queries_index else None
             if definition is not None:
@@ -362,12 +372,6 @@ def _status_of(index: LocalIndex) -> IndexStatus:
         built_share=index.scanned_share,
         is_broken=index.breakage is not None,
     )
-
-
-def free_for_query() -> int:
-    """Return the bytes that a query, or any other read, may still take from the machine."""
-    available = machine_memory.available_bytes(process_memory.unused)
-    return available + int(QUERY_RESERVE_SHARE * machine_memory.RESERVE)
 
 
 def _try_import() -> None:

@@ -6,6 +6,7 @@ the documents, or on whether some of them come from a draft. A query changes not
 interrupted at any point (`ironkv.interruption`).
 
 Reading order
+    indexes          the table of definitions and aliases, which alone is replicated
     indexer          keeps the contents in step with the keys
     contents         the documents of an index, each with a number, and a store for each field:
                      `postings` for tags and words, `columns` for numbers and places, and `vectors`

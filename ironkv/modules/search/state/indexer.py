@@ -31,12 +31,11 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from ironkv.modules.search.state.extraction_timer import ExtractionOverrun
-from ironkv.modules.search.state.indexes import INDEXED_DATABASE, DocumentType, IndexDefinition
+from ironkv.modules.search.state.indexes import INDEXED_DATABASE, INDEXES, DocumentType, IndexDefinition
 from ironkv.resp.quoting import c_text
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.observers import Observer, Observers, Replacement
 from ironkv.state.slots import SLOTS, slot_of
-from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.state.types.values import Value, type_name
 
@@ -426,7 +425,8 @@ class Indexer(Observer):
         self.covered = CoveredKeys(())
         self.free_bytes: Callable[[], int] | None = None
         """Measures the memory that one query may take. Only a running node has such a limit."""
-        self.table_changed(Tables.indexes)
+        keyspace.derived.append(self)
+        self.table_changed(INDEXES)
 
     def limit_queries(self, free_bytes: Callable[[], int]) -> None:
         """Refuse queries that need more bytes than `free_bytes` returns. Any thread may call it."""
@@ -438,7 +438,7 @@ class Indexer(Observer):
         """Begin the indexes that are new or altered, and forget those that were dropped."""
         before = self.indexes
         indexes = {}
-        for name, definition in self._keyspace.tables.indexes.definitions.items():
+        for name, definition in INDEXES.of(self._keyspace).definitions.items():
             index = before.get(name)
             if index is None or index.definition is not definition:
                 index = LocalIndex(definition, self._keyspace.database(INDEXED_DATABASE), self.unfinished)
@@ -461,7 +461,7 @@ class Indexer(Observer):
     def _observe_prefixes(self) -> None:
         self.covered = CoveredKeys(self.indexes.values())
         keys = self.covered if self.indexes else None
-        self._keyspace.observers.add(self, keys=keys, tables=[Tables.indexes], drafts=bool(self.indexes))
+        self._keyspace.observers.add(self, keys=keys, tables=[INDEXES], drafts=bool(self.indexes))
 
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         if database.index != INDEXED_DATABASE or not self._has_scanned:
@@ -514,8 +514,10 @@ class Indexer(Observer):
         every = [each.contents for each in self.unfinished if isinstance(each, LocalIndex)]
         return max((contents.growth_bytes for contents in every if contents is not None), default=0)
 
-    def bytes_for(self, key: bytes) -> int:
+    def bytes_for(self, database: int, key: bytes) -> int:
         """Estimate the bytes that the indexes of a key free when the key is deleted."""
+        if database != INDEXED_DATABASE:
+            return 0
         size = 0
         for index in self.indexes.values():
             if index.contents is not None and key in index.contents:

@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.resp.quoting import quoted
 from ironkv.state.tables.table import Table, TableFields
 
 INDEXED_DATABASE: Final = 0
@@ -174,6 +175,20 @@ class IndexesTable(Table[IndexCatalog]):
             yield create_command(definition)
         for alias, name in contents.aliases.items():
             yield [b"FT.ALIASUPDATE", alias, name]
+
+    def obstacle_to_sharding(self, contents: IndexCatalog) -> str:
+        if not contents.definitions:
+            return ""
+        return (
+            "shards do not support search indexes, and this cluster has some: see FT._LIST and FT.DROPINDEX"
+        )
+
+    def missing_in_rdb(self, contents: IndexCatalog) -> str:
+        names = ", ".join(map(quoted, contents.definitions))
+        return f"the search indexes {names}" if names else ""
+
+
+INDEXES: Final = IndexesTable(10, "indexes")
 
 
 def create_command(definition: IndexDefinition) -> list[bytes]:

@@ -8,12 +8,12 @@ from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.modules.search.state.indexes import IndexCatalog
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.acl.rules import matches
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses
 from ironkv.state.commands.patterns import beginning, matcher
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.users import READ, WRITE, Selector, User
 
 USERS_KNOWN: Final = 256
@@ -224,13 +224,17 @@ class Permissions:
             return Denial(user.name, Reason.KEY, needed[key][0] if key >= 0 else b"*")
         return Denial(user.name, Reason.COMMAND, command.lower_name.encode())
 
-    def index_denial(self, command: Command, args: Args, catalog: IndexCatalog) -> Denial | None:
+    def index_denial(self, command: Command, args: Args, tables: Tables) -> Denial | None:
         """Return why the user may not use the index of a request that `uses_index`, or None.
 
         Such a request names no keys, but shows or deletes all keys with the index's prefixes. So one selector
         must allow both the command and all these keys.
         """
-        prefixes, uses = _prefixes_used(command, args, catalog)
+        assert command.find_prefixes is not None
+        try:
+            prefixes, uses = command.find_prefixes(tables, args)
+        except CommandError:  # the request will fail anyway
+            prefixes, uses = (), READ
         denial = Denial(self.user.name, Reason.COMMAND, command.lower_name.encode())
         for rules in self._selectors:
             if rules.allows(command, args):
@@ -300,18 +304,6 @@ def _finder(command: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
     return lambda args: [
         (key, _uses(flags)) for key, flags in keys_and_uses(command, args) if "not_key" not in flags
     ]
-
-
-def _prefixes_used(command: Command, args: Args, catalog: IndexCatalog) -> tuple[Sequence[bytes], int]:
-    """Return the result of `Command.find_prefixes`. A request that will fail anyway uses no prefixes."""
-    if command.find_prefixes is not None:
-        try:
-            return command.find_prefixes(catalog, args)
-        except CommandError:
-            return (), READ
-    is_subcommand = "|" in command.name
-    definition = catalog.get(args[2] if is_subcommand else args[1])
-    return () if definition is None else definition.prefixes, READ
 
 
 def _declared_keys(command: Command, uses: int, args: Args) -> Sequence[tuple[bytes, int]]:

@@ -12,7 +12,7 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.table import Args, Route, command
 
-REDIS_MODULES: Final = {"search": 80002} | {
+REDIS_MODULES: Final = {
     name: version for module in reversed(MODULES) for name, version in module.redis_modules.items()
 }
 """Name -> the version whose replies IronKV follows, as major * 10000 + minor * 100 + patch."""

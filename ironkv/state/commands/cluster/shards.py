@@ -22,6 +22,7 @@ from ironkv.state.commands.table import Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.tables.change_feeds import is_within_slot
 from ironkv.state.tables.former_sharding import FormerSharding
+from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
 from ironkv.state.tables.sharding import ShardHistory, Sharding
 
@@ -92,11 +93,9 @@ def _check_unsharded(keyspace: Keyspace) -> None:
     """Raise CommandError unless a cluster can become a shard."""
     if keyspace.sharding is not None:
         raise CommandError(f"ERR this cluster is the shard {keyspace.sharding.name} already")
-    if keyspace.tables.indexes.definitions:
-        raise CommandError(
-            "ERR shards do not support search indexes, and this cluster has some: "
-            "see FT._LIST and FT.DROPINDEX"
-        )
+    for table in TABLES:
+        if obstacle := table.obstacle_to_sharding(table.of(keyspace)):
+            raise CommandError(f"ERR {obstacle}")
     for feed in keyspace.tables.change_feeds:
         if feed.rule.database or not is_within_slot(feed.rule.stream, feed.rule.prefixes):
             raise CommandError(

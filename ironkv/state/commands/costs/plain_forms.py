@@ -33,7 +33,6 @@ def _asks_groups(args: Args) -> bool:
 tried_when("ZPOPMIN", "ZPOPMAX", "SPOP", minimum=3)(lambda args: len(args[2]) > 1)
 tried_when("LPOP", "RPOP", minimum=3)(lambda args: len(args[2]) > 3)
 
-tried_when("FT.DROPINDEX", minimum=3)(lambda args: True)  # DD searches all keys
 
 cost_of_arguments(4_000, "GEOADD")
 cost_of_arguments(5_000, "XACK", "XDEL")

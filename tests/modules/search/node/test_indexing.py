@@ -136,7 +136,7 @@ def test_many_indexes_of_one_prefix_do_not_multiply_the_cost_of_a_write(
     request.getfixturevalue("slowly")
     monkeypatch.setattr(indexing, "BACKLOG_KEYS", 20)
     fill(client, 5)
-    indexes = client.node.features.indexing.indexer.indexes.values()
+    indexes = client.node.parts.indexing.indexer.indexes.values()
     assert sum(len(index.dirty) for index in indexes) <= len(indexes)
     assert info(client)["search_dirty_keys"] == "50"
     assert info(client)["search_writers_slowed"] == "1"
@@ -154,7 +154,7 @@ def test_a_dropped_index_is_freed_although_it_has_shared_keys(make_cluster: Make
     cluster.advance(100)
     fill(client, 5)
     cluster.advance(100)
-    contents = weakref.ref(client.node.features.indexing.indexer.indexes[b"i"].ensure_contents())
+    contents = weakref.ref(client.node.parts.indexing.indexer.indexes[b"i"].ensure_contents())
     client.ask(drop)
     cluster.advance(1000)
     assert contents() is None
@@ -288,7 +288,7 @@ def test_a_write_notes_its_key_once_however_often_a_prefix_is_repeated(
     noted = []
     monkeypatch.setattr(LocalIndex, "note", lambda *call: noted.append(call))
     client.ask("HSET d: t blue", "HSET d t blue")
-    index = client.node.features.indexing.indexer.indexes[b"i"]
+    index = client.node.parts.indexing.indexer.indexes[b"i"]
     assert noted.count((index, b"d:", True)) == 1
     assert {key for _, key, _ in noted} == {b"d:"}
 
@@ -304,7 +304,7 @@ def test_a_key_is_looked_up_once_however_many_lengths_the_prefixes_have(make_clu
             parts.append(part)
             return super().__getitem__(part)
 
-    covered = client.node.features.indexing.indexer.covered
+    covered = client.node.parts.indexing.indexer.covered
     assert (0, Key(b"b" * 100)) in covered
     assert (0, Key(b"a" * 100)) not in covered
     assert len(parts) < 10

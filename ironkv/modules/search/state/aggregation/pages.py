@@ -11,6 +11,7 @@ from msgspec import Struct
 from ironkv.modules.search.state.indexes import IndexDefinition
 from ironkv.modules.search.state.results import results_map
 from ironkv.resp.replies import ByProtocol, Reply
+from ironkv.state.commands.reply_future import PagedReply
 
 PAGE_BYTES_MAX: Final = 16 << 20
 """Memory of a reply from which its page ends, whatever COUNT says. Nothing can interrupt its encoding."""
@@ -50,11 +51,8 @@ def rows_reply(total: int, rows: Collection[FinishedRow]) -> Reply:
     return ByProtocol([total, *rows], results_map(total, results))
 
 
-class PagedResult:
-    """The rows of an aggregation WITHCURSOR that its client has not got yet.
-
-    The handler returns this in place of a reply, because only the server knows the client and can keep rows.
-    """
+class PagedResult(PagedReply):
+    """The rows of an aggregation WITHCURSOR that its client has not got yet."""
 
     __slots__ = ("_count", "_rows", "definition", "max_idle_ms", "size_bytes")
 

@@ -1,0 +1,21 @@
+"""Search: indexes over hashes and JSON documents, and the FT.* commands of Redis's query engine.
+
+Read DESIGN.md, then `state.indexes`, `commands`, `state` and `node`.
+"""
+
+from ironkv.modules.module import Module
+
+MODULE = Module(
+    __name__,
+    needs=["json"],
+    tables=["state.indexes:INDEXES"],
+    commands=["commands.definitions", "commands.index_info", "commands.queries", "commands.unsupported"],
+    acl_categories=["search"],
+    redis_modules={"search": 80002},
+    # All changes of an index pass through `contents` and `indexer`.
+    interruptible={"commands": True, "state": True, "state.contents": False, "state.indexer": False},
+    parts=["node.part:SearchPart"],
+    metrics=["node.metrics:metrics"],
+    console_routes=["node.index_browser:ROUTES"],
+    checks=["checks:CHECKS"],
+)
