@@ -59,7 +59,7 @@ NIGHT = {
     "change feeds in virtual time": ("tools/sim", "--feeds", "--seeds", "1000"),
     "change feeds under kills": (sys.executable, "-m", "tests.change_feeds"),
     "a large migration from Redis": (sys.executable, "-m", "tests.features.migration"),
-    "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.admin.archive"),
+    "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.modules.archive"),
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
     "shards beside a Redis Cluster": (sys.executable, "-m", "tests.redis_cluster"),
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),

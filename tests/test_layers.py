@@ -90,7 +90,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "admin.client.source_indexes": {"admin.client", "errors", "resp", "state.commands", "state.tables"},
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
-    "admin.archive": {
+    "modules.archive.store": {
         *STATE, "__version__", "admin.client", "config.archive_url", "config.settings", "errors",
         "exit_status", "message_pack", "raft.log", "raft.messages", "state.machine", "storage.flush",
         "storage.archive_evidence", "storage.origins", "storage.skips", "storage.snapshots",

@@ -8,7 +8,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 SCHEMES: Final = ("s3", "gs", "az", "file")
 SHARDS: Final = "shards/"
-"""Folder with the archives of further shards (`admin.archive.shards`)."""
+"""Folder with the archives of further shards (`modules.archive.store.shards`)."""
 
 
 def is_url(text: str) -> bool:

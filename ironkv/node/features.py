@@ -9,7 +9,6 @@ from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.acl.commands import AclCommands
 from ironkv.features.acl.first_users import AwaitingUsers, FirstUsers
 from ironkv.features.acl.protected_mode import ProtectedMode
-from ironkv.features.admin.archive import Archives, UploaderGate
 from ironkv.features.admin.client_list import ClientList
 from ironkv.features.admin.config import ConfigCommands
 from ironkv.features.admin.connection_commands import ConnectionCommands
@@ -80,6 +79,7 @@ from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
+from ironkv.modules.archive.node.archives import Archives, UploaderGate
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage

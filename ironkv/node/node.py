@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.scripts.script_activity import ScriptActivity
+from ironkv.modules.archive.node.uploader_supervisor import UploaderSupervisor
 from ironkv.modules.registry import provided
 from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features
@@ -21,7 +22,6 @@ from ironkv.node.join import first_configuration
 from ironkv.node.module_part import ModulePart, ModuleParts, merged
 from ironkv.node.ports import NodePorts, cluster_secret
 from ironkv.node.stall_watch import STOP_SIGNALS, StallWatch
-from ironkv.node.uploader_supervisor import UploaderSupervisor
 from ironkv.replication.group import Group
 from ironkv.replication.peers.probes import CpuTimer
 from ironkv.replication.recovery import recover

@@ -138,7 +138,7 @@ class Persistence:
         self.on_hashed: Callable[[int, bytes], None] = lambda index, digest: None
         """Called with the index and the digest of the state after each check."""
         self.archived: Callable[[], int] = lambda: transfer.LATEST
-        """Returns the last entry that no archive needs (`replication.archive_marks`)."""
+        """Returns the last entry that no archive needs (`modules.archive.node.marks`)."""
         self._snapshotting = SnapshotWriter(
             self,
             machine,

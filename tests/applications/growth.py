@@ -23,10 +23,10 @@ from ironkv.state.slots import SLOTS
 from ironkv.state.tables.shard_map import format_slots, slots_in
 from ironkv.testing import Cluster, Node, Sections, wait_for
 from tests import fork_server
-from tests.admin.archive.helpers import ironkv
 from tests.applications import campaign, catalog
 from tests.applications.plain_clients import PlainClients, RoundTrip
 from tests.applications.running import Running
+from tests.modules.archive.helpers import ironkv
 from tests.programs import NODE
 from tests.proxy_process import running_proxy
 

@@ -30,9 +30,9 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.testing import Cluster, wait_for
-from tests.admin.archive.helpers import ironkv, restore, state_of
 from tests.change_feeds.copies import Args, CopyingReader, EntryByEntry
 from tests.change_feeds.trials import DATABASE, REFUSED, TRIALS, TrialWriter
+from tests.modules.archive.helpers import ironkv, restore, state_of
 
 TIMERS: Final = 1
 CACHE: Final = 3

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.archive.backup_file import Writer
-from ironkv.admin.archive.objects import stamp_of
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.cli.__main__ import main
-from ironkv.cli.backups import opened
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
+from ironkv.modules.archive.cli.backups import opened
+from ironkv.modules.archive.store.backup_file import Writer
+from ironkv.modules.archive.store.objects import stamp_of
 from ironkv.testing import Cluster, Node, wait_for
 from tests.write_load import WriteLoad
 

@@ -10,10 +10,6 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.archive import backup_file, shard_histories
-from ironkv.admin.archive.bucket import Bucket
-from ironkv.admin.archive.catalog import Point
-from ironkv.admin.archive.objects import Archive
 from ironkv.cli.__main__ import main
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import write_snapshot
@@ -22,6 +18,10 @@ from ironkv.cli.offline.one_shard import rejoined
 from ironkv.cli.online.import_target import temporary_name
 from ironkv.config.archive_url import folder_of
 from ironkv.message_pack import pack_fast
+from ironkv.modules.archive.store import backup_file, shard_histories
+from ironkv.modules.archive.store.bucket import Bucket
+from ironkv.modules.archive.store.catalog import Point
+from ironkv.modules.archive.store.objects import Archive
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.shards import parts
@@ -40,8 +40,8 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.shard_map import ShardMember
 from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.snapshots.store import SnapshotStore
-from tests.admin.archive.helpers import Ran, ironkv
 from tests.cli.conftest import STAMP_MS, Builder
+from tests.modules.archive.helpers import Ran, ironkv
 
 A = slot_of(b"a")
 LATER_MS = 1_900_000_000_000

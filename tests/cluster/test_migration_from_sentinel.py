@@ -23,7 +23,6 @@ from ironkv.admin.client.connection import ErrorReply, info, maps
 from ironkv.cli.online import migration_steps
 from ironkv.cli.online.source_fence import FENCE
 from ironkv.testing import Cluster, wait_for
-from tests.admin.archive.helpers import Ran, ironkv
 from tests.cluster.conftest import CALM
 from tests.features.migration.source_server import PASSWORD as SOURCE_PASSWORD
 from tests.features.migration.source_server import running_source
@@ -35,6 +34,7 @@ from tests.features.migration.watched_source import (
     WatchedSource,
     watched_source,
 )
+from tests.modules.archive.helpers import Ran, ironkv
 from tests.server.test_tls import Authority
 
 pytestmark = pytest.mark.system

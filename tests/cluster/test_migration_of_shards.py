@@ -14,8 +14,8 @@ from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.state.slots import slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
-from tests.admin.archive.helpers import Ran, at_owner, ironkv
 from tests.features.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.modules.archive.helpers import Ran, at_owner, ironkv
 from tests.write_load import Following, Pattern, WriteLoad
 
 KEYS = 2_000

@@ -18,9 +18,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from tests.admin.archive import s3
 from tests.kubernetes import image, machine
 from tests.kubernetes.api import run
+from tests.modules.archive import s3
 from tests.programs import BUILD
 
 CONDA: Final = (

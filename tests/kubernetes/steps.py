@@ -20,10 +20,10 @@ import trustme
 from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.admin.diagnosis.node_status import fields
 from ironkv.testing import wait_for
-from tests.admin.archive.s3 import S3Server
 from tests.deploy.chart import CHART
 from tests.kubernetes.api import ADDRESS, apply, get, run
 from tests.kubernetes.image import REPOSITORY
+from tests.modules.archive.s3 import S3Server
 from tests.write_load import Pattern, WriteLoad
 
 WAIT_S: Final = 400

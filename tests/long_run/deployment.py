@@ -25,10 +25,10 @@ from ironkv.admin.local.processes import Process
 from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
 from ironkv.testing import Node, NodeSet, free_ports, wait_for
 from ironkv.testing.workspace import Workspace
-from tests.admin.archive.helpers import Ran, ironkv
 from tests.chaos.network import Network
 from tests.long_run.clients import LIMIT_S, Endpoint
 from tests.long_run.recording import DETAIL, Recorder
+from tests.modules.archive.helpers import Ran, ironkv
 from tests.sizes.campaign import MAXMEMORY, MEMORY_MB
 from tests.small_disk import small_disk
 from tests.system.test_certificates import MountedSecret

@@ -24,13 +24,13 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.tables import feature_level
 from ironkv.storage.snapshots.store import Manifest
 from ironkv.testing import NodeSet, wait_for
-from tests.admin.archive.helpers import Ran, ironkv, mark_of, restore, state_of
 from tests.chaos.network import Network
 from tests.long_run import values
 from tests.long_run.clients import LIMIT_S, CheckingClient, Connections, Endpoint, FeedChecker, start_thread
 from tests.long_run.deployment import FIRST, Deployment
 from tests.long_run.faults import Faults
 from tests.long_run.recording import COMPLETE, FAULTS_BEGIN, FAULTS_END, NOTE, STAGE, Recorder
+from tests.modules.archive.helpers import Ran, ironkv, mark_of, restore, state_of
 from tests.sim.checks import must
 from tests.upgrade import PREVIOUS_LEVEL, PREVIOUS_VERSION
 

@@ -38,10 +38,10 @@ MEMBERS: Final = (WHOLE,)
 COMPARISON: Final = ("tests/replication/test_comparison.py",)
 ORDERS: Final = ("tests/replication/test_membership.py",)
 HISTORIES: Final = ("tests/features/shards/test_histories.py", SHARDS)
-RESTORES: Final = ("tests/admin/archive/test_histories.py",)
-LINEAGES: Final = ("tests/admin/archive/test_restored_clusters.py",)
-COPIES: Final = ("tests/admin/archive/test_copies.py",)
-UPLOADS: Final = ("tests/admin/archive/test_absent_nodes.py",)
+RESTORES: Final = ("tests/modules/archive/test_histories.py",)
+LINEAGES: Final = ("tests/modules/archive/test_restored_clusters.py",)
+COPIES: Final = ("tests/modules/archive/test_copies.py",)
+UPLOADS: Final = ("tests/modules/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
 FIELD_EXPIRY: Final = ("tests/state/types/test_field_expiry.py",)
@@ -2155,14 +2155,14 @@ PLANTS: Final = (
     # -- shards: histories (docs/decisions/0042-histories.md), and the archive
     Plant(
         "V4: a restore orders the logs of a shard by the time of their last writes",
-        "admin/archive/shard_histories.py",
+        "modules/archive/store/shard_histories.py",
         "key=lambda each: (each.place, each.seen_ms))",
         "key=lambda each: each.folder.catalog.ranges[0].begin.time_ms)",
         RESTORES,
     ),
     Plant(
         "V4: --at takes a history from the time of its last write on",
-        "admin/archive/shard_histories.py",
+        "modules/archive/store/shard_histories.py",
         "        return at_ms < later.seen_ms\n",
         "        return at_ms < later.folder.catalog.ranges[0].begin.time_ms\n",
         RESTORES,
@@ -2218,63 +2218,63 @@ PLANTS: Final = (
     ),
     Plant(
         "V9: further shards are uploaded only once the first shard is",
-        "admin/archive/shards.py",
+        "modules/archive/store/shards.py",
         "return source.is_shard or not source.cluster_id",
         "return source.is_shard and self._first.position is not None",
         UPLOADS,
     ),
     Plant(
         "archive: a restore takes the newest of two histories that went on side by side",
-        "admin/archive/histories.py",
+        "modules/archive/store/histories.py",
         "if each.ran_beside(last)]",
         "if False]",
         LINEAGES,
     ),
     Plant(
         "archive: a missing proof of a common history counts as a proof",
-        "admin/archive/uploader.py",
+        "modules/archive/store/uploader.py",
         "return True if is_proven else None",
         "return True",
         COPIES,
     ),
     Plant(
         "archive: a refusal ends when the journal is trimmed",
-        "admin/archive/uploader.py",
+        "modules/archive/store/uploader.py",
         "Evidence(self.archive.branch, lacks=end)",
         "Evidence(self.archive.branch)",
         COPIES,
     ),
     Plant(
         "archive: an uploader trusts its position after a pause",
-        "admin/archive/uploader.py",
+        "modules/archive/store/uploader.py",
         "elif reading.entries and time.monotonic() > self._trusted_until:",
         "elif False:",
         COPIES,
     ),
     Plant(
         "archive: retention deletes a side of a mixture",
-        "admin/archive/maintenance.py",
+        "modules/archive/store/maintenance.py",
         "if is_mixed:",
         "if False:",
         COPIES,
     ),
     Plant(
         "archive: a new cluster ignores the claim of a rival",
-        "admin/archive/objects.py",
+        "modules/archive/store/objects.py",
         "if not name.startswith(ours)]",
         "if False]",
         COPIES,
     ),
     Plant(
         "archive: a new uploader does not notice an emptied bucket",
-        "admin/archive/uploader.py",
+        "modules/archive/store/uploader.py",
         "uploaded = max(uploaded, self.maintenance.uploaded)",
         "uploaded = self.maintenance.uploaded",
         LINEAGES,
     ),
     Plant(
         "V9: the uploader waits for a frozen node",
-        "admin/archive/source.py",
+        "modules/archive/store/source.py",
         "return greeted.node == self.nodes[0]",
         "return True",
         UPLOADS,
@@ -2866,10 +2866,10 @@ PLANTS: Final = (
     ),
     Plant(
         "a restore brings a skipped item back",
-        "admin/archive/objects.py",
+        "modules/archive/store/objects.py",
         "yield after_skips(entry, catalog.skips)",
         "yield entry",
-        ("tests/admin/archive/test_skips.py",),
+        ("tests/modules/archive/test_skips.py",),
     ),
     Plant(
         "the name of a consumer has no limit",

@@ -16,8 +16,8 @@ import pytest
 from ironkv.admin.client.connection import info
 from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Sections
-from tests.admin.archive.helpers import ironkv
 from tests.applications import catalog
+from tests.modules.archive.helpers import ironkv
 from tests.programs import NODE, ROOT
 
 pytestmark = pytest.mark.nightly

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.archive import backup_file
 from ironkv.cli.offline import verify
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.message_pack import unpack
+from ironkv.modules.archive.store import backup_file
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
 from ironkv.state.tables import feature_level

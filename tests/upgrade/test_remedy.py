@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.archive.bucket import Bucket
-from ironkv.admin.archive.catalog import Catalog
-from ironkv.admin.archive.objects import Archive
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.modules.archive.store.bucket import Bucket
+from ironkv.modules.archive.store.catalog import Catalog
+from ironkv.modules.archive.store.objects import Archive
 from ironkv.testing import Cluster, surroundings, wait_for
 from tests.upgrade import OLDEST_COMMIT, UNSUPPORTED_COMMIT, environment_of
 

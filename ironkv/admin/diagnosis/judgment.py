@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from ironkv.admin.diagnosis import (
-    archive_checks,
     change_feed_checks,
     cluster_checks,
     credential_checks,
@@ -21,6 +20,7 @@ from ironkv.admin.diagnosis import (
 from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.modules.archive import checks as archive_checks
 from ironkv.modules.registry import provided
 
 log = logging.getLogger(__name__)

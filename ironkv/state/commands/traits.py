@@ -41,7 +41,7 @@ class Traits:
     reports_roles: bool = False
     """Whether a loading node serves this administrative command, because INFO reports the same."""
     for_uploader: bool = False
-    """Whether the uploader that a node has started may send it (`features.admin.archive`)."""
+    """Whether the uploader that a node has started may send it (`modules.archive.node.archives`)."""
 
     # -- users
     for_every_user: bool = False

@@ -16,13 +16,13 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.archive.source import NodeError, Source
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import info
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection_options import tls_context
 from ironkv.config.settings import MemberSettings, Settings
 from ironkv.errors import Fault
+from ironkv.modules.archive.store.source import NodeError, Source
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.node.join import join
 from ironkv.proxy.link import NodeAddress

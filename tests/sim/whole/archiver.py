@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ironkv.admin.archive.objects import unpack_entries
+from ironkv.modules.archive.store.objects import unpack_entries
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Request

@@ -213,10 +213,10 @@ CONSTANTS: Final[Table] = {
     "features.migration.importer.LOST_AFTER_S": (0.05, 0.3),
     "features.migration.importer.RETRY_S": (0.0,),
     # archives
-    "replication.archive_marks.MARKS_MAX": (1,),
-    "replication.archive_marks.SILENT_S": (1.0,),
-    "replication.archive_marks.READ_BYTES": (1, 300),
-    "replication.archive_marks.READ_ENTRIES": (1, 3),
+    "modules.archive.node.marks.MARKS_MAX": (1,),
+    "modules.archive.node.marks.SILENT_S": (1.0,),
+    "modules.archive.node.marks.READ_BYTES": (1, 300),
+    "modules.archive.node.marks.READ_ENTRIES": (1, 3),
 }
 """Constants by their module below `ironkv`. They also change in the modules that import them by name."""
 

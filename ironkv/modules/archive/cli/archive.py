@@ -1,0 +1,380 @@
+"""`ironkv archive`: back up a cluster continuously to an object store, and list or verify such an archive."""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import ssl
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from ironkv import exit_status
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.shards import status_of
+from ironkv.cli import arguments, output
+from ironkv.cli.arguments import add_command
+from ironkv.cli.failure import Refused, confirm
+from ironkv.cli.online import connection_options
+from ironkv.cli.output import counted, line, size
+from ironkv.config.archive_url import folder_of
+from ironkv.modules.archive.cli import backups, restore_shards
+from ironkv.modules.archive.cli.restore_steps import NEWEST, NewShard, sections_of_archive, write_shards
+from ironkv.modules.archive.store import histories, verification
+from ironkv.modules.archive.store.bucket import Bucket
+from ironkv.modules.archive.store.catalog import Catalog, OutOfReach, Point, shown_time
+from ironkv.modules.archive.store.histories import History
+from ironkv.modules.archive.store.maintenance import RetentionPolicy
+from ironkv.modules.archive.store.objects import Archive
+from ironkv.modules.archive.store.shards import ShardFinder, Uploaders, log_of
+from ironkv.modules.archive.store.source import OtherCluster, Source
+from ironkv.modules.archive.store.uploader import INTERVAL_S, on_termination
+from ironkv.system import log_format
+
+log = logging.getLogger(__name__)
+
+EPILOG = """\
+examples:
+  ironkv archive s3://backups/shop -p 7000 --recipient age1...
+  ironkv archive list s3://backups/shop
+  ironkv archive verify s3://backups/shop --identity key.txt
+
+Nodes with the setting archive.url run the uploader themselves. `ironkv archive URL` is short for \
+`ironkv archive run URL`, and `ironkv restore URL` makes data directories \
+from an archive. A URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH. \
+Credentials come from the usual environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL."""
+
+RUN_EPILOG = """\
+It runs until SIGTERM or Ctrl-C, and goes on through failures of nodes and of the store. It may be killed at \
+any moment, and several may write to the same archive. It needs temporary space for one snapshot in TMPDIR."""
+
+VERIFY_EPILOG = """\
+It reads every object, replays the log from each snapshot to the next, and compares the result with the \
+digest that the cluster had there. Then it restores the newest point into a temporary directory in TMPDIR. \
+This needs as much memory as a node."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    actions = parser.add_subparsers(
+        title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
+    )
+    running = add_command(actions, "run", "Upload each committed write within a second or two", run)
+    listing = add_command(actions, "list", "Show the points that can be restored", show)
+    verifying = add_command(actions, "verify", "Check that an archive restores the cluster's data", verify)
+    forgetting = add_command(actions, "forget", "Make the nodes forget an archive and its errors", forget)
+    deleting = add_command(actions, "delete", "Delete one history of an archive", delete)
+    for each in (running, listing, verifying, forgetting, deleting):
+        each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
+    running.epilog = RUN_EPILOG
+    verifying.epilog = VERIFY_EPILOG
+    defaults = RetentionPolicy()
+    running.add_argument(
+        "--node", type=_address, action="append", default=[], metavar="HOST:PORT",
+        help="a further node of any shard, in case the first is down at the start; may be repeated",
+    )  # fmt: skip
+    running.add_argument(
+        "--keep-days", type=arguments.integer(0, 36_500), default=defaults.keep_days, metavar="DAYS",
+        help="keep every point of so many days; 0: for ever (default: %(default)s)",
+    )  # fmt: skip
+    running.add_argument(
+        "--snapshot-every", type=arguments.seconds, default=defaults.snapshot_every_s, metavar="SECONDS",
+        help="maximum time between two snapshots (default: %(default).0f)",
+    )  # fmt: skip
+    running.add_argument(
+        "--interval", type=arguments.seconds, default=INTERVAL_S, metavar="SECONDS",
+        help="time between two uploads (default: %(default).0f)",
+    )  # fmt: skip
+    running.add_argument("--once", action="store_true", help="upload what is committed now, and exit")
+    running.add_argument("--json", action="store_true", help="write the log as JSON, one object on each line")
+    backups.add_recipients(running)
+    verifying.add_argument(
+        "--latest", action="store_true", help="begin at the snapshot before the newest, which takes less time"
+    )
+    for each in (listing, verifying, deleting):
+        backups.add_identities(each)
+    arguments.add_quiet(verifying)
+    backups.add_history(verifying, "verify only this history (default: all)")
+    backups.add_history(deleting, "the history, as `ironkv archive list` names it", required=True)
+    deleting.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+    for each in (parser, listing, verifying, forgetting, deleting):
+        arguments.add_json(each)
+    for each in (running, forgetting):
+        connection_options.add_options(each)
+
+
+def _address(text: str) -> tuple[str, int]:
+    if not text.rpartition(":")[0]:
+        raise argparse.ArgumentTypeError("must have the form HOST:PORT")
+    return connection_options.address(text)
+
+
+def run(options: argparse.Namespace) -> int:
+    first = connection_options.access_from(options)
+    keys = backups.recipients(options)
+    seeds = [first, *(replace(first, host=host, port=port) for host, port in options.node)]
+    bucket = Bucket(options.archive, create=True)
+    options.askpass = False  # it has been asked
+    policy = RetentionPolicy(options.snapshot_every, options.keep_days)
+    context = first.context
+
+    def renewed() -> ssl.SSLContext | None:
+        nonlocal context
+        try:
+            context = connection_options.access_from(options).context
+        except (Refused, OSError) as error:  # a renewal may have written only one of the files so far
+            log.warning("keeping the old certificates: %s", error)
+        return context
+
+    def uploaders_from(nodes: Sequence[Access]) -> Uploaders:
+        archive = Archive(bucket, recipients=keys)
+        return Uploaders(archive, nodes, lambda seeds, shard: Source(seeds, renewed, shard), policy)
+
+    uploaders = uploaders_from(seeds)
+    log_format.begin("info", "json" if options.json else "text")
+    if options.once:
+        with closing(uploaders):
+            uploaders.run_once()
+        return 0
+    is_terminated = threading.Event()
+
+    def terminate() -> None:
+        is_terminated.set()
+        uploaders.stopping.set()
+
+    on_termination(terminate)
+    while not is_terminated.is_set():
+        try:
+            with closing(uploaders):
+                uploaders.run(options.interval)
+            break
+        except OtherCluster as change:
+            # A restored cluster has taken the addresses. The archive decides whether it may continue there.
+            log.warning("%s", change)
+            is_terminated.wait(options.interval)
+            uploaders = uploaders_from([change.node, *(each for each in seeds if each != change.node)])
+    return 0
+
+
+def delete(options: argparse.Namespace) -> int:
+    found = backups.listed(options.archive, backups.identities(options))
+    doomed = backups.named(found, options.history)
+    objects = [*histories.deletions(found, doomed)]
+    history = next((each for each in found if each.archive is doomed), History(doomed, doomed.catalog()))
+    confirm(options, f"Delete {counted(len(objects), 'object')} of {backups.summary(history)}?")
+    if doomed.side is not None:
+        doomed.forget_end()
+    for archive, name in objects:
+        archive.bucket.delete(name)
+    text = f"{options.archive}: deleted the history {history.id}"
+    output.result(options, text, url=options.archive, history=history.id, objects=len(objects))
+    return 0
+
+
+def forget(options: argparse.Namespace) -> int:
+    known = 0
+    for nodes, url in _marks(connection_options.access_from(options), options.archive):
+        with nodes.connect() as client:
+            known += bool(client.call("IRONKV", "FORGET-ARCHIVE", url))
+    if not known:
+        raise Refused(f"this node does not know {options.archive}: `ironkv doctor` names the archives")
+    text = f"{options.archive}: the nodes forget it until an uploader reports again; its objects remain"
+    output.result(options, text, url=options.archive)
+    return 0
+
+
+def _marks(access: Access, url: str) -> Iterator[tuple[Access, str]]:
+    """Yield a node of each shard, with the URL under which that shard knows an archive."""
+    yield access, url
+    with access.connect() as client:
+        try:
+            if status_of(client) is None:
+                return
+        except ErrorReply:  # the user may not ask
+            return
+
+    def make_source(seeds: Sequence[Access], shard: str) -> Source:
+        return Source(seeds, lambda: access.context, shard)
+
+    with closing(ShardFinder([access], make_source)) as finder:
+        shards = finder.further_shards()
+    log_of(first := make_source([access], ""))
+    yield first.nodes[0], url
+    for name, (seeds, history) in shards.items():
+        if seeds:
+            cluster_id = log_of(source := make_source(seeds, name), history)
+            yield source.nodes[0], folder_of(url, name, cluster_id)
+
+
+def _each_history(
+    options: argparse.Namespace, found: Sequence[History], work: Callable[[History], dict[str, Any]]
+) -> dict[str, Any]:
+    """Do some work for each history. Return the facts of the newest, with the problems and facts of all."""
+    results = []
+    problems = []
+    for history in found:
+        origin = history.origin
+        if not options.json and (len(found) > 1 or origin is not None):
+            line(backups.summary(history))
+        facts = work(history)
+        if origin is not None:
+            point = {"index": origin.entry, "time": shown_time(origin.time_ms)}
+            facts["restored_from"] = {"cluster_id": origin.cluster_id, **point}
+            facts["started"] = shown_time(origin.continued_ms)
+        results.append(facts)
+        prefix = f"history {history.id}: " if len(found) > 1 else ""
+        problems += [prefix + problem for problem in facts["problems"]]
+    return {**results[-1], "problems": problems, "histories": results}
+
+
+def _each_shard(history: History, work: Callable[[Archive, Catalog], dict[str, Any]]) -> dict[str, Any]:
+    """Do some work for the archive of each shard. Return the facts of the first, with those of the others."""
+    facts = work(history.archive, history.catalog)
+    for name, archive, catalog in history.shards:
+        facts.setdefault("shards", []).append({"shard": name, **work(archive, catalog)})
+        facts["problems"] += (f"{name}: {problem}" for problem in facts["shards"][-1]["problems"])
+    return facts
+
+
+def show(options: argparse.Namespace) -> int:
+    found = backups.listed(options.archive, backups.identities(options))
+    facts = _each_history(options, found, lambda history: _each_shard(history, partial(_show, options)))
+    if options.json:
+        output.as_json(facts)
+    return exit_status.FAILED if facts["problems"] else 0
+
+
+def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> dict[str, Any]:
+    problems = catalog.problems() + _mixture(archive)
+    is_encrypted = bool(archive.description and archive.description.encrypted)
+    if not options.json:
+        contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}{', encrypted' * is_encrypted}"
+        line(f"{archive.bucket.url}: cluster {archive.cluster_id or 'unknown'}, {contents}")
+        rows = output.table("", "from", "to", ">first entry", ">last entry", ">snapshots")
+        for one in catalog.ranges:
+            times = shown_time(one.begin.time_ms), shown_time(one.end.time_ms)
+            output.row(rows, *times, str(one.begin.entry), str(one.end.entry), str(len(one.snapshots)))
+        output.report(rows) if catalog.ranges else line("nothing can be restored")
+        _print_flaws(catalog, problems)
+    return {**_facts(archive, catalog, problems), "encrypted": is_encrypted}
+
+
+def verify(options: argparse.Namespace) -> int:
+    found = backups.listed(options.archive, backups.identities(options))
+    if options.history:
+        wanted = backups.named(found, options.history)
+        found = [each for each in found if wanted in (each.archive, *(one.archive for one in each.shards))]
+    facts = _each_history(options, found, partial(_verify_history, options))
+    if options.json:
+        output.as_json(facts)
+    return exit_status.FAULT if facts["problems"] else 0
+
+
+def _verify_history(options: argparse.Namespace, history: History) -> dict[str, Any]:
+    are_shards: list[bool] = []
+
+    def work(archive: Archive, catalog: Catalog) -> dict[str, Any]:
+        facts, is_shard = _verify(options, archive, catalog)
+        are_shards.append(is_shard)
+        return facts
+
+    facts = _each_shard(history, work)
+    if any(are_shards) and not facts["problems"]:
+        newest = {each.archive.log_url: each for each in history.shards}  # the last branch of each log
+        _verify_together(
+            options, replace(history, shards=[*newest.values()]), facts, first_is_shard=are_shards[0]
+        )
+    return facts
+
+
+def _verify_together(
+    options: argparse.Namespace, history: History, facts: dict[str, Any], *, first_is_shard: bool
+) -> None:
+    """Check that the newest points of all shards fit together, and add the result to `facts`."""
+    try:
+        with output.progress(options.quiet) as report:
+            is_needed = first_is_shard or not restore_shards.has_given_up_shards(history, report)
+            if is_needed:
+                facts["newest"] = restore_shards.check_newest(history, report)
+    except (Refused, OutOfReach) as error:
+        facts["problems"].append(str(error))
+        if not options.json:
+            line(f"problem: {error}")
+        return
+    if not options.json:
+        for each in facts.get("shards", ()):
+            if each["ranges"] and each["url"] not in facts.get("newest", {}).values():
+                line(f"{each['url']}: an earlier history of {each['shard']}, which only --at restores")
+        line("all shards together: ok" if is_needed else "the cluster no longer has shards: ok")
+
+
+def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> tuple[dict[str, Any], bool]:
+    """Verify one archive. Return its facts, and whether it is that of a shard."""
+    manifest = None
+    is_shard = False
+    url = archive.bucket.url
+    with output.progress(options.quiet) as report:
+        verdict = verification.verify(archive, catalog, report, latest=options.latest)
+        with verdict.noting(), TemporaryDirectory(prefix="ironkv-verify-") as folder:
+            newest = sections_of_archive(archive, catalog, NEWEST)[-1]
+            (written,) = write_shards([NewShard("verify", {"node1": Path(folder) / "node1"}, newest)], report)
+            manifest = written.manifest
+            is_shard = written.sharding is not None
+    problems = verdict.problems + _mixture(archive)
+    if not options.json:
+        _print_flaws(catalog, problems)
+        if problems or manifest is None:
+            line(f"{url}: {counted(len(problems), 'problem')}")
+        else:
+            state_text = (
+                f"entry {manifest.index:,}, {counted(manifest.keys, 'key')}, state {manifest.digest.hex()}"
+            )
+            line(f"{url}: ok; {state_text}")
+            line(f"replays that gave the cluster's digest: {verdict.compared}")
+    state = (
+        {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()} if manifest else {}
+    )
+    return {**_facts(archive, catalog, problems), "compared": verdict.compared, **state}, is_shard
+
+
+def _mixture(archive: Archive) -> list[str]:
+    """Return the problem of an archive that is one side of a mixture, or nothing."""
+    if archive.side is None:
+        return []
+    return [
+        f"{archive.bucket.url} is a mixture: copies of the cluster have written different entries, and "
+        f"{archive.history_id} is one side. `ironkv restore` needs --history to choose a side, and "
+        "`ironkv archive delete` removes the wrong one"
+    ]
+
+
+def _print_flaws(catalog: Catalog, problems: list[str]) -> None:
+    for before, after in catalog.gaps():
+        line(f"gap: the points between {before} and {after} were not uploaded")
+    for problem in problems:
+        line(f"problem: {arguments.one_line(problem)}")
+
+
+def _facts(archive: Archive, catalog: Catalog, problems: list[str]) -> dict[str, Any]:
+    def span(begin: Point, end: Point) -> dict[str, Any]:
+        return {
+            name: {"index": each.entry, "time": shown_time(each.time_ms)}
+            for name, each in (("from", begin), ("to", end))
+        }
+
+    return {
+        "url": archive.bucket.url,
+        "cluster_id": archive.cluster_id,
+        "history": archive.history_id,
+        "objects": catalog.objects,
+        "bytes": catalog.size,
+        "ranges": [{**span(one.begin, one.end), "snapshots": len(one.snapshots)} for one in catalog.ranges],
+        "gaps": [span(*each) for each in catalog.gaps()],
+        "problems": problems,
+    }

@@ -1,0 +1,323 @@
+"""`ironkv backup`: writes the state of each shard, as of one entry, to a file.
+
+A cluster without shards is one shard, and its backup is one file. The backup of a sharded cluster is a folder
+with a file for each shard. All shards take their snapshots at the same moment. If a slot changes its owner
+just then, no file may have its keys (`modules.archive.store.restore_points`), and the backup is repeated.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import shutil
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from ironkv import exit_status
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.shards import ONLY_SHARD, ShardInfo, status_of
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.files import Destination, must_exist
+from ironkv.cli.online import shard_changes
+from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.output import Report, counted, line, size
+from ironkv.modules.archive.cli import backups
+from ironkv.modules.archive.store import backup_file, restore_points
+from ironkv.modules.archive.store.encryption import Keys, encrypting
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.shard_map import format_slots
+from ironkv.state.tables.sharding import Sharding
+from ironkv.storage.flush import sync_directory
+from ironkv.storage.snapshots.store import Manifest
+
+ATTEMPTS: Final = 5
+"""Maximum number of times that the snapshots are taken while slots move."""
+
+EPILOG = """\
+examples:
+  ironkv backup monday.backup -p 7000 --leader
+  ironkv backup monday.backup --verify
+  ironkv backup monday.backup.age -p 7000 --recipient age1...
+  ironkv backup - -p 7000 | ssh vault 'cat > monday.backup'
+
+Any node can be backed up, and it serves clients meanwhile. The backup holds everything that the node had
+applied at the time of the request. With --leader, that includes every acknowledged write. `ironkv restore`
+makes data directories from the file. For a sharded cluster, FILE is a folder with a file per shard."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    parser.add_argument(
+        "file",
+        type=arguments.path_or_stream,
+        metavar="FILE",
+        help="the backup; - for standard output, or with --verify for standard input",
+    )
+    parser.add_argument(
+        "--leader", action="store_true", help="back up the leader, which has every acknowledged write"
+    )
+    parser.add_argument("--verify", action="store_true", help="read and check FILE instead of writing it")
+    parser.add_argument("--force", action="store_true", help="replace FILE if it exists")
+    backups.add_recipients(parser)
+    backups.add_identities(parser)
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+    add_options(parser)
+
+
+class BackupFile(NamedTuple):
+    """Backup of one shard, after it was written or read."""
+
+    name: str
+    """Path, or `standard input` or `standard output`."""
+    manifest: Manifest
+    sharding: Sharding | None
+    """Place of the shard in its cluster; None for a cluster without shards."""
+    size: int
+    """Length in bytes."""
+
+
+def run(options: argparse.Namespace) -> int:
+    return _verify(options) if options.verify else _make(options)
+
+
+# -- writing
+
+
+def _make(options: argparse.Namespace) -> int:
+    """Back up all shards. Raises Refused, OSError."""
+    keys = backups.recipients(options)
+    began = time.monotonic()
+    if not (options.file and options.file.is_dir()):
+        Destination(options.file, force=options.force)  # wrong arguments show before any connection
+    access = access_from(options)
+    shards = _shards_of(access)
+    with contextlib.ExitStack() as stack:
+        folder = None
+        if shards != [ONLY_SHARD]:
+            folder = stack.enter_context(_new_folder(options.file, force=options.force))
+        report = stack.enter_context(output.progress(options.quiet))
+        for attempt in range(1, ATTEMPTS + 1):
+            if folder is None:
+                paths = [options.file]
+            else:
+                report(f"backing up {counted(len(shards), 'shard')}: attempt {attempt}", None)
+                paths = [folder / f"{shard.name}{backups.SUFFIX}" for shard in shards]
+            destinations = [Destination(path, force=options.force) for path in paths]
+            files = _fetch_all(access, shards, destinations, keys, report, only_leaders=options.leader)
+            if not (flaw := flaw_of(files)):
+                break
+            for path in paths:
+                path.unlink()
+            if (current := _shards_of(access)) != [ONLY_SHARD]:  # shards may have come or gone
+                shards = current
+        else:
+            raise Refused(f"{flaw}, in {ATTEMPTS} attempts: try again when the moves have ended")
+    with destinations[0].report():
+        _print(options, files, f"backed up in {time.monotonic() - began:.1f} s", is_folder=folder is not None)
+    return 0
+
+
+def _shards_of(access: Access) -> list[ShardInfo]:
+    """Return the shards to back up. A shard whose nodes are not known yet is new, and has no slots."""
+    status = None
+    with access.connect() as client, contextlib.suppress(ErrorReply):  # the user may not be allowed to ask
+        status = status_of(client)
+    if status is None:
+        return [ONLY_SHARD]
+    return [shard for shard in status.shards if shard.members]
+
+
+@contextlib.contextmanager
+def _new_folder(path: Path | None, *, force: bool) -> Iterator[Path]:
+    """Provide an empty folder, which takes the place of `path` once it is complete and on disk."""
+    if path is None:
+        raise WrongUsage("the backup of a sharded cluster is a folder with a file for each shard: name one")
+    path = path.resolve()
+    must_exist(path.parent)
+    if path.exists() and not force:
+        raise Refused(f"{path} already exists (--force replaces it)")
+    new, old = (path.with_name(f"{path.name}.{ending}") for ending in ("new", "old"))
+    for each in filter(Path.exists, (path, new, old)):
+        if not (each.is_dir() and all(backups.SUFFIX in file.suffixes for file in each.iterdir())):
+            raise Refused(f"{each} is not the backup of a sharded cluster: remove it, or choose another name")
+    shutil.rmtree(new, ignore_errors=True)
+    new.mkdir()
+    try:
+        yield new
+        if path.exists():
+            shutil.rmtree(old, ignore_errors=True)
+            path.rename(old)
+        new.rename(path)
+        sync_directory(path.parent)
+        shutil.rmtree(old, ignore_errors=True)
+    finally:
+        shutil.rmtree(new, ignore_errors=True)
+
+
+def _fetch_all(
+    access: Access,
+    shards: Sequence[ShardInfo],
+    destinations: Sequence[Destination],
+    keys: Keys,
+    report: Report,
+    *,
+    only_leaders: bool,
+) -> list[BackupFile]:
+    """Write the backup of each shard to its destination. No snapshot begins before all are connected."""
+    connected = threading.Barrier(len(shards))
+
+    def report_if_alone(doing: str, done: float | None) -> None:
+        if len(shards) == 1:  # several shards would overwrite each other's progress
+            report(doing, done)
+
+    def fetch(shard: ShardInfo, destination: Destination) -> BackupFile:
+        with contextlib.ExitStack() as stack:
+            try:
+                node = _choose_node(access, shard, only_leader=only_leaders)
+                client = stack.enter_context(node.connect(timeout=backup_file.TIMEOUT_S))
+                out = stack.enter_context(encrypting(stack.enter_context(destination.open()), keys))
+                connected.wait()
+            except BaseException:
+                connected.abort()  # or the other shards would wait for ever
+                raise
+            try:
+                manifest, sharding = backup_file.fetch(client, out, report_if_alone)
+            except ErrorReply as error:
+                if shard.name and shard_changes.is_unjoined(client):
+                    raise Refused(shard_changes.LOST.format(name=shard.name)) from error
+                raise Refused(f"{shard.name or f'{node.host}:{node.port}'} replied: {error}") from error
+            _check_origin(shard, sharding)
+        return BackupFile(destination.name, manifest, sharding, destination.written)
+
+    # The first shard needs no thread, so Ctrl-C ends the backup of a cluster without shards at once.
+    files = []
+    with ThreadPoolExecutor(len(shards)) as pool:
+        others = [pool.submit(fetch, *each) for each in zip(shards[1:], destinations[1:], strict=True)]
+        with contextlib.suppress(threading.BrokenBarrierError):  # another shard has the reason
+            files.append(fetch(shards[0], destinations[0]))
+    others.sort(key=lambda each: isinstance(each.exception(), threading.BrokenBarrierError))
+    return files + [each.result() for each in others]
+
+
+def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Access:
+    """Return the node to back up, without waiting for an election. Raises Refused.
+
+    Without shards, the operator has chosen the node. Of a shard, the leader is preferred, because a follower
+    may not have applied the last move of slots.
+    """
+    if not (shard.name or only_leader):
+        return access
+    nodes = [access.for_node(each.host, each.port, each.id) for each in shard.members]
+    try:
+        with ClusterClient(access, nodes, patience_s=0) as cluster:
+            return cluster.find_leader()
+    except (NoLeader, ErrorReply) as error:
+        failure = error
+    if not shard.name:
+        if isinstance(failure, ErrorReply):
+            raise failure
+        why = f"{access.host}:{access.port} does not know a leader: retry, or omit --leader"
+        raise Refused(why, exit_status.UNAVAILABLE)
+    if not only_leader:
+        for node in nodes:
+            with contextlib.suppress(Unreachable), node.connect():
+                return node
+    raise Refused(f"{shard.name} cannot be backed up: {failure}", exit_status.UNAVAILABLE)
+
+
+def _check_origin(shard: ShardInfo, sharding: Sharding | None) -> None:
+    """Raise Refused if a snapshot is not of the shard that was meant."""
+    if not shard.name and sharding is not None:
+        raise Refused("the cluster has shards, and their backup needs the command SHARDS STATUS")
+    if shard.name and (sharding is None or sharding.name != shard.name):
+        raise Refused(f"a node of {shard.name} does not have that shard's state yet: try again")
+
+
+# -- checking
+
+
+def _verify(options: argparse.Namespace) -> int:
+    """Check each file, and that the files of a folder have every slot. Raises Refused, Fault, OSError."""
+    keys = backups.identities(options)
+    in_folder = [] if options.file is None else sorted(options.file.glob(f"*{backups.SUFFIX}"))
+    with output.progress(options.quiet) as report:
+        files = [_read(path, keys, report) for path in in_folder or [options.file]]
+    if in_folder:
+        for each in files:
+            if each.sharding is None:
+                raise Refused(f"{each.name} is not the backup of a shard: verify it alone")
+        if flaw := flaw_of(files):
+            raise Refused(f"{options.file} cannot be restored: {flaw}", exit_status.FAULT)
+        files = [each._replace(size=Path(each.name).stat().st_size) for each in files]  # with the encryption
+    _print(options, files, "ok", is_folder=bool(in_folder))
+    return 0
+
+
+def _read(path: Path | None, keys: Keys, report: Report) -> BackupFile:
+    keyspace = Keyspace()
+    with backups.opened(path, keys) as reader:
+        backup_file.load(reader, keyspace, report)
+    return BackupFile(reader.name, reader.header.manifest, keyspace.sharding, reader.offset)
+
+
+def flaw_of(files: Sequence[BackupFile]) -> str:
+    """Return why these files cannot be restored together, or an empty string."""
+    states = [
+        restore_points.ShardState(each.manifest.index, each.sharding)
+        for each in files
+        if each.sharding is not None
+    ]
+    if not states:
+        return ""
+    if not any(each.sharding.is_first for each in states):
+        return "there is no file of the first shard"
+    if len({each.sharding.map.id for each in states}) > 1:
+        return "the files are of different clusters"
+    unsure = restore_points.choose(
+        {each.sharding.name: restore_points.LogExcerpt(each.sharding, each) for each in states}
+    ).unsure
+    return f"no file has the newest keys of the slots {format_slots(unsure)}" if unsure else ""
+
+
+# -- output
+
+
+def _print(options: argparse.Namespace, files: Sequence[BackupFile], what: str, *, is_folder: bool) -> None:
+    if not is_folder:
+        _print_file(options, files[0], what)
+    elif options.json:
+        shards = [
+            {
+                "shard": each.sharding.name, "file": str(options.file / Path(each.name).name),
+                "index": each.manifest.index, "stamp_ms": each.manifest.stamp_ms,
+                "digest": each.manifest.digest.hex(), "bytes": each.size,
+            }
+            for each in files
+            if each.sharding is not None
+        ]  # fmt: skip
+        output.as_json({"file": str(options.file), "shards": shards})
+    else:
+        for each in files:
+            line(f"{Path(each.name).name}: entry {each.manifest.index:,}, {size(each.size)}")
+        total = size(sum(each.size for each in files))
+        line(f"{options.file}: {what}; {counted(len(files), 'shard')}, {total}")
+
+
+def _print_file(options: argparse.Namespace, file: BackupFile, what: str) -> None:
+    manifest = file.manifest
+    digest = manifest.digest.hex()
+    output.result(
+        options,
+        f"{file.name}: {what}; entry {manifest.index:,}, {counted(manifest.keys, 'key')}, "
+        f"{size(file.size)}, state {digest}",
+        file=str(options.file or arguments.STANDARD_STREAM), index=manifest.index, term=manifest.term,
+        keys=manifest.keys, stamp_ms=manifest.stamp_ms, digest=digest, bytes=file.size,
+    )  # fmt: skip

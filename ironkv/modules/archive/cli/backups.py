@@ -1,0 +1,143 @@
+"""What the subcommands for backups and archives share: URLs, keys, and opening a backup file."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from ironkv import exit_status
+from ironkv.cli import arguments
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.files import reading
+from ironkv.config import archive_url
+from ironkv.modules.archive.store import bucket, encryption, histories
+from ironkv.modules.archive.store.backup_file import Reader
+from ironkv.modules.archive.store.catalog import shown_time
+from ironkv.modules.archive.store.encryption import Keys
+from ironkv.modules.archive.store.histories import History
+from ironkv.modules.archive.store.objects import Archive
+
+SUFFIX: Final = ".backup"
+"""End of the names of the files in the backup of a sharded cluster."""
+
+
+def url(text: str) -> str:
+    """Check the URL of an archive."""
+    try:
+        return archive_url.normalized(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def add_recipients(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "-r", "--recipient", action="append", default=[], metavar="KEY",
+        help="encrypt with age for this public key; may be repeated",
+    )  # fmt: skip
+    parser.add_argument(
+        "-R", "--recipients-file", type=arguments.path, action="append", default=[], metavar="FILE",
+        help="encrypt for the public keys in this file",
+    )  # fmt: skip
+
+
+def add_identities(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "-i", "--identity", type=arguments.path, action="append", default=[], metavar="FILE",
+        help="decrypt with the private key of age in this file; may be repeated",
+    )  # fmt: skip
+
+
+def recipients(options: argparse.Namespace) -> Keys:
+    """Return the public keys that the options name. Raises WrongUsage, OSError."""
+    given = [("--recipient", key) for key in options.recipient]
+    return _parsed(encryption.recipients, given + _texts(options.recipients_file))
+
+
+def identities(options: argparse.Namespace) -> Keys:
+    """Return the private keys that the options name. Raises WrongUsage, OSError."""
+    return _parsed(encryption.identities, _texts(options.identity))
+
+
+def _texts(files: list[Path]) -> list[tuple[str, str]]:
+    return [(str(file), file.read_text(errors="replace")) for file in files]
+
+
+def _parsed(parse: Callable[[str], Keys], texts: list[tuple[str, str]]) -> Keys:
+    keys: list[object] = []
+    for source, text in texts:
+        try:
+            keys += parse(text)
+        except ValueError as error:
+            raise WrongUsage(f"{source}: {error}") from None
+    return keys
+
+
+@contextmanager
+def opened(path: Path | None, keys: Keys = ()) -> Iterator[Reader]:
+    """Open a backup, which may be encrypted; None: standard input. Raises Fault, Refused, OSError."""
+    name = "standard input" if path is None else str(path)
+    with reading(path) as stream, encryption.decrypting(stream, keys, name) as plain:
+        yield Reader(plain, name)
+
+
+def add_history(parser: argparse.ArgumentParser, text: str, *, required: bool = False) -> None:
+    parser.add_argument("--history", default="", required=required, metavar="ID", help=text)
+
+
+def listed(location: str, keys: Keys = ()) -> list[History]:
+    """Return the histories of an archive, the oldest first. Raises Refused if there is none, and OSError."""
+    found = histories.read_histories(bucket.Bucket(location), keys)
+    if not found:
+        raise Refused(f"{location} holds no archive", exit_status.NO_INPUT)
+    return found
+
+
+def named(found: Sequence[History], history_id: str) -> Archive:
+    """Return the archive of the history with an id, which may be that of a further shard. Raises Refused."""
+    archives = [each.archive for each in found] + [folder.archive for each in found for folder in each.shards]
+    for archive in archives:
+        if archive.history_id == history_id:
+            return archive
+    raise Refused(f"the archive has no history {history_id}, only {', '.join(each.id for each in found)}")
+
+
+def chosen_history(
+    options: argparse.Namespace, location: str, keys: Keys, index: int, time_ms: int
+) -> History:
+    """Return the history from which to restore a point. If that is not clear, list all and raise Refused."""
+    found = listed(location, keys)
+    for history_id in options.history:
+        named(found, history_id)
+    try:
+        chosen = histories.choose(found, options.history, index, time_ms)
+    except histories.ChoiceNeeded as doubt:
+        for each in found:
+            print(summary(each), file=sys.stderr)
+            for folder in each.shards:
+                if len(histories.of_same_log(each.shards, folder.archive)) > 1:
+                    of_shard = summary(History(folder.archive, folder.catalog))
+                    print(f"  {folder.name}: {of_shard}", file=sys.stderr)
+        raise Refused(f"{doubt}: choose one with --history ID") from None
+    if len(found) > 1 and not (options.quiet or options.history):
+        print(f"restoring {summary(chosen)}", file=sys.stderr)
+    return chosen
+
+
+def summary(history: History) -> str:
+    """Return one line that says where a history comes from, and how far it reaches."""
+    parts = []
+    if (origin := history.origin) is not None:
+        point = f"entry {origin.entry} ({shown_time(origin.time_ms)})"
+        parts.append(f"restored from {origin.cluster_id} at {point}")
+        parts.append(f"started at {shown_time(origin.continued_ms)}")
+    if history.archive.side is not None:
+        parts.append("one side of a mixture")
+    elif history.archive.branch:
+        parts.append(f"a branch of {history.archive.cluster_id}")
+    end = history.end
+    parts.append("no snapshot yet" if end is None else f"last write at {shown_time(end.time_ms)}")
+    return f"history {history.id or 'unknown'}: {', '.join(parts)}"

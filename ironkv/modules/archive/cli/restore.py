@@ -1,0 +1,210 @@
+"""`ironkv restore`: make data directories for a new cluster from a snapshot and the entries after it.
+
+The snapshot is a backup file or part of an archive. The entries come from a journal or from that archive.
+This module has the command line, and plans a new cluster from one log. `restore_shards` does that for the
+logs of all shards, and `restore_steps` does the work for both.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+import sys
+from collections.abc import Mapping
+from contextlib import ExitStack, nullcontext
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline import one_shard
+from ironkv.cli.offline.create import must_be_empty
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.output import Report, as_json, counted, line
+from ironkv.config.archive_url import is_url
+from ironkv.modules.archive.cli import backups, restore_shards
+from ironkv.modules.archive.cli.restore_steps import (
+    NEWEST,
+    Limit,
+    NewShard,
+    ReplaySection,
+    end_migration,
+    replay,
+    sections_of_archive,
+    with_journal,
+    write_shards,
+)
+from ironkv.modules.archive.store.catalog import UNLIMITED
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.migration import NO_EXPIRY_MS
+from ironkv.storage.snapshots.store import Manifest
+
+EPILOG = """\
+examples:
+  ironkv restore monday.backup --cluster shop2 --into a=data/a --into b=data/b --into c=data/c
+  ironkv restore s3://backups/shop --cluster shop2 --into a=data/a --at 2026-11-23T10:15:00Z
+  ironkv restore monday.backup --cluster shop2 --into a=data/a --journal old/a --at 2026-11-23T10:15:00Z
+
+The new cluster needs another name, so that no node of the old cluster can join it. Set `cluster.name` and the
+nodes' ids accordingly. A single --into makes a node that runs alone. An archive is restored to its newest
+point, or to --at (an entry or a time). For a file, --journal names the data directory of a stopped node. Its
+entries after the backup that are known to be committed are added, up to --at.
+
+The new cluster can keep the archive's URL, where it begins a history of its own. A restore takes the history
+that was in use last, or at the time of --at. If two went on side by side, it lists them and needs --history.
+
+All shards of a sharded cluster are restored together, from the folder of `ironkv backup`, an archive, or a
+folder with a backup file or a stopped node's directory for each shard. Then --into has the form SHARD/ID=DIR,
+and each node of the first shard needs --address. The new shards are named NAME-1, NAME-2 and so on, or keep
+their names with --same-name."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    parser.add_argument(
+        "file",
+        type=lambda text: backups.url(text) if is_url(text) else arguments.path_or_stream(text),
+        metavar="FILE|URL",
+        help="file of `ironkv backup`, - for standard input, or the URL of `ironkv archive`",
+    )
+    parser.add_argument(
+        "--into", action=arguments.NodeDirectories, required=True, metavar="ID=DIR",
+        help="a node and the data directory to create; repeat it for each node",
+    )  # fmt: skip
+    parser.add_argument(
+        "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
+    )
+    parser.add_argument(
+        "--same-name", action="store_true", help="allow the old cluster's name for the new one"
+    )
+    parser.add_argument(
+        "--joinable", action="store_true", help="with one --into: make a cluster that other nodes can join"
+    )
+    parser.add_argument(
+        "--journal", type=arguments.path, metavar="DIR", help="a stopped node with entries after the backup"
+    )
+    parser.add_argument(
+        "--at",
+        type=_limit,
+        metavar="INDEX|TIME",
+        help="with a URL or --journal: the last entry or time to restore",
+    )
+    parser.add_argument(
+        "--address", type=restore_shards.address, action="append", default=[],
+        metavar="SHARD/ID=HOST:PORT:CLUSTER_PORT", help="for all shards: where a new node will listen",
+    )  # fmt: skip
+    parser.add_argument(
+        "--accept-loss", action="store_true",
+        help="for all shards: use an earlier history of a shard if the archive lacks its current one",
+    )  # fmt: skip
+    parser.add_argument(
+        "--history", action="append", default=[], metavar="ID",
+        help="with a URL: the history to restore, if that is in doubt; may be repeated for further shards",
+    )  # fmt: skip
+    backups.add_identities(parser)
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+    one_shard.add_options(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    is_archive = isinstance(options.file, str)
+    if is_archive and options.journal:
+        raise WrongUsage("--journal is for a backup file: an archive has its own log")
+    if options.at is not None and not (is_archive or options.journal):
+        raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
+    if options.history and not is_archive:
+        raise WrongUsage("--history is for an archive")
+    must_be_empty(options.into)
+    limit = options.at or NEWEST
+    if restore_shards.is_wanted(options):
+        return restore_shards.run(options, limit)
+    with ExitStack() as stack:
+        shard = _plan(options, _read_log(options, limit, stack))
+        report = stack.enter_context(output.progress(options.quiet))
+        (written,) = write_shards([shard], report)
+    _print(options, shard, written.manifest)
+    return 0
+
+
+def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> ReplaySection:
+    """Open the backup or the archive of one shard, and the journal. Raises Refused, Fault, OSError."""
+    keys = backups.identities(options)
+    if isinstance(options.file, str):
+        history = backups.chosen_history(options, options.file, keys, *limit)
+        section = sections_of_archive(history.archive, history.catalog, limit)[-1]
+        for problem in history.catalog.problems():  # none of them concerns this point
+            print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
+    else:
+        section = ReplaySection(partial(backups.opened, options.file, keys))
+    # The header is needed now, and standard input cannot be opened a second time.
+    assert callable(section.start)
+    backup = stack.enter_context(section.start())
+    section = section._replace(start=lambda: nullcontext(backup))
+    if backup.header.cluster == options.cluster and not (options.same_name or options.rejoin):
+        raise Refused(
+            f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
+            "another name (or --same-name if the old cluster is gone)"
+        )
+    if options.journal:
+        return with_journal(section, backup.header, stack.enter_context(OfflineNode(options.journal)), limit)
+    return section
+
+
+def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
+    """Return the new cluster for one log. If it is the log of a shard, the options say what it becomes."""
+    if not (options.rejoin or options.unsharded or _may_be_in_migration(section)):
+        refuse_shard = partial(one_shard.check, options=options)
+        return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
+
+    def adapted(report: Report) -> tuple[StateMachine, int]:
+        machine, term = replay(section, report)
+        end_migration(machine.keyspace, options.program)
+        one_shard.adapt(machine.keyspace, options)
+        one_shard.begin_history(machine.keyspace, options)
+        return machine, term
+
+    return NewShard(options.cluster, options.into, section, adapted, options.joinable or options.rejoin)
+
+
+def _may_be_in_migration(section: ReplaySection) -> bool:
+    """Return False for a backup without later entries whose time runs. That one need not be decoded."""
+    assert callable(section.start)
+    with section.start() as backup:
+        return section.last > section.first or backup.header.manifest.stamp_ms <= NO_EXPIRY_MS
+
+
+def _print(options: argparse.Namespace, shard: NewShard, manifest: Manifest) -> None:
+    if options.json:
+        directories = {name: str(path) for name, path in shard.nodes.items()}
+        as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
+        return
+    names = ", ".join(f"{name} in {path}" for name, path in shard.nodes.items())
+    line(f"cluster {shard.name}: {names}; entry {manifest.index:,}, {counted(manifest.keys, 'key')}")
+    line(f"state {manifest.digest.hex()}")
+    line(_next_step(shard.name, shard.nodes, shard.joinable))
+
+
+def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
+    """Say how to start the nodes, which refuse their directories under another id or cluster name."""
+    if len(nodes) > 1 or joinable:
+        return (
+            f'To start the nodes, set cluster.name = "{cluster}" and node.data_dir in the settings of each.'
+        )
+    ((name, path),) = nodes.items()
+    words = ["ironkv", "serve", "--dir", str(path), "--node-id", name, "--cluster.name", cluster]
+    return f"To start the server: {shlex.join(words)}"
+
+
+def _limit(at: str) -> Limit:
+    """Parse --at. A number below 10^11 is an index, and a larger one is a time in ms."""
+    if at.isdecimal() and at.isascii():
+        return Limit(entry=int(at)) if int(at) < 10**11 else Limit(time_ms=min(int(at), UNLIMITED - 1))
+    try:
+        since_epoch = datetime.fromisoformat(at).astimezone(UTC) - datetime.fromtimestamp(0, UTC)
+    except (ValueError, OverflowError):
+        raise argparse.ArgumentTypeError(
+            "must be a log index, or a time such as 2026-11-23T10:15:00Z"
+        ) from None
+    return Limit(time_ms=since_epoch // timedelta(milliseconds=1))  # a float could lose a millisecond

@@ -1,0 +1,457 @@
+"""The plan of `ironkv restore` for all shards of a cluster, from their archives, backups or data directories.
+
+Each shard is replayed twice, so only one is in memory at a time. The first pass finds what each shard owned,
+and `modules.archive.store.restore_points` chooses a copy of every slot. The second pass writes the shards with one
+new map.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import secrets
+import sys
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline.create import new_history_id
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.one_shard import keep_slots
+from ironkv.cli.output import Report, counted, line
+from ironkv.modules.archive.cli import backups
+from ironkv.modules.archive.cli.restore_steps import (
+    NEWEST,
+    Limit,
+    NewShard,
+    ReplaySection,
+    end_migration,
+    replay,
+    section_of_directory,
+    sections_of_archive,
+    write_shards,
+)
+from ironkv.modules.archive.store import restore_points, shard_histories
+from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, OutOfReach, shown_time
+from ironkv.modules.archive.store.encryption import Keys
+from ironkv.modules.archive.store.histories import History
+from ironkv.modules.archive.store.objects import Archive
+from ironkv.state.commands.cluster.raft import NAME
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.shards import parts
+from ironkv.state.machine.shards.shared_state import SharedState
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.shard_map import Shard, ShardMap, ShardMember, format_ranges, format_slots, ranges_of
+from ironkv.state.tables.sharding import ShardHistory, Sharding
+
+Addresses: TypeAlias = dict[str, tuple[str, int, int]]
+"""Host, client port and cluster port by SHARD/ID."""
+
+
+class ShardLog(NamedTuple):
+    """What can be read of one shard."""
+
+    where: str
+    """Path or URL, for messages."""
+    sections: list[ReplaySection]
+    """Sections without a gap, oldest first. The last one ends at the shard's restore point."""
+    warning: str = ""
+
+
+@dataclass(slots=True)
+class SurveyedShard:
+    """Result of the first pass for one shard."""
+
+    log: ShardLog
+    excerpt: restore_points.LogExcerpt
+    shared: SharedState
+    time_ms: int
+    sections_read: int = 1
+
+
+def address(text: str) -> tuple[str, tuple[str, int, int]]:
+    """Parse SHARD/ID=HOST:PORT:CLUSTER_PORT."""
+    found = re.fullmatch(r"([^=/]+/[^=]+)=\[?([^\s\[\]]+)\]?:(\d+):(\d+)", text)
+    if found is None:
+        raise argparse.ArgumentTypeError("must have the form SHARD/ID=HOST:PORT:CLUSTER_PORT")
+    return found[1], (found[2], arguments.port(found[3]), arguments.port(found[4]))
+
+
+def is_wanted(options: argparse.Namespace) -> bool:
+    """Return whether the options ask for all shards."""
+    is_folder = isinstance(options.file, Path) and options.file.is_dir()
+    return any("/" in name for name in options.into) or (is_folder and bool(_contents(options.file)))
+
+
+def run(options: argparse.Namespace, limit: Limit) -> int:
+    """Restore all shards. Raises Refused, Fault, OSError."""
+    if options.journal or options.rejoin or options.unsharded or limit.entry != UNLIMITED:
+        raise WrongUsage(
+            "--journal, --rejoin, --unsharded and --at INDEX are for one shard: name its own file or "
+            "archive, and use --into ID=DIR"
+        )
+    at_ms = limit.time_ms
+    into = _by_shard(options.into)
+    addresses = dict(options.address)
+    if unknown := addresses.keys() - options.into.keys():
+        raise WrongUsage(f"--address names {min(unknown)}, but no --into does")
+    keys = backups.identities(options)
+    with ExitStack() as stack:
+        report = stack.enter_context(output.progress(options.quiet))
+        if isinstance(options.file, str):
+            logs = _of_archives(backups.chosen_history(options, options.file, keys, *limit), at_ms)
+        elif at_ms != UNLIMITED:
+            raise WrongUsage("--at needs an archive, if all shards are restored")
+        elif options.file is not None and options.file.is_dir():
+            logs = _of_folder(options.file, keys, stack)
+        else:
+            raise WrongUsage("--into SHARD/ID=DIR needs the folder of `ironkv backup`, or an archive")
+        found = _first_pass(logs, report)
+        _check_begun(found, at_ms)
+        replaced = _replaced(found, at_ms)
+        if replaced and isinstance(options.file, str) and not options.accept_loss:
+            raise Refused(f"{replaced[0]}. With --accept-loss, the restore uses that one")
+        copies = _choose(found, report)
+        names, new_map = _new_map(found, copies, into, addresses, options)
+        results = _second_pass(found, copies, names, new_map, into, report, options.program)
+    for warning in replaced:
+        print(f"{options.program}: warning: {warning}", file=sys.stderr)
+    for old in names:
+        if warning := found[old].log.warning:
+            print(f"{options.program}: warning: {old}: {warning}", file=sys.stderr)
+    _print(options, results)
+    return 0
+
+
+def check_newest(history: History, report: Report) -> dict[str, str]:
+    """Return the folder that a restore of a history's newest point takes for each shard.
+
+    Raises Refused or OutOfReach if that point cannot be restored.
+    """
+    found = _first_pass(_of_archives(history, UNLIMITED), report)
+    if replaced := _replaced(found, UNLIMITED):
+        raise Refused(replaced[0])
+    _choose(found, report)
+    return {name: each.log.where for name, each in found.items()}
+
+
+def has_given_up_shards(history: History, report: Report) -> bool:
+    """Return whether a history's newest point follows SHARDS DISABLE, and so needs no further shard.
+
+    That is not so if a further shard has a later map: the archive of the first one then lacks a SHARDS INIT.
+    Raises Refused or OutOfReach.
+    """
+    first, *others = _of_archives(history, UNLIMITED)
+    former = replay(first.sections[-1], report)[0].keyspace.tables.former_sharding
+    if former is None:
+        return False
+    maps = [each.excerpt.point.sharding.map for each in _first_pass(others, report).values()]
+    return all(each.version <= former.sharding.map.version for each in maps)
+
+
+def _by_shard(into: Mapping[str, Path]) -> dict[str, dict[str, Path]]:
+    shards: dict[str, dict[str, Path]] = {}
+    for name, path in into.items():
+        shard, _, node = name.partition("/")
+        if not (shard and node):
+            raise WrongUsage("for all shards together, each --into has the form SHARD/ID=DIR")
+        shards.setdefault(shard, {})[node] = path
+    return shards
+
+
+# -- what can be read
+
+
+def _contents(folder: Path) -> list[Path]:
+    """Return the backup files and data directories in a folder."""
+    found = sorted(folder.iterdir())
+    return [each for each in found if each.suffix == backups.SUFFIX or (each / "identity").is_file()]
+
+
+def _of_folder(folder: Path, keys: Keys, stack: ExitStack) -> list[ShardLog]:
+    logs = []
+    for path in _contents(folder):
+        if path.is_dir():
+            section = section_of_directory(stack.enter_context(OfflineNode(path)))
+        else:
+            section = ReplaySection(partial(backups.opened, path, keys))
+        logs.append(ShardLog(str(path), [section]))
+    return logs
+
+
+def _of_archives(history: History, at_ms: int) -> list[ShardLog]:
+    """Return the log of each shard that existed at a time, from the history that it had then."""
+    by_name: dict[str, list[shard_histories.Folder]] = {}
+    for name, archive, catalog in history.shards:
+        if catalog.ranges:
+            by_name.setdefault(name, []).append(shard_histories.Folder(archive, catalog))
+        elif problems := catalog.problems():
+            raise Refused(f"{archive.bucket.url}: {problems[0]}")
+    chosen = [shard_histories.Folder(history.archive, history.catalog)]
+    for folders in by_name.values():
+        if any(each.catalog.ranges[0].begin.time_ms <= at_ms for each in folders):
+            chosen.append(shard_histories.in_use(folders, at_ms))
+    # A later history also proves that the uploader has outlived this time.
+    catalogs = [history.catalog, *(each.catalog for folders in by_name.values() for each in folders)]
+    end_ms = max(catalog.end.time_ms if catalog.end else 0 for catalog in catalogs)
+    if end_ms < at_ms < UNLIMITED and end_ms:
+        raise OutOfReach(f"--at is after the archive, which ends at {shown_time(end_ms)}: omit it for that")
+    return [_of_archive(archive, catalog, at_ms) for archive, catalog in chosen]
+
+
+def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> ShardLog:
+    url = archive.bucket.url
+    warning = ""
+    limit = Limit(time_ms=at_ms)
+    if catalog.end is not None and catalog.end.time_ms < at_ms < UNLIMITED:
+        # An idle shard uploads nothing, and looks the same as one whose uploader has failed.
+        warning = (
+            f"its archive ends with {catalog.end}. If it had writes between that and --at, they are lost"
+        )
+        limit = NEWEST
+    try:
+        return ShardLog(url, sections_of_archive(archive, catalog, limit), warning)
+    except OutOfReach as error:
+        raise OutOfReach(f"{url}: {error}") from None
+
+
+# -- choosing
+
+
+def _survey(section: ReplaySection, report: Report) -> tuple[StateMachine, restore_points.LogExcerpt | None]:
+    """Replay a section. Return its last state, and which slots the shard has owned; None without shards."""
+    excerpt: restore_points.LogExcerpt | None = None
+
+    def note(machine: StateMachine) -> None:
+        nonlocal excerpt
+        if (sharding := machine.keyspace.sharding) is not None:
+            excerpt = excerpt or restore_points.LogExcerpt(
+                sharding, restore_points.ShardState(machine.applied, sharding)
+            )
+            excerpt.extend(machine.applied, sharding)
+
+    machine, _ = replay(section, report, on_state=note)
+    return machine, excerpt
+
+
+def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard]:
+    found: dict[str, SurveyedShard] = {}
+    for log in logs:
+        machine, excerpt = _survey(log.sections[-1], report)
+        # After SHARDS DISABLE, the excerpt ends before the restore point, and would lose all later writes.
+        if excerpt is None or machine.keyspace.sharding is None:
+            raise Refused(f"{log.where} is not a shard at this point: restore it with --into ID=DIR")
+        sharding = excerpt.point.sharding
+        for other in found.values():
+            if other.excerpt.point.sharding.map.id != sharding.map.id:
+                raise Refused(f"{other.log.where} and {log.where} are shards of different clusters")
+        if sharding.name in found:
+            raise Refused(f"{found[sharding.name].log.where} and {log.where} are both {sharding.name}")
+        found[sharding.name] = SurveyedShard(
+            log, excerpt, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms
+        )
+        del machine
+    return found
+
+
+def _check_begun(found: Mapping[str, SurveyedShard], at_ms: int) -> None:
+    """Raise Refused if a state is of a history that began after a time. Its last write may precede that."""
+    for name, each in found.items():
+        sharding = each.excerpt.point.sharding
+        history = sharding.history_of(sharding.token)
+        if history is not None and at_ms < history.began_ms:
+            raise Refused(
+                f"--at is before {name} was restored, at {shown_time(history.began_ms)}, and this archive "
+                "has none of its earlier histories"
+            )
+
+
+def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
+    """Name each state whose shard had a later history at a time, according to another shard."""
+    states = [each.excerpt.point.sharding for each in found.values()]
+    texts = []
+    for state in states:
+        known = (history for other in states if (history := other.history_of(state.token)) is not None)
+        later = [each for each in known if each.place > state.place and each.began_ms <= at_ms]
+        if later:
+            newest = max(later, key=lambda each: each.place)
+            texts.append(
+                f"{state.name} has had the history {newest.name} since {shown_time(newest.began_ms)}, "
+                f"but there is only an earlier one: {found[state.name].log.where}"
+            )
+    return texts
+
+
+def _choose(found: Mapping[str, SurveyedShard], report: Report) -> list[restore_points.SlotCopy]:
+    """Return a copy of every slot, and read earlier sections while that needs them. Raises Refused."""
+    excerpts = {name: each.excerpt for name, each in found.items()}
+    while (choice := restore_points.choose(excerpts)).unsure:
+        longer = [each for each in found.values() if each.sections_read < len(each.log.sections)]
+        if not longer:
+            raise Refused(_why_unsure(choice.unsure, found))
+        for each in longer:
+            each.sections_read += 1
+            if earlier := _survey(each.log.sections[-each.sections_read], report)[1]:
+                each.excerpt.prepend(earlier)
+    return choice.copies
+
+
+def _newest_map(found: Mapping[str, SurveyedShard]) -> ShardMap:
+    excerpts = {name: each.excerpt for name, each in found.items()}
+    maps = (each.point.sharding.map for each in excerpts.values())
+    return max(maps, key=lambda each: restore_points.rank(each, excerpts))
+
+
+def _why_unsure(slots: int, found: Mapping[str, SurveyedShard]) -> str:
+    text = f"no shard is known to have the newest keys of the slots {format_slots(slots)}"
+    if missing := [shard.name for shard in _newest_map(found).shards if shard.name not in found]:
+        return f"{text}: there is nothing of {', '.join(missing)} for this point"
+    return f"{text}, which moved between the states of the shards: use another backup, or another time"
+
+
+def _new_map(
+    found: Mapping[str, SurveyedShard],
+    copies: list[restore_points.SlotCopy],
+    into: Mapping[str, Mapping[str, Path]],
+    addresses: Addresses,
+    options: argparse.Namespace,
+) -> tuple[dict[str, str], ShardMap]:
+    """Return the new names by the old ones, and a map whose id and tokens no other cluster has."""
+    newest = _newest_map(found)
+    first = newest.shards[0].name
+    if first not in found:
+        raise Refused(f"there is nothing of the first shard, {first}, which has the users and functions")
+    slots = dict.fromkeys((*(each.name for each in newest.shards), *found), 0)
+    for copy in copies:
+        slots[copy.shard] |= copy.slots
+    needed = [name for name in slots if slots[name] or name == first]
+    if unknown := into.keys() - found.keys():
+        raise WrongUsage(f"there is no shard {min(unknown)} at this point, only {', '.join(found)}")
+    if lacking := [name for name in needed if name not in into]:
+        raise WrongUsage(f"--into SHARD/ID=DIR must also name the nodes of {', '.join(lacking)}")
+    if lacking := [f"{first}/{node}" for node in into[first] if f"{first}/{node}" not in addresses]:
+        raise WrongUsage(
+            f"the other shards must find the first one: add --address {lacking[0]}=HOST:PORT:CLUSTER_PORT"
+        )
+    names = _new_names([name for name in slots if name in into], slots, options)
+    shards = []
+    for old, name in names.items():
+        known = {node: addresses[f"{old}/{node}"] for node in into[old] if f"{old}/{node}" in addresses}
+        members = tuple(
+            ShardMember(node, host, port, host, cluster_port)
+            for node, (host, port, cluster_port) in sorted(known.items())
+        )
+        shards.append(Shard(name, secrets.token_hex(16).encode(), ranges_of(slots[old]), members))
+    version = 1 + max(each.excerpt.point.sharding.map.version for each in found.values())
+    return names, ShardMap(shards[0].token, tuple(shards), (), version, newest.last_move)
+
+
+def _new_names(kept: list[str], old: Iterable[str], options: argparse.Namespace) -> dict[str, str]:
+    if options.same_name:
+        return {name: name for name in kept}
+    names = {name: f"{options.cluster}-{number}" for number, name in enumerate(kept, 1)}
+    if taken := {*names.values()}.intersection(old):
+        raise Refused(
+            f"the old cluster has a shard named {min(taken)!r} too, and its nodes could join: choose another "
+            "name (or --same-name if the old cluster is gone)"
+        )
+    if not re.fullmatch(NAME, names[kept[-1]].encode()):
+        raise WrongUsage(f"--cluster: {names[kept[-1]]!r} is not a valid cluster.name")
+    return names
+
+
+# -- writing
+
+
+def _second_pass(
+    found: Mapping[str, SurveyedShard],
+    copies: list[restore_points.SlotCopy],
+    names: Mapping[str, str],
+    new_map: ShardMap,
+    into: Mapping[str, dict[str, Path]],
+    report: Report,
+    program: str,
+) -> list[dict[str, object]]:
+    """Make the directories of all shards, or of none."""
+    shared = found[next(iter(names))].shared
+    began_ms = time.time_ns() // 1_000_000
+    begun = tuple(
+        ShardHistory(each.token, new_history_id(), new_map.version, began_ms) for each in new_map.shards
+    )
+
+    def make_state(old: str, shard: Shard, report: Report) -> tuple[StateMachine, int]:
+        machine, term = _assemble(found[old], [each for each in copies if each.shard == old], report)
+        end_migration(machine.keyspace, program)
+        shared.install(machine.keyspace)
+        sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
+        machine.keyspace.sharding = sharding
+        return machine, term
+
+    shards = dict(zip(names, new_map.shards, strict=True))
+    plans = [
+        NewShard(
+            shard.name, into[old], found[old].log.sections[-1], partial(make_state, old, shard), joinable=True
+        )
+        for old, shard in shards.items()
+    ]
+    return [
+        {
+            "name": shard.name, "old_name": old, "slots": format_ranges(shard.slots), "index": manifest.index,
+            "time": shown_time(found[old].time_ms), "keys": manifest.keys, "source": found[old].log.where,
+            "directories": {node: str(path) for node, path in into[old].items()},
+        }
+        for (old, shard), (manifest, _) in zip(shards.items(), write_shards(plans, report), strict=True)
+    ]  # fmt: skip
+
+
+def _assemble(
+    found: SurveyedShard, copies: list[restore_points.SlotCopy], report: Report
+) -> tuple[StateMachine, int]:
+    """Return the state at a shard's restore point, with the keys of these copies and no others."""
+    point = found.excerpt.point.entry
+    released = [
+        record
+        for copy in copies
+        if copy.state.entry != point
+        for record in _released(found.log, copy, report)
+    ]
+    machine, term = replay(found.log.sections[-1], report, point)
+    keep_slots(machine.keyspace, sum(copy.slots for copy in copies if copy.state.entry == point))
+    _store(machine.keyspace, released)
+    return machine, term
+
+
+def _released(log: ShardLog, copy: restore_points.SlotCopy, report: Report) -> Iterator[parts.Record]:
+    """Yield the keys of a copy from an earlier state of its shard."""
+    section = [each for each in log.sections if each.first <= copy.state.entry][-1]
+    machine = replay(section, report, copy.state.entry)[0]
+    yield from parts.whole_slots(machine.keyspace.database(0), ranges_of(copy.slots))
+
+
+def _store(keyspace: Keyspace, records: list[parts.Record]) -> None:
+    keyspace.applying = True
+    parts.store(keyspace.database(0), records)
+    keyspace.applying = False
+
+
+def _print(options: argparse.Namespace, results: list[dict[str, object]]) -> None:
+    if options.json:
+        output.as_json({"shards": results})
+        return
+    rows = output.table("", "shard", "was", "slots", ">keys", ">entry", "last entry's time")
+    for each in results:
+        output.row(
+            rows, *(str(each[name]) for name in ("name", "old_name", "slots", "keys", "index", "time"))
+        )
+    output.report(rows)
+    line(f"{counted(len(results), 'shard')}. To start the nodes, set cluster.name and node.data_dir of each.")
+    line(
+        "They also need cluster.nodes, a common cluster secret, cluster.sharded = true, and "
+        'server.on_follower_write = "redirect".'
+    )

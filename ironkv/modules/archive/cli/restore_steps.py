@@ -1,0 +1,294 @@
+"""The steps of every restore: read the log of a shard, replay it, and write new data directories.
+
+A cluster without shards is one shard. `restore` plans the new cluster from one log, and `restore_shards` from
+the logs of all shards. Both describe their result as a list of `NewShard`, which `write_shards` then makes.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from dataclasses import replace
+from functools import partial
+from itertools import takewhile
+from pathlib import Path
+from typing import Final, NamedTuple, TypeAlias
+
+from ironkv.cli import output
+from ironkv.cli.failure import Refused
+from ironkv.cli.offline.create import (
+    founders,
+    lay_out,
+    of_history,
+    origins_after,
+    remove_parts,
+    scratch_in,
+    write_snapshot,
+)
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.output import Report
+from ironkv.modules.archive.store import backup_file
+from ironkv.modules.archive.store.backup_file import Header, Reader, sharding_of
+from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Snapshot
+from ironkv.modules.archive.store.objects import Archive, stamp_of
+from ironkv.raft.messages import Entry
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.migration import Phase
+from ironkv.state.tables.sharding import Sharding
+from ironkv.storage.origins import Ancestry, shown_id
+from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
+
+OpenBackup: TypeAlias = Callable[[], AbstractContextManager[Reader]]
+MakeState: TypeAlias = Callable[[Report], tuple[StateMachine, int]]
+"""Function that returns a state, and the term of its last entry."""
+
+
+class Limit(NamedTuple):
+    """Last entry and last timestamp in ms to restore."""
+
+    entry: int = UNLIMITED
+    time_ms: int = UNLIMITED
+
+
+NEWEST: Final = Limit()
+
+
+# -- reading
+
+
+class ReplaySection(NamedTuple):
+    """Part of a shard's log: a state, and the entries after it."""
+
+    start: OpenBackup | OfflineNode
+    """Where the state is: in a backup, or in the directory of a stopped node."""
+    first: int = 0
+    """Entry of the state; 0 for a backup file without later entries."""
+    last: int = 0
+    """Entry at which the section ends at the latest."""
+    entries: Callable[[], Iterable[Entry]] = tuple
+    archive: Archive | None = None
+    """Archive that has it, if any."""
+
+    def ancestry(self) -> Ancestry:
+        """Return the ancestry of the cluster whose log this is. Raises Fault, OSError."""
+        if self.archive is not None:  # the snapshots of version 0.3 name no cluster id of a single node
+            return self.archive.ancestry()
+        if isinstance(self.start, OfflineNode):
+            return self.start.ancestry()
+        with self.start() as reader:
+            return reader.header.ancestry
+
+
+def section_of_directory(node: OfflineNode) -> ReplaySection:
+    """Return all entries of a stopped node. The unconfirmed ones become committed, as in `ironkv recover`."""
+    if node.journal.hard is not None and node.journal.hard.recovering:
+        raise Refused(f"{node.path} is recovering and lacks entries: use another node's directory")
+    first, last = node.reach
+    return ReplaySection(node, first, last, partial(node.entries, first + 1, last))
+
+
+def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> list[ReplaySection]:
+    """Return a section for each snapshot up to a point, oldest first and without a gap. Raises OutOfReach."""
+    newest, last = catalog.plan(*limit)
+    snapshots = next(one.snapshots for one in catalog.ranges if newest in one.snapshots)
+    snapshots = snapshots[: snapshots.index(newest) + 1]
+
+    def section(snapshot: Snapshot, last: int) -> ReplaySection:
+        first = snapshot.point.entry
+        return ReplaySection(
+            lambda: nullcontext(archive.backup(snapshot)),
+            first,
+            last,
+            lambda: _until(archive.entries(catalog, first, last), limit),
+            archive,
+        )
+
+    ends = [*(each.point.entry for each in snapshots[1:]), last]
+    return [*map(section, snapshots, ends)]
+
+
+def with_journal(backup: ReplaySection, header: Header, node: OfflineNode, limit: Limit) -> ReplaySection:
+    """Return a backup with the committed entries of a stopped node that follow it. Raises Refused."""
+    manifest = header.manifest
+    journal = node.journal
+    if node.identity.get("cluster") != header.cluster:
+        raise Refused(
+            f"{node.path} is of cluster {node.identity.get('cluster')!r}, the backup of {header.cluster!r}"
+        )
+    if journal.first_index > manifest.index + 1:
+        raise Refused(
+            f"{node.path} begins at entry {journal.first_index}, the backup ends at {manifest.index}: "
+            "entries are missing between them"
+        )
+    if journal.last_index >= manifest.index and journal.term(manifest.index) != manifest.term:
+        raise Refused(f"{node.path} and the backup have different entries {manifest.index}")
+    _check_same_log(header, node)
+    if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
+        raise Refused("--at is before the backup: use an older backup")
+    if node.committed < limit.entry < UNLIMITED:
+        raise Refused(f"{node.path} is committed only up to {node.committed}: {limit.entry} is out of reach")
+    last = min(limit.entry, node.committed)
+    entries = partial(node.entries, manifest.index + 1, last)
+    return ReplaySection(backup.start, manifest.index, last, lambda: _until(entries(), limit))
+
+
+def _check_same_log(header: Header, node: OfflineNode) -> None:
+    """Raise Refused if a journal is evidently not that of the cluster which was backed up.
+
+    Names and terms do not show that: many clusters have the default name, and all begin with the same terms.
+    """
+    manifest = header.manifest
+    backup_id = header.ancestry.cluster_id
+    node_id = node.ancestry().cluster_id
+    if number := manifest.membership[1].cluster_id:
+        backup_id = shown_id(number)
+        if number := node.cluster_id(manifest.index):
+            node_id = shown_id(number)
+    origins = node.ancestry().origins
+    if not backup_id or backup_id == node_id or not (node_id or origins):
+        return
+    if not any(each.cluster_id == backup_id and each.entry >= manifest.index for each in origins):
+        raise Refused(f"{node.path} is of another cluster of the same name, and does not continue the backup")
+
+
+def _until(entries: Iterable[Entry], limit: Limit) -> Iterator[Entry]:
+    return takewhile(lambda entry: limit.time_ms == UNLIMITED or stamp_of(entry) <= limit.time_ms, entries)
+
+
+def replay(
+    section: ReplaySection,
+    report: Report,
+    last: int = UNLIMITED,
+    on_state: Callable[[StateMachine], None] = lambda machine: None,
+) -> tuple[StateMachine, int]:
+    """Return the state at the end of a section or at entry `last`, and its term. Raises Fault, OSError.
+
+    `on_state` sees the first state, and the state after each entry.
+    """
+    if isinstance(section.start, OfflineNode):
+        machine = section.start.state(section.first, report)
+        term = section.start.last_term
+    else:
+        machine = StateMachine()
+        with section.start() as reader:
+            backup_file.load(reader, machine.keyspace, report)
+        machine.applied = reader.header.manifest.index
+        term = reader.header.manifest.term
+    on_state(machine)
+    if section.last > section.first:
+        for entry in takewhile(lambda entry: entry.index <= last, section.entries()):
+            machine.apply(entry)
+            term = entry.term
+            on_state(machine)
+            done = (entry.index - section.first) / (section.last - section.first)
+            report(f"replaying the log: entry {entry.index:,}", done)
+    return machine, term
+
+
+def end_migration(keyspace: Keyspace, program: str) -> None:
+    """End the migration that a restored state is in, with a warning. Raises Refused if it lacks keys.
+
+    The new cluster would connect to the source, and replace the restored keys by what that server has now.
+    """
+    migration = keyspace.migration
+    if migration is None or migration.phase is Phase.STOPPED:
+        return
+    if migration.phase is not Phase.FOLLOWING:
+        raise Refused(
+            f"at this point, the cluster was still copying the keys of Redis at {migration.address}: "
+            "restore another point"
+        )
+    keyspace.migration = None
+    print(
+        f"{program}: warning: at this point, the cluster followed Redis at {migration.address}. The new "
+        "cluster does not follow that server, and accepts writes",
+        file=sys.stderr,
+    )
+
+
+# -- writing
+
+
+class NewShard(NamedTuple):
+    """Plan for the data directories of one shard, or of a cluster without shards."""
+
+    name: str
+    """Its `cluster.name`."""
+    nodes: dict[str, Path]
+    """Directory of each node by its id."""
+    source: ReplaySection
+    """Log from which its state comes."""
+    make_state: MakeState | None = None
+    """Function that makes the state; None to take the last state of `source` as it is."""
+    joinable: bool = False
+    """Whether a single node is to be a cluster that other nodes can join."""
+    check: Callable[[Sharding | None], None] = lambda sharding: None
+    """Function that may refuse the state, by its place in a cluster, before any directory is written."""
+
+
+class WrittenShard(NamedTuple):
+    """What the new directories of a shard hold."""
+
+    manifest: Manifest
+    sharding: Sharding | None
+
+
+def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShard]:
+    """Make the directories of all shards, or of none. Raises Refused, Fault, OSError.
+
+    Only one shard is in memory at a time.
+    """
+    written = []
+    with ExitStack() as undo:
+        for shard in shards:
+            with scratch_in(shard.nodes) as scratch:
+                snapshots = scratch / "snapshots"
+                manifest = _make_snapshot(shard.make_state or shard.source, snapshots, report)
+                sharding = _sharding_in(snapshots, manifest)
+                shard.check(sharding)
+                members = of_history(founders(shard.nodes, joinable=shard.joinable), sharding)
+                origins = origins_after(shard.source.ancestry(), manifest)
+                lay_out(shard.nodes, shard.name, members, snapshots, manifest, report, origins)
+            for path in shard.nodes.values():
+                undo.callback(remove_parts, path)
+            written.append(WrittenShard(manifest, sharding))
+        undo.pop_all()
+    return written
+
+
+def _make_snapshot(state: ReplaySection | MakeState, path: Path, report: Report) -> Manifest:
+    """Write a state as the only snapshot of a new LMDB environment in `path`."""
+    if not isinstance(state, ReplaySection):
+        machine, term = state(report)
+    elif state.last > state.first or isinstance(state.start, OfflineNode):
+        machine, term = replay(state, report)
+    else:
+        with state.start() as reader:  # a backup without later entries is copied, and need not be decoded
+            return _unpack(reader, path, report)
+    return write_snapshot(path, machine, term, report)
+
+
+def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:
+    """Write the backup's snapshot to a new LMDB environment in `path`."""
+    path.mkdir()
+    snapshots = SnapshotStore(path)
+    try:
+        for records in reader.records():
+            snapshots.put_records(records)
+            report(f"reading the backup: {output.size(reader.offset)}", None)
+        manifest = replace(reader.header.manifest, base=reader.header.manifest.index)
+        snapshots.finish(manifest)
+        return manifest
+    finally:
+        snapshots.close()
+
+
+def _sharding_in(path: Path, manifest: Manifest) -> Sharding | None:
+    """Return the place in its cluster of the only snapshot in `path`, without loading its keys."""
+    snapshots = SnapshotStore(path, readonly=True)
+    try:
+        return sharding_of(path, snapshots.records(EXTRAS, manifest.index))
+    finally:
+        snapshots.close()

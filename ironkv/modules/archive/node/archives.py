@@ -1,0 +1,177 @@
+"""The commands of an uploader: it reads committed entries, and reports how far it has uploaded them."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import msgspec
+
+from ironkv.config import archive_url
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.features.shards.unjoined import Unjoined
+from ironkv.modules.archive.node.evidence import EvidenceKeeper
+from ironkv.modules.archive.node.marks import MARKS_MAX, ArchiveMarks
+from ironkv.replication.lineage import Lineage
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.own_connection import OwnConnection
+from ironkv.server.server import Fields, Server
+from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args, Command
+from ironkv.storage.archive_evidence import Evidence
+from ironkv.storage.skips import lines_of, read_skips
+
+_NAME: Final = re.compile(rb"[!-+\--~]{1,1024}")
+REASON_MAX: Final = 500
+"""Maximum bytes of a reason that the nodes keep."""
+EVIDENCE_MAX: Final = 500
+
+
+class UploaderGate(Gate):
+    """Gate of the uploader that the node has started. It may read the data, but change nothing."""
+
+    survives_reset = True
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return command if command.for_uploader else CommandError("NOPERM the uploader may not run this")
+
+
+class Archives(Feature):
+    """IRONKV ENTRIES, IRONKV ARCHIVED and IRONKV FORGET-ARCHIVE, and their fields of INFO."""
+
+    def __init__(self, server: Server, lineage: Lineage, unjoined: Unjoined) -> None:
+        super().__init__(server)
+        self._lineage = lineage
+        self._unjoined = unjoined
+        url = self.settings.archive.url
+        self._url = archive_url.normalized(url) if url else ""
+        self.marks = ArchiveMarks(server.group, self.configured_name)
+        self._evidence = EvidenceKeeper(server.group, lineage)
+        self._skips = read_skips(server.group.persistence.directory.path)
+
+    @property
+    def further_shard(self) -> str:
+        """Name of this node's shard; empty for the first one, and without shards."""
+        sharding = self.keyspace.sharding
+        return "" if sharding is None or sharding.is_first else sharding.name
+
+    def configured_name(self) -> str:
+        """Return the name of the archive that `archive.url` demands for this node's log; empty for none.
+
+        An empty cluster that waits to become a shard has none. It would claim the first shard's folder.
+        """
+        if not self._url or self._unjoined.refuses:
+            return ""
+        if shard := self.further_shard:
+            return archive_url.folder_of(self._url, shard, self._lineage.cluster_id)
+        return self._url
+
+    @serves("IRONKV|ENTRIES")
+    def entries(self, client: Client, args: Args) -> Reply:
+        """Return committed entries, about 1 MB at most: IRONKV ENTRIES first.
+
+        The reply is [cluster id, whether a majority has confirmed that this node is up to date, first index
+        of its log, applied index, entries as MessagePack]. A shard adds its name, or b"" if it is the first,
+        and the id of its map.
+        """
+        first = _index(args[2])
+        group = self.group
+        future = ReplyFuture()
+
+        def confirmed(is_current: bool) -> None:
+            if not (cluster_id := self._lineage.cluster_id):
+                future.resolve(CommandError("TRYAGAIN the cluster has no id yet"))
+                return
+            entries = self.marks.packed_entries(first)
+            bounds = self.marks.first_index, group.machine.applied
+            sharding = self.keyspace.sharding
+            shard = []
+            if sharding is not None:
+                shard = [self.further_shard.encode(), sharding.map.id]
+            future.resolve([cluster_id.encode(), int(is_current), *bounds, entries, *shard])
+
+        group.confirm(confirmed)
+        return future
+
+    @serves("IRONKV|ARCHIVED")
+    def archived(self, client: Client, args: Args) -> Reply:
+        """Set the mark of an archive on all reachable nodes, or return it.
+
+        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason | EVIDENCE [json] | SKIPS]
+
+        With the name alone, the reply is [newest uploaded entry or 0, the cluster's ancestry as JSON]. With
+        EVIDENCE alone, the reply is the archive's `Evidence` as JSON, or nil. With SKIPS, the reply has a
+        line for each use of `ironkv skip` on this node.
+        """
+        name = _name(args[2])
+        marks = self.marks
+        if len(args) == 3:
+            return [marks.marks[name].uploaded if name in marks.marks else 0, self._lineage.packed()]
+        what = args[3].upper()
+        if len(args) == 4 and what == b"EVIDENCE":
+            evidence = self._evidence.get(name)
+            return None if evidence is None else msgspec.json.encode(evidence)
+        if len(args) == 4 and what == b"SKIPS":
+            return lines_of(self._skips)
+        if len(args) != 5:
+            raise SyntaxFault
+        if what == b"FAILED" and isinstance(client, OwnConnection):
+            marks.note_own_failure(_reason(args[4]))
+        elif what == b"EVIDENCE":
+            self._evidence.note(name, _evidence(args[4]))
+        elif not marks.has_room_for(name):
+            raise CommandError(f"ERR the cluster has {MARKS_MAX} archives: see `ironkv archive forget`")
+        elif what in (b"FAILED", b"LOST"):
+            marks.report_trouble(name, _reason(args[4]), is_loss=what == b"LOST")
+        else:
+            marks.report(name, _index(args[3]), _index(args[4]))
+        return OK
+
+    @serves("IRONKV|FORGET-ARCHIVE")
+    def forget(self, client: Client, args: Args) -> Reply:
+        """Remove a mark from all reachable nodes: IRONKV FORGET-ARCHIVE name. Return 1 if this one had it."""
+        name = _name(args[2])
+        was_known = name in self.marks.marks
+        self.marks.report(name)
+        return int(was_known)
+
+    @reports("persistence")
+    def _persistence(self) -> Fields:
+        for number, each in enumerate(self.marks.status()):
+            progress = f"uploaded_index={each.uploaded},lag_seconds={each.lag_s:.1f}"
+            times = f"last_gap_time={each.gap_s},last_loss_time={each.loss_s}"
+            configured = f"configured={int(each.is_configured)}"
+            yield f"ironkv_archive{number}", f"name={each.name},{progress},{times},{configured}"
+            if each.problem:
+                yield f"ironkv_archive{number}_problem", each.problem
+
+
+def _name(text: bytes) -> str:
+    if not _NAME.fullmatch(text):
+        raise CommandError("ERR the name of an archive must be printable ASCII without spaces or commas")
+    return text.decode()
+
+
+def _reason(text: bytes) -> str:
+    """Return a text as one line of printable characters, which cannot forge a field of INFO."""
+    shown = text[:REASON_MAX].decode("utf-8", "replace")
+    return "".join(each if each.isprintable() else " " for each in shown).strip() or "unknown reason"
+
+
+def _evidence(text: bytes) -> Evidence:
+    if len(text) > EVIDENCE_MAX:
+        raise CommandError(f"ERR the evidence for an archive must not exceed {EVIDENCE_MAX} bytes")
+    try:
+        return msgspec.json.decode(text, type=Evidence)
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        raise CommandError("ERR the evidence for an archive must be JSON as an uploader writes it") from None
+
+
+def _index(text: bytes) -> int:
+    if (index := integer(text)) < 0:
+        raise CommandError("ERR an index must not be negative")
+    return index

@@ -1,0 +1,173 @@
+"""Bucket: a prefix in an object store, or a local directory, through obstore.
+
+Each object is written by one plain request with its length, never in parts or chunks, and no condition is
+required. So every store that is compatible with S3 will do. Credentials come from the environment, never from
+the URL.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
+
+from ironkv.config.archive_url import normalized
+from ironkv.modules.archive.store.encryption import optional
+from ironkv.storage.flush import flush, sync_directory
+
+ENDPOINTS: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
+SMALL_BYTES: Final = 1 << 20
+SMALL_TIMEOUT: Final = timedelta(seconds=20)
+"""Time for a request of up to `SMALL_BYTES`. It ends the wait for a store that has stopped answering."""
+LARGE_TIMEOUT: Final = timedelta(minutes=10)
+RETRIES: Final = {
+    "max_retries": 3,
+    "retry_timeout": timedelta(seconds=10),
+    "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=1), "base": 2},
+}
+"""Few, because the uploader repeats a failed request itself, after it has logged the reason."""
+_find_refusal_of_conditions: Final = re.compile(
+    r"status code: (400|403|405|501) (?!.*RequestTimeout)|Unable to rename file"
+).search
+"""Finds the error of a store without conditional writes, or of a file system without hard links."""
+
+
+class BucketError(OSError):
+    """Error: a request to the store has failed. The subclasses give the exit status."""
+
+
+class Unavailable(BucketError, TimeoutError):
+    """Error: the store cannot be reached, or has an error."""
+
+
+class Denied(BucketError, PermissionError):
+    """Error: the store rejects the credentials, or they do not allow this."""
+
+
+class Missing(BucketError, FileNotFoundError):
+    """Error: an object or the bucket does not exist."""
+
+
+class Bucket:
+    """Objects below a URL, by their relative names. All methods raise BucketError. Threads may share it."""
+
+    def __init__(self, url: str, *, create: bool = False) -> None:
+        """With `create`, make a missing directory. A bucket must exist."""
+        self.url = normalized(url)
+        self._creates = create
+        self._library = optional("obstore")
+        stores = optional("obstore.store")
+        self._directory = Path(unquote(self.url.removeprefix("file://"))) if url.startswith("file:") else None
+        with self._explained(""):
+            if self._directory is None:
+                self._small, self._large = (
+                    stores.from_url(self.url, client_options=_options(timeout), retry_config=RETRIES)
+                    for timeout in (SMALL_TIMEOUT, LARGE_TIMEOUT)
+                )
+                return
+            if create and not self._directory.exists():
+                self._directory.mkdir(parents=True, exist_ok=True)
+                sync_directory(self._directory.parent)
+            self._directory.stat()
+            self._small = self._large = stores.LocalStore(self._directory)
+
+    def where(self, name: str) -> str:
+        """Return the URL of an object, for messages."""
+        return f"{self.url}/{name}".rstrip("/")
+
+    @contextmanager
+    def _explained(self, name: str) -> Iterator[None]:
+        errors = self._library.exceptions
+        try:
+            yield
+        except (errors.BaseError, OSError, ValueError) as error:
+            reason = getattr(error, "strerror", None) or str(error).partition("\n\nDebug source")[0]
+            if "No CA certificates" in str(error):  # the reason itself only says "builder error"
+                reason = "this system has no certificate authorities: install ca-certificates"
+            text = f"{self.where(name)}: {_for_display(reason)}"
+            if isinstance(error, FileNotFoundError | errors.NotFoundError) or "404 Not Found" in reason:
+                raise Missing(text) from None
+            denials = PermissionError | errors.PermissionDeniedError | errors.UnauthenticatedError
+            is_denied = isinstance(error, denials) or "403 Forbidden" in reason
+            raise (Denied if is_denied else Unavailable)(text) from None
+
+    def sizes(self) -> dict[str, int]:
+        """Return the sizes of all objects in bytes."""
+        with self._explained(""):
+            if self._directory is None:
+                found = self._library.list(self._small).collect()
+            elif self._creates and not self._directory.exists():  # it was deleted, and `put` makes it again
+                found = []
+            else:  # it may be a mount point, whose lost+found only root can read
+                found = []
+                for each in self._directory.iterdir():
+                    if each.name != "lost+found" and each.is_dir():
+                        found += self._library.list(self._small, each.name).collect()
+                    elif each.is_file() and "#" not in each.name:  # obstore's name for an unfinished file
+                        found.append({"path": each.name, "size": each.stat().st_size})
+            return {each["path"]: each["size"] for each in found}
+
+    def get(self, name: str, size: int = 0) -> bytes:
+        """Return an object. `size` is its expected size, which decides how long that may take."""
+        with self._explained(name):
+            return bytes(self._library.get(self._store_for(size), name).bytes())
+
+    def put(self, name: str, data: bytes) -> None:
+        """Store an object atomically and durably."""
+        with self._explained(name):
+            self._library.put(self._store_for(len(data)), name, data, use_multipart=False)
+            self._flush(name)
+
+    def create(self, name: str, data: bytes) -> None:
+        """Store a small object, and fail if it exists.
+
+        A store without conditional writes either stores nothing, which is no error, or overwrites the object.
+        """
+        try:
+            with self._explained(name), suppress(NotImplementedError):  # AWS_CONDITIONAL_PUT=disabled
+                self._library.put(self._small, name, data, mode="create", use_multipart=False)
+                self._flush(name)
+        except BucketError as error:
+            if not _find_refusal_of_conditions(str(error)):
+                raise
+
+    def _flush(self, name: str) -> None:
+        """Make an object in a directory durable, which obstore does not."""
+        if self._directory is not None:
+            file = self._directory / name
+            with suppress(FileNotFoundError), file.open("rb") as written:  # another uploader merges
+                flush(written.fileno())
+            for directory in Path(name).parents:
+                sync_directory(self._directory / directory)
+
+    def delete(self, name: str) -> None:
+        with suppress(Missing), self._explained(name):
+            self._library.delete(self._small, name)
+
+    def _store_for(self, size: int) -> Any:
+        return self._small if size <= SMALL_BYTES else self._large
+
+
+def _for_display(reason: str) -> str:
+    """Return the library's text as one line, without the parts that may hold credentials.
+
+    The nodes show it in INFO. The query of a URL may have a token, and the store's XML the key's id.
+    """
+    line = re.sub(r"(https?://[^\s?]+)\?\S+", r"\1", " ".join(reason.split()))
+    text, is_xml, document = line.partition("<?xml")
+    if not is_xml:
+        return line
+    return text + ": ".join(re.findall(r"<(?:Code|Message)>([^<]*)", document))
+
+
+def _options(timeout: timedelta) -> dict[str, Any]:
+    """Return the options of the HTTP client. An endpoint that the operator wrote with http:// is allowed."""
+    endpoints = [os.environ.get(name, "") for name in ENDPOINTS]
+    return {"timeout": timeout} | (
+        {"allow_http": True} if any(e.startswith("http://") for e in endpoints) else {}
+    )

@@ -1,0 +1,285 @@
+"""Histories of a cluster in one archive: where each is written, and which one a restore takes.
+
+    URL/                        the history with which the archive began
+    URL/histories/CLUSTER-ID/   each later one: a cluster that was restored or recovered from an earlier one
+    URL/shards/NAME/CLUSTER-ID/ further shards. The id of its map says to which history a folder belongs
+    any of these/branches/ID/   a history with the same cluster id, which could not continue that folder
+
+Each folder is a complete archive of one log, and only the uploaders of that log ever write or delete there.
+So histories cannot mix, and retention cannot touch the points of another history (docs/decisions/0051).
+
+A folder, its branches and the sides of a mixture (`mixtures`) all have one cluster id. Nothing tells which of
+them is the original and which a copy, so a restore never chooses among them by itself (docs/decisions/0066).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from ironkv.config.archive_url import folder_of
+from ironkv.modules.archive.store import mixtures
+from ironkv.modules.archive.store.bucket import Bucket, Unavailable
+from ironkv.modules.archive.store.catalog import (
+    DESCRIPTION,
+    HISTORIES,
+    SKIPS,
+    UNLIMITED,
+    Catalog,
+    OutOfReach,
+    Point,
+)
+from ironkv.modules.archive.store.encryption import Keys
+from ironkv.modules.archive.store.objects import Archive
+from ironkv.modules.archive.store.source import WrongCluster
+from ironkv.storage.origins import Origin
+
+
+class ShardFolder(NamedTuple):
+    """Archive of one history of a further shard."""
+
+    name: str
+    archive: Archive
+    catalog: Catalog
+
+
+@dataclass(slots=True)
+class History:
+    """Archive of a cluster, or of its first shard, with the archives of its further shards."""
+
+    archive: Archive
+    catalog: Catalog
+    shards: list[ShardFolder] = field(default_factory=list)
+
+    @property
+    def id(self) -> str:
+        """Id by which an operator names it; empty if archive.json is lost and no object was read yet."""
+        return self.archive.history_id
+
+    @property
+    def map_id(self) -> str:
+        return _map_id(self.archive)
+
+    @property
+    def origin(self) -> Origin | None:
+        """Point from which the cluster was restored; None if it has begun empty."""
+        return self.archive.origins[0] if self.archive.origins else None
+
+    @property
+    def began_ms(self) -> int:
+        """Unix time at which the restored cluster first ran; 0 if it was not restored."""
+        return self.origin.continued_ms if self.origin else 0
+
+    @property
+    def end(self) -> Point | None:
+        """Newest point of any of its shards; None if it has no snapshot yet."""
+        ends = [self.catalog.end, *(each.catalog.end for each in self.shards)]
+        return max(filter(None, ends), key=lambda each: each.time_ms, default=None)
+
+    def ran_beside(self, later: History) -> bool:
+        """Return whether this history was still in use after a later one had begun.
+
+        An idle cluster has no write to show that. But its uploader notes the histories that it has seen.
+        """
+        described = self.archive.description
+        has_seen = described is not None and later.archive.cluster_id in described.seen
+        return has_seen or (self.end is not None and self.end.time_ms > later.began_ms)
+
+    def has_entry(self, index: int) -> bool:
+        return any(one.begin.entry <= index <= one.end.entry for one in self.catalog.ranges)
+
+
+Listed = TypeVar("Listed", History, ShardFolder)
+
+
+class ChoiceNeeded(OutOfReach):
+    """Error: only the operator can know which history is the right one. The message says why."""
+
+
+def _map_id(archive: Archive) -> str:
+    return archive.description.map_id if archive.description else ""
+
+
+def _is_encrypted(history: History) -> bool:
+    return history.archive.description is not None and history.archive.description.encrypted
+
+
+def read_histories(root: Bucket, identities: Keys = ()) -> list[History]:
+    """List all histories of an archive, in the order in which they began. Raises BucketError, Fault."""
+    first = Archive(root, identities=identities)
+    listing = first.catalog()
+    found = [History(*each) for each in _histories_in(first, listing)]
+    for cluster_id in listing.histories:
+        archive = Archive(Bucket(f"{root.url}/{HISTORIES}{cluster_id}"), identities=identities)
+        archive.cluster_id = cluster_id
+        found += (History(*each) for each in _histories_in(archive, archive.catalog()))
+    found.sort(key=lambda each: each.began_ms)
+    by_map = {each.map_id: each for each in found}
+    for name, cluster_id in listing.shards if found else ():
+        archive = Archive(Bucket(folder_of(root.url, name, cluster_id)), identities=identities)
+        for folder in (ShardFolder(name, *each) for each in _histories_in(archive, archive.catalog())):
+            # Version 0.3 has recorded no map, and had only one history. A folder of an unknown map goes to
+            # the newest history, whose restore then names it instead of silently passing over its writes.
+            map_id = _map_id(folder.archive)
+            owner = by_map.get(map_id, found[-1]) if map_id else found[0]
+            for history in of_same_log(found, owner.archive):
+                history.shards.append(folder)
+    return found
+
+
+def _histories_in(folder: Archive, listing: Catalog) -> Iterator[tuple[Archive, Catalog]]:
+    """Yield the histories in the folder of one log: the folder and its branches, or else their sides."""
+    branches = [(archive, archive.catalog()) for archive in map(folder.of_branch, listing.branches)]
+    branches.sort(key=lambda each: each[1].end.time_ms if each[1].end else 0)
+    for archive, catalog in [(folder, listing), *branches]:
+        sides = mixtures.sides(archive, catalog)
+        for number, names in enumerate(sides, 1):
+            side = archive.limited_to(names, number)
+            yield side, side.catalog()
+        if not sides and (archive.description is not None or catalog.names):
+            yield archive, catalog
+
+
+def of_same_log(among: Sequence[Listed], archive: Archive) -> list[Listed]:
+    """Return those that have the cluster id of an archive, including that archive's own."""
+    return [each for each in among if each.archive.log_url == archive.log_url]
+
+
+# -- writing
+
+
+def folder_for(
+    root: Bucket, cluster_id: str, origins: tuple[Origin, ...], recipients: Keys
+) -> tuple[Bucket, tuple[Origin, ...]]:
+    """Return the folder of a cluster's history, and the origins to record there.
+
+    Raises WrongCluster if the cluster may not write to this archive, and BucketError, Fault.
+    """
+    histories = read_histories(root)
+    for each in histories:
+        if not each.archive.cluster_id and each.catalog.ranges:  # the objects tell whose archive it is
+            each.archive.part_frame(each.catalog.ranges[-1].snapshots[-1], 1)
+        elif not each.archive.cluster_id and each.catalog.segments:  # the bucket was emptied in between
+            each.archive.segment_frames(each.catalog.segments[-1])
+        if each.archive.cluster_id == cluster_id:
+            return Bucket(each.archive.log_url, create=True), each.archive.origins or origins
+    if not histories:
+        if Catalog(root.sizes()).size:
+            raise WrongCluster(f"{root.url} is neither empty nor an archive: choose a new prefix")
+        return root, origins
+    by_id = {each.archive.cluster_id: each for each in histories}
+    parent = next((by_id[each.cluster_id] for each in origins if each.cluster_id in by_id), None)
+    if parent is None:
+        raise WrongCluster(
+            f"{root.url} is the archive of cluster {histories[-1].id or 'unknown'}, and cluster {cluster_id} "
+            "was not restored from it. If this cluster has lost its data, replace it by `ironkv restore "
+            f"{root.url}`. A cluster that is meant to be new needs a new prefix"
+        )
+    _must_stay_encrypted(root, parent, recipients)
+    # A clock that is behind must not put a history in front of the one from which it was restored.
+    nearest = replace(origins[0], continued_ms=max(origins[0].continued_ms, parent.began_ms + 1))
+    return Bucket(f"{root.url}/{HISTORIES}{cluster_id}", create=True), (nearest, *origins[1:])
+
+
+def admit_shard(root: Bucket, map_id: str, origins: Sequence[Origin], recipients: Keys) -> None:
+    """Check that a further shard without a folder may get one. Raises WrongCluster, BucketError, Fault.
+
+    This does not wait for the first shard, which may be down, unless nothing else can tell.
+    """
+    histories = read_histories(root)
+    if not histories or not map_id:
+        return
+    ancestors = {each.cluster_id for each in origins}
+    for each in reversed(histories):
+        logs = {each.archive.cluster_id, *(folder.archive.cluster_id for folder in each.shards)}
+        if each.map_id == map_id or ancestors & logs:
+            _must_stay_encrypted(root, each, recipients)
+            return
+    if all(each.map_id for each in histories):
+        raise WrongCluster(
+            f"{root.url} is the archive of another sharded cluster, from which this one was not restored. "
+            "A cluster that is meant to be new needs a new prefix"
+        )
+    raise Unavailable(
+        f"{root.url} does not know this sharded cluster yet: is its first shard archived there?"
+    )
+
+
+def _must_stay_encrypted(root: Bucket, history: History, recipients: Keys) -> None:
+    if _is_encrypted(history) and not recipients:
+        raise not_encrypting(root.url)
+
+
+def not_encrypting(url: str) -> WrongCluster:
+    """Return the error for an uploader that would add plain data to an encrypted archive."""
+    return WrongCluster(f"{url} is encrypted: name a public key with archive.recipients or --recipient")
+
+
+def deletions(histories: Sequence[History], doomed: Archive) -> Iterator[tuple[Archive, str]]:
+    """Yield the objects of one history, and none that another one or an archive below its prefix needs.
+
+    `doomed` is the archive of one of `histories`, or of one of their shards. The description of the first
+    shard comes last, so an interrupted deletion can be repeated.
+    """
+    kept = [each for each in histories if each.archive is not doomed]
+    needed = [each.archive for each in kept]
+    needed += [folder.archive for each in kept for folder in each.shards if folder.archive is not doomed]
+    shards = [folder.archive for each in histories if each.archive is doomed for folder in each.shards]
+    folders = {each.bucket.url: each for each in [*shards, doomed] if each not in needed}
+    for url, archive in folders.items():
+        other_sides = [each.side for each in needed if each.side is not None and each.bucket.url == url]
+        catalog = Catalog(archive.bucket.sizes())
+        for name in catalog.names:
+            if not any(name in side for side in other_sides):
+                yield archive, name
+        if not other_sides:
+            yield from ((archive, SKIPS + skip.name) for skip in catalog.skips)
+            yield archive, DESCRIPTION
+
+
+# -- reading
+
+
+def choose(
+    histories: Sequence[History], named: Collection[str], index: int = UNLIMITED, time_ms: int = UNLIMITED
+) -> History:
+    """Return the history to restore, with one history for each log of its shards. Raises ChoiceNeeded.
+
+    `named` are the ids that the operator has given, of histories of the cluster or of further shards.
+    """
+    candidates = [each for each in histories if each.id in named]
+    if not candidates:
+        candidates = of_same_log(histories, _in_use(histories, index, time_ms).archive)
+    chosen = _only(candidates, "")
+    shards = []
+    for folder in {each.archive.log_url: each for each in chosen.shards}.values():
+        rivals = of_same_log(chosen.shards, folder.archive)
+        wanted = [each for each in rivals if each.archive.history_id in named]
+        shards.append(_only(wanted or rivals, f" of {folder.name}"))
+    return History(chosen.archive, chosen.catalog, shards)
+
+
+def _only(candidates: Sequence[Listed], owner: str) -> Listed:
+    if len(candidates) > 1:
+        ids = ", ".join(each.archive.history_id for each in candidates)
+        raise ChoiceNeeded(f"the histories {ids}{owner} may be of different copies of the cluster")
+    return candidates[0]
+
+
+def _in_use(histories: Sequence[History], index: int, time_ms: int) -> History:
+    """Return the history that has an entry, or was in use at a time or last. Raises ChoiceNeeded."""
+    if index < UNLIMITED:
+        having = [each for each in histories if each.has_entry(index)]
+        if len(having) > 1:
+            raise ChoiceNeeded(f"{len(having)} histories have an entry {index}")
+        return having[0] if having else histories[-1]
+    *earlier, last = [each for each in histories if each.began_ms <= time_ms] or histories[:1]
+    earlier = [each for each in earlier if each.archive.log_url != last.archive.log_url]
+    if rivals := [each.id for each in earlier if each.ran_beside(last)]:
+        raise ChoiceNeeded(f"the histories {', '.join(rivals)} and {last.id} went on side by side")
+    if earlier and not last.catalog.ranges:
+        raise ChoiceNeeded(f"the history {last.id} was in use, but has no snapshot")
+    return last

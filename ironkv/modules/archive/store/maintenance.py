@@ -1,0 +1,301 @@
+"""Maintenance of an archive. It runs in a thread beside the uploader, so that it never delays an entry.
+
+Once a minute, the thread lists the archive. It notices lost objects, joins small segments, takes a snapshot
+if one is due, and deletes what the retention policy no longer needs. Each step is safe if the process is
+killed, or if another uploader does the same.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from ironkv.errors import Fault
+from ironkv.modules.archive.store import mixtures
+from ironkv.modules.archive.store.bucket import BucketError, Missing
+from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Segment, Snapshot
+from ironkv.modules.archive.store.objects import OBJECT_BYTES, Archive, Frame
+from ironkv.modules.archive.store.source import NodeError, Source
+
+log = logging.getLogger(__name__)
+
+EVERY_S: Final = 60.0
+PROBE_EVERY_S: Final = 5.0
+"""Interval in which archive.json is read. An idle cluster would not notice an empty or absent bucket."""
+RETRY_S: Final = 1.0
+COMPLAIN_EVERY: Final = 30
+"""Failed attempts between two lines in the log."""
+MINUTE_MS: Final = 60_000
+HOUR_MS: Final = 60 * MINUTE_MS
+DAY_MS: Final = 24 * HOUR_MS
+LOG_BYTES_MIN: Final = 64 << 20
+"""Bytes of segments below which their size makes no snapshot due."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetentionPolicy:
+    """How often an archive gets a snapshot, and how long it keeps its objects."""
+
+    snapshot_every_s: float = 86_400.0
+    keep_days: int = 7
+    """Days for which every point can be restored; 0: for ever."""
+
+
+class Stopped(Exception):
+    """The process was asked to stop during a long task."""
+
+
+def persistently(request: Callable[[], None], stopping: threading.Event) -> None:
+    """Repeat a request to the bucket until it succeeds. Raises Stopped."""
+    failures = 0
+    while not stopping.wait(RETRY_S if failures else 0.0):
+        try:
+            return request()
+        except BucketError as error:
+            if failures % COMPLAIN_EVERY == 0:
+                log.warning("a snapshot cannot be uploaded, trying again: %s", error)
+            failures += 1
+    raise Stopped
+
+
+class ArchiveMaintenance:
+    """The periodic tasks of one archive, and their thread."""
+
+    def __init__(
+        self, archive: Archive, source: Source, policy: RetentionPolicy, stopping: threading.Event
+    ) -> None:
+        self._archive = archive
+        self.source = source
+        self._policy = policy
+        self._stopping = stopping
+        self.uploaded = 0
+        """Newest entry that the uploader takes for uploaded."""
+        self.in_doubt = threading.Event()
+        """Set if the archive may not be as the uploader has left it. The uploader then looks at it again."""
+        self.wait_for_entries: Callable[[], object] = self._pause
+        """Lets `uploaded` advance. Without the thread, that is the uploader's own step."""
+        self._damaged: set[Segment | Snapshot] = set()
+        self._whole: Snapshot | None = None
+        """Last snapshot that was read without a fault."""
+        self._thread = threading.Thread(target=self._run, name="maintenance", daemon=True)
+        self._error: BaseException | None = None
+
+    def start(self) -> None:
+        """Start the thread, unless it was started before."""
+        if self._thread.ident is None:
+            self._thread.start()
+
+    def close(self) -> None:
+        if self._thread.is_alive():
+            self._thread.join(5)
+        self.source.close()
+
+    def raise_error(self) -> None:
+        """Raise the error that has ended the thread. The process must not go on as if all were well."""
+        if self._error is not None:
+            raise self._error
+
+    def _pause(self) -> None:
+        if self._stopping.wait(0.1):
+            raise Stopped
+
+    def _run(self) -> None:
+        try:
+            while not self._stopping.is_set():
+                for error in self.do_chores(time.time_ns() // 1_000_000):
+                    log.warning("maintenance has failed, and is repeated in a minute: %s", error)
+                due = time.monotonic() + EVERY_S
+                while (left_s := due - time.monotonic()) > 0:
+                    if self._stopping.wait(min(left_s, PROBE_EVERY_S)):
+                        return
+                    self._probe()
+        except Stopped:
+            pass
+        except BaseException as error:
+            self._error = error
+
+    def _probe(self) -> None:
+        described = None
+        with suppress(BucketError):
+            described = self._archive.read_description()
+        if described is None or described.cluster_id != self._archive.cluster_id:
+            self.in_doubt.set()
+
+    def do_chores(self, now_ms: int) -> list[Exception]:
+        """Do all that is due at this Unix time. Return the errors of the bucket and of the nodes."""
+        archive = self._archive
+        uploaded = self.uploaded
+        try:
+            catalog = archive.catalog()
+            is_mixed = bool(mixtures.sides(archive, catalog))
+        except BucketError as error:
+            self.in_doubt.set()
+            return [error]
+        described = archive.description
+        is_ours = described is not None and described.cluster_id == archive.cluster_id
+        if not is_ours or catalog.end is None or catalog.end.entry < uploaded:
+            log.error("%s has lost objects, or another cluster writes to it", self._archive.bucket.url)
+            self.in_doubt.set()
+            return []
+        if is_mixed:  # joining or deleting would destroy one of the sides
+            self.in_doubt.set()
+            return []
+        if catalog.end.entry > self.uploaded:  # another uploader has gone on, possibly that of a copy
+            self.in_doubt.set()
+        errors: list[Exception] = []
+        for chore in (self._describe, self._join_segments, self._take_snapshot, self._delete_old):
+            try:
+                chore(catalog, now_ms)
+            except (BucketError, NodeError) as error:  # a user that may not delete still needs snapshots
+                errors.append(error)
+        return errors
+
+    def _describe(self, catalog: Catalog, now_ms: int) -> None:
+        """Record the newest entry, and the other histories that exist now (`History.ran_beside`)."""
+        archive = self._archive
+        has_entry = catalog.ranges[-1].end.entry
+        archive.describe(has_entry)
+        whole = catalog if archive.bucket.url == archive.root.url else Catalog(archive.root.sizes())
+        others = tuple(each for each in whole.histories if each != archive.cluster_id)
+        described = archive.description
+        # An uploader outside the nodes also runs while they are dead.
+        if others and described and others != described.seen and self._is_cluster_alive():
+            archive.describe(has_entry, seen=others)
+
+    def _is_cluster_alive(self) -> bool:
+        try:
+            if self.source.read(UNLIMITED).is_current:
+                return True
+        except NodeError:
+            pass  # the uploader reports it
+        self.source.switch()
+        return False
+
+    # -- small segments
+
+    def _join_segments(self, catalog: Catalog, now_ms: int) -> None:
+        """Replace the segments of each past minute by one, and later those of each past hour."""
+        archive = copy.copy(self._archive)  # the uploader may move on to a branch between a read and a write
+        for run in self._runs(catalog, max(now_ms, catalog.ranges[-1].end.time_ms)):
+            replaced = catalog.within(run[0].first, run[-1].end.entry)
+            if self._stopping.is_set():
+                raise Stopped
+            if replaced and (frames := self._frames_of(run)):
+                if len(run) > 1:
+                    archive.put_joined(run, frames)
+                for segment in replaced:
+                    archive.bucket.delete(segment.name)
+
+    def _runs(self, catalog: Catalog, now_ms: int) -> Iterator[list[Segment]]:
+        for one in catalog.ranges:
+            run: list[Segment] = []
+            window = None
+            size = 0
+            for segment in one.segments:
+                time_ms = segment.end.time_ms
+                if time_ms // MINUTE_MS >= now_ms // MINUTE_MS:
+                    break
+                length = HOUR_MS if time_ms // HOUR_MS < now_ms // HOUR_MS else MINUTE_MS
+                its = None if segment in self._damaged else (length, time_ms // length)
+                if run and (its != window or size + segment.size > OBJECT_BYTES):
+                    yield run
+                    run = []
+                    size = 0
+                if (window := its) is not None:
+                    run.append(segment)
+                    size += segment.size
+            if run:
+                yield run
+
+    def _frames_of(self, run: list[Segment]) -> list[Frame]:
+        """Return the frames of adjacent segments without needless ones; none if a segment cannot be read."""
+        frames: list[Frame] = []
+        reached = 0
+        for segment in run:
+            try:
+                for frame in self._archive.segment_frames(segment):
+                    if (last := int(frame.place[1])) > reached:
+                        frames.append(frame)
+                        reached = last
+            except Missing:  # another uploader was faster
+                return []
+            except Fault as fault:
+                log.error("%s. Later points can be restored after the next snapshot, which is due now", fault)
+                self._damaged.add(segment)
+                return []
+        return frames
+
+    # -- snapshots
+
+    def _take_snapshot(self, catalog: Catalog, now_ms: int) -> None:
+        """Upload a snapshot if the newest one is old, or if a restore would have much to replay after it."""
+        newest = catalog.ranges[-1].snapshots[-1]
+        end = catalog.ranges[-1].end
+        later = catalog.chain(newest.point.entry)
+        is_old = end.time_ms - newest.point.time_ms >= 1000 * self._policy.snapshot_every_s
+        is_long = sum(each.size for each in later) >= max(sum(newest.sizes.values()), LOG_BYTES_MIN)
+        if not later or not (is_old or is_long or self._damaged.intersection(later)):
+            return
+        for untried in reversed(range(len(self.source.nodes) + 1)):
+            try:
+                point, file = self.source.snapshot()
+                break
+            except NodeError:
+                self.source.switch()
+                if not untried:
+                    raise
+        with file:
+            self.source.switch()  # a node that is cut off would offer the same old state for ever
+            # A snapshot beyond the segments would look as if these were lost.
+            while self.uploaded < point.entry:
+                self.wait_for_entries()
+            current = self._archive.catalog().ranges[-1:]
+            if current and current[0].snapshots[-1].point.entry < point.entry <= current[0].end.entry:
+                for write in self._archive.snapshot_parts(point, file, is_start=False):
+                    persistently(write, self._stopping)
+                log.info("uploaded a snapshot of %s", point)
+
+    # -- retention
+
+    def _delete_old(self, catalog: Catalog, now_ms: int) -> None:
+        """Delete all that precedes the newest snapshot from which every point of the kept days follows.
+
+        The days end with the newest entry at the latest, so a clock that jumps ahead deletes nothing.
+        """
+        if not self._policy.keep_days:
+            return
+        horizon_ms = min(now_ms, catalog.ranges[-1].end.time_ms) - self._policy.keep_days * DAY_MS
+        old = [each for one in catalog.ranges for each in one.snapshots if each.point.time_ms <= horizon_ms]
+        old = [each for each in old if each not in self._damaged]
+        base = old[-1].point.entry if old else 0
+        names = [
+            snapshot.part(number)
+            for snapshot in catalog.snapshots
+            if snapshot.point.entry < base
+            for number in sorted(snapshot.sizes, reverse=True)  # without its last part, it is unfinished
+        ]
+        names += [segment.name for segment in catalog.segments if segment.end.entry <= base]
+        if names and self._is_whole(old[-1]):
+            for name in names:
+                self._archive.bucket.delete(name)
+            log.info("deleted %d objects: the archive now begins with %s", len(names), old[-1].point)
+
+    def _is_whole(self, snapshot: Snapshot) -> bool:
+        """Read a snapshot, because the objects before it are the only other way to its points."""
+        if snapshot == self._whole:  # a store that denies deletions must not send it every minute
+            return True
+        try:
+            for number in sorted(snapshot.sizes):
+                self._archive.part_frame(snapshot, number)
+        except Fault as fault:
+            log.error("%s. Older objects are kept in its place", fault)
+            self._damaged.add(snapshot)
+            return False
+        self._whole = snapshot
+        return True

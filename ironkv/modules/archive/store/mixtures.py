@@ -1,0 +1,145 @@
+"""Mixtures: a folder that holds objects of diverged copies of one cluster, and its *sides*.
+
+Version 0.4.0 let a copy of the disks write into the original's folder. Today that takes two uploaders which
+continue the same point at the same moment. Each side is the part of the folder that belongs to one log:
+
+    snapshot 1 ── 2-100 ── 101-200 ── 201-300     the original; entry 300 was written at 12:05
+    snapshot 5000 ── 5001-5100                    the copy; entry 5000 was written at 12:03
+
+Two objects *conflict* if they cannot be of one log: the later entry has the earlier time or term, as above,
+or both hold different entries at the same index. The second test needs the private key of an
+encrypted archive. A copy that only wrote after the original's last upload looks like an ordinary gap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from functools import lru_cache
+from itertools import pairwise
+from typing import TypeAlias
+
+from ironkv.errors import Fault
+from ironkv.modules.archive.store.bucket import Missing
+from ironkv.modules.archive.store.catalog import Catalog, Point, Segment, Snapshot
+from ironkv.modules.archive.store.objects import Archive
+from ironkv.raft.messages import Entry
+
+Link: TypeAlias = Segment | Snapshot
+"""An object whose end an uploader has continued: a segment, or a snapshot with which a range began."""
+
+
+def sides(archive: Archive, catalog: Catalog) -> list[frozenset[str]]:
+    """Return the names of the objects of each side, or nothing if there is no mixture. Raises BucketError.
+
+    The objects from before the copy was made may belong to several sides.
+    """
+    folder = _Folder(archive, catalog)
+    if not folder.has_conflict(folder.links):
+        return []
+    found: list[set[Link]] = []
+    for chain in folder.chains():
+        side = next((each for each in found if not folder.has_conflict(each | chain)), None)
+        if side is None:
+            found.append(chain)
+        else:
+            side |= chain
+    if len(found) == 1:  # the conflict is within one chain, where a reader reports it as damage
+        return []
+    names = [{name for link in side for name in link.names} for side in found]
+    for snapshot in catalog.snapshots:
+        if not snapshot.is_start:
+            for number in _sides_of(snapshot, found):
+                names[number].update(snapshot.names)
+    return [*map(frozenset, names)]
+
+
+def _end(link: Link) -> Point:
+    return link.end if isinstance(link, Segment) else link.point
+
+
+def _sides_of(snapshot: Snapshot, found: list[set[Link]]) -> list[int]:
+    """Return the numbers of the sides to which a periodic snapshot belongs; none if that is in doubt."""
+    point = snapshot.point
+    holders: dict[int, Segment] = {}
+    for number, side in enumerate(found):
+        segments = sorted(each for each in side if isinstance(each, Segment))
+        is_after = all(each.end.precedes(point) for each in segments if each.end.entry <= point.entry)
+        # A segment that begins just after the snapshot counts, because retention deletes those before it.
+        holder = next((each for each in segments if each.first - 1 <= point.entry <= each.end.entry), None)
+        if is_after and holder is not None and point.precedes(holder.end):
+            holders[number] = holder
+    return [*holders] if len({*holders.values()}) == 1 else []
+
+
+class _Folder:
+    """The links of one folder, and how they relate to each other."""
+
+    def __init__(self, archive: Archive, catalog: Catalog) -> None:
+        self._archive = archive
+        starts = [each for each in catalog.snapshots if each.is_start and not each.missing]
+        self.links: list[Link] = [*starts, *catalog.segments]
+        self._start_times = {each.point.time_ms for each in starts}
+
+    def has_conflict(self, links: Collection[Link]) -> bool:
+        return self._is_out_of_order(links) or self._has_different_entries(links)
+
+    def _is_out_of_order(self, links: Collection[Link]) -> bool:
+        # If two ends have the same index, the later one sorts first, so that a difference shows.
+        ends = sorted(map(_end, links), key=lambda end: (end.entry, -end.term, -end.time_ms))
+        if any(before.term > after.term for before, after in pairwise(ends)):
+            return True
+        latest_ms = 0
+        for end in ends:
+            if end.time_ms < latest_ms:
+                return True
+            # A state without a time of its own has the time of its upload, and passes that on to segments.
+            if end.time_ms not in self._start_times:
+                latest_ms = end.time_ms
+        return False
+
+    def _has_different_entries(self, links: Collection[Link]) -> bool:
+        entries_of = lru_cache(maxsize=2)(self._entries)
+        furthest: Segment | None = None
+        for segment in sorted(each for each in links if isinstance(each, Segment)):
+            if furthest is not None and segment.first <= furthest.end.entry:
+                known = entries_of(furthest)
+                if known and any(known.get(at, entry) != entry for at, entry in entries_of(segment).items()):
+                    return True
+            if furthest is None or segment.end.entry > furthest.end.entry:
+                furthest = segment
+        return False
+
+    def _entries(self, segment: Segment) -> dict[int, Entry]:
+        """Return the entries of a segment by index; none if it is encrypted, damaged or joined by now."""
+        try:
+            return self._archive.readable_entries(segment)
+        except (Fault, Missing):
+            return {}
+
+    def chains(self) -> Iterator[set[Link]]:
+        """Yield each link that no segment continues, together with all links that lead to it."""
+        ending_at: dict[int, list[Link]] = {}
+        for link in self.links:
+            ending_at.setdefault(_end(link).entry, []).append(link)
+        parents: dict[Link, Link] = {}
+        for link in self.links:
+            if isinstance(link, Segment) and (candidates := ending_at.get(link.first - 1)):
+                parents[link] = self._parent(link, candidates)
+        for link in sorted({*self.links} - {*parents.values()}, key=lambda each: (_end(each), each.name)):
+            chain = {link}
+            while link in parents:
+                link = parents[link]
+                chain.add(link)
+            yield chain
+
+    def _parent(self, segment: Segment, candidates: list[Link]) -> Link:
+        """Return the link that a segment continues, among those that end just before the segment."""
+        if len(candidates) == 1:
+            return candidates[0]
+        try:
+            after_ms = self._archive.segment_frames(segment)[0].after_ms
+        except (Fault, Missing):
+            after_ms = 0
+        return max(
+            candidates, key=lambda each: (_end(each).time_ms == after_ms, _end(each).precedes(segment.end))
+        )

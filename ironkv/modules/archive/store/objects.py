@@ -1,0 +1,400 @@
+"""Objects of an archive: their format, and how they are written, checked and read.
+
+    object  = "IRONKV ARCHIVE 1\\n" | (length u32 | crc32 u32 | msgpack(Frame)) …        (big-endian)
+    data    = zstd(msgpack([[index, term, kind, data], …]))       in a segment
+              a piece of a backup file                            in a part of a snapshot
+
+Only `Frame.data` is encrypted. So an uploader can check objects and join segments with no private key.
+"""
+
+from __future__ import annotations
+
+import copy
+import os
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from struct import Struct
+from typing import IO, Final
+
+import msgspec
+import zstandard
+from isal.isal_zlib import crc32
+
+from ironkv.errors import Fault
+from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.modules.archive.store import backup_file, encryption
+from ironkv.modules.archive.store.bucket import Bucket, BucketError, Missing, Unavailable
+from ironkv.modules.archive.store.catalog import (
+    BRANCHES,
+    CLAIM,
+    DESCRIPTION,
+    SKIPS,
+    Catalog,
+    Point,
+    Segment,
+    Snapshot,
+)
+from ironkv.modules.archive.store.encryption import Joined, Keys
+from ironkv.raft.messages import BATCH, Entry
+from ironkv.state.machine import entry_codec
+from ironkv.storage.origins import Ancestry, Origin
+from ironkv.storage.skips import Skip, after_skips
+
+FORMAT: Final = 1
+MAGIC: Final = b"IRONKV ARCHIVE %d\n" % FORMAT
+OBJECT_BYTES: Final = 8 << 20
+"""Size of a snapshot's parts, and about the maximum of a segment. One entry may be larger."""
+_HEAD: Final = Struct(">II")
+
+
+class Description(msgspec.Struct):
+    """Content of archive.json."""
+
+    format: int
+    cluster_id: str
+    encrypted: bool
+    has_entry: int = 0
+    """An entry that the archive has, at most a minute behind the newest. It reveals a lost end of the log."""
+    map_id: str = ""
+    """Id of the map of a sharded cluster. It tells whose archive this is while the first shard is down."""
+    origins: tuple[Origin, ...] = ()
+    """Point from which the cluster was restored, and those from which its ancestors were."""
+    seen: tuple[str, ...] = ()
+    """Ids of the other histories that the archive had while this cluster ran."""
+
+
+class Frame(msgspec.Struct, array_like=True):
+    cluster_id: str
+    place: tuple[int, int] | str
+    """First and last entry in a segment; the object's own name in a snapshot."""
+    after_ms: int
+    """Timestamp of the entry before the first; 0 if unknown. It tells apart the logs of diverged copies."""
+    encrypted: bool
+    data: bytes
+
+
+_unpack_frame: Final = unpacker_of(Frame)
+unpack_entries: Final = unpacker_of(list[Entry])
+
+
+def stamp_of(entry: Entry) -> int:
+    """Return the timestamp of an entry in ms; 0 if it is not a batch, and so has none."""
+    return entry_codec.decode(entry.data)[0] if entry.kind is BATCH else 0
+
+
+def end_of(after: Point, entries: Sequence[Entry]) -> Point:
+    """Return the end of a segment with the entries that follow a point."""
+    time_ms = max(after.time_ms, next(filter(None, map(stamp_of, reversed(entries))), 0))
+    return Point(entries[-1].index, entries[-1].term, time_ms)
+
+
+class Archive:
+    """Archive in a bucket. Methods raise BucketError, and Fault with the name of an object that is wrong."""
+
+    def __init__(self, bucket: Bucket, *, recipients: Keys = (), identities: Keys = ()) -> None:
+        self.root = bucket
+        """The URL that the operator has named. A later history has a folder below it."""
+        self.bucket = bucket
+        """Folder with the objects."""
+        self.recipients = recipients
+        self._identities = identities
+        self._token = secrets.token_hex(4)
+        """End of the name of this writer's claim. Another uploader of the cluster must not withdraw that."""
+        self.cluster_id = ""
+        """Id of the cluster, from archive.json or else from the first object that is read."""
+        self.origins: tuple[Origin, ...] = ()
+        self.description: Description | None = None
+        """Content of archive.json at the last call of `catalog`; None if it is missing or damaged."""
+        self.branch = ""
+        """Id of the branch that `bucket` is; empty if that is the folder of the cluster's log itself."""
+        self.side: frozenset[str] | None = None
+        """Names of the objects of one side of a mixture, to which `catalog` is limited; None for all."""
+        self._side_number = 0
+
+    def enter(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...], branch: str = "") -> None:
+        """Use the folder of a cluster's log, or a branch in that folder, from now on. Call `catalog` next."""
+        self.bucket = Bucket(f"{folder.url}/{BRANCHES}{branch}", create=True) if branch else folder
+        self.branch = branch
+        self.cluster_id = cluster_id
+        self.origins = origins
+        self.description = None
+
+    @property
+    def log_url(self) -> str:
+        """URL of the folder of the cluster's log, which also holds the branches."""
+        return self.bucket.url.removesuffix(f"/{BRANCHES}{self.branch}")
+
+    @property
+    def history_id(self) -> str:
+        """Id of the history that this archive reads: that of the cluster or the branch, and the side."""
+        folder_id = self.branch or self.cluster_id
+        return f"{folder_id}-{self._side_number}" if self._side_number else folder_id
+
+    def limited_to(self, side: frozenset[str], number: int) -> Archive:
+        """Return a reader of one side of a mixture. The sides are numbered from 1."""
+        limited = copy.copy(self)
+        limited.side = side
+        limited._side_number = number
+        return limited
+
+    def of_branch(self, branch: str) -> Archive:
+        """Return a reader of a branch of this folder."""
+        reader = Archive(Bucket(f"{self.bucket.url}/{BRANCHES}{branch}"), identities=self._identities)
+        reader.branch = branch
+        reader.cluster_id = self.cluster_id
+        return reader
+
+    def ancestry(self) -> Ancestry:
+        return Ancestry(self.cluster_id, self.origins)
+
+    def read_description(self) -> Description | None:
+        """Return what archive.json holds now; None if it is missing or damaged."""
+        with suppress(Missing, Mismatch, ValueError):
+            return msgspec.json.decode(self.bucket.get(DESCRIPTION), type=Description)
+        return None
+
+    def catalog(self) -> Catalog:
+        """List the objects."""
+        description = self.read_description()
+        if description is not None and description.format != FORMAT:
+            raise Fault(f"{self.bucket.url} has format {description.format}, this ironkv reads {FORMAT}")
+        self.description = description
+        self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
+        if description is not None and description.origins:
+            self.origins = description.origins
+        if self.side is not None:
+            sizes = self.bucket.sizes()
+            return Catalog(
+                {name: sizes[name] for name in sizes if name in self.side or name.startswith(SKIPS)}
+            )
+        known = description.has_entry if description else 0
+        catalog = Catalog(self.bucket.sizes(), known)
+        # A listing is not atomic: it may miss both some segments and the one that replaces them meanwhile.
+        return Catalog(self.bucket.sizes(), known) if catalog.problems() else catalog
+
+    # -- writing
+
+    def describe(self, has_entry: int, map_id: str = "", seen: Sequence[str] = ()) -> None:
+        """Write archive.json, if that changes it. Without `map_id` or `seen`, the recorded ones stay."""
+        if (before := self.description) is not None:
+            map_id = map_id or before.map_id
+            seen = seen or before.seen
+        description = Description(
+            FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id, self.origins, tuple(seen)
+        )
+        if description == before:
+            return
+        data = msgspec.json.encode(description) + b"\n"
+        # The uploader of another cluster may have found the folder empty, too. Its description may have come
+        # before the last call of `catalog`, or may come now.
+        found = before
+        if found is None:
+            found = self._claim(data)
+        if found is not None and found.cluster_id != self.cluster_id:
+            raise Unavailable(f"cluster {found.cluster_id} has just begun to use {self.bucket.url}")
+        if found != description:
+            self.bucket.put(DESCRIPTION, data)
+        self.description = description
+
+    def _claim(self, data: bytes) -> Description | None:
+        """Write archive.json unless it exists, and return what it holds then; None if it is damaged.
+
+        Some stores refuse or ignore the condition of a write. So a cluster first writes a claim and then
+        lists the folder, as in Dekker's algorithm: of two clusters, at least one sees the other's claim and
+        steps back. The claim stays until archive.json exists. It also stays after an error, because a write
+        that has timed out may still arrive.
+        """
+        bucket = self.bucket
+        ours = f"{CLAIM}{self.cluster_id}-"
+        bucket.put(self._claim_name(), b"")
+        claims = [name for name in bucket.sizes() if name.startswith(CLAIM)]
+        try:
+            bucket.get(DESCRIPTION)  # after the listing, because a rival removes its claim when it has won
+        except Missing:
+            if rivals := [name for name in claims if not name.startswith(ours)]:
+                bucket.delete(self._claim_name())
+                raise Unavailable(
+                    f"another cluster has just begun to use {bucket.url}. If that cluster is gone, delete "
+                    f"{bucket.where(rivals[0])}"
+                ) from None
+            self._create_description(data)
+        with suppress(BucketError):  # the user may not be allowed to delete, and a claim is harmless now
+            bucket.delete(self._claim_name())
+        return self.read_description()
+
+    def _claim_name(self) -> str:
+        return f"{CLAIM}{self.cluster_id}-{self._token}"
+
+    def _create_description(self, data: bytes) -> None:
+        """Write archive.json, with a condition if the store knows that. Version 0.4.0 writes no claim."""
+        try:
+            self.bucket.create(DESCRIPTION, data)
+        except BucketError:
+            if self.read_description() is None:
+                raise
+        if self.read_description() is None:
+            self.bucket.put(DESCRIPTION, data)
+
+    def forget_end(self) -> None:
+        """Reset `has_entry` in archive.json, because the object with that entry may be deleted next."""
+        if self.description is not None:
+            description = msgspec.structs.replace(self.description, has_entry=0)
+            self.bucket.put(DESCRIPTION, msgspec.json.encode(description) + b"\n")
+
+    def put_entries(self, after: Point, after_ms: int, entries: Sequence[Entry]) -> Point:
+        """Write the entries that follow a point as one segment, and return its end. See `Frame.after_ms`."""
+        segment = Segment(after.entry + 1, end_of(after, entries))
+        data = zstandard.compress(pack_fast(entries), level=1)
+        self._put(segment.name, [self._frame((segment.first, segment.end.entry), after_ms, data)])
+        return segment.end
+
+    def put_skips(self, skips: Sequence[Skip]) -> None:
+        """Note the skips of the cluster that the folder lacks, so that `entries` repeats them."""
+        known = self.catalog().skips if skips else []
+        for skip in skips:
+            if skip not in known:
+                self.bucket.put(SKIPS + skip.name, b"")
+
+    def put_joined(self, run: Sequence[Segment], frames: Sequence[Frame]) -> None:
+        """Write the frames of adjacent segments as one."""
+        self._put(Segment(run[0].first, run[-1].end).name, frames)
+
+    def snapshot_parts(self, point: Point, file: IO[bytes], *, is_start: bool) -> list[Callable[[], None]]:
+        """Return functions that write a backup file's parts. Call them in order; each may be repeated."""
+        count = -(-file.seek(0, os.SEEK_END) // OBJECT_BYTES)
+        snapshot = Snapshot(point, is_start, secrets.token_hex(4), count)
+
+        def writer(number: int) -> Callable[[], None]:
+            def write() -> None:
+                file.seek((number - 1) * OBJECT_BYTES)
+                name = snapshot.part(number)
+                self._put(name, [self._frame(name, 0, file.read(OBJECT_BYTES))])
+
+            return write
+
+        return [writer(number) for number in range(1, count + 1)]
+
+    def _frame(self, place: tuple[int, int] | str, after_ms: int, data: bytes) -> Frame:
+        data = encryption.encrypt(data, self.recipients) if self.recipients else data
+        return Frame(self.cluster_id, place, after_ms, bool(self.recipients), data)
+
+    def _put(self, name: str, frames: Sequence[Frame]) -> None:
+        pieces = [MAGIC]
+        for body in map(pack_fast, frames):
+            pieces += _HEAD.pack(len(body), crc32(body)), body
+        self.bucket.put(name, b"".join(pieces))
+
+    # -- checking, which needs no key
+
+    def _frames(self, name: str, size: int) -> list[Frame]:
+        data = memoryview(self.bucket.get(name, size))
+        where = self.bucket.where(name)
+        if data[: len(MAGIC)] != MAGIC:
+            raise Fault(f"{where} is damaged, or is not an object of an IronKV archive")
+        frames: list[Frame] = []
+        at = len(MAGIC)
+        while at < len(data) or not frames:
+            length, crc = _HEAD.unpack_from(data, at) if at + _HEAD.size <= len(data) else (0, -1)
+            body = data[at + _HEAD.size : at + _HEAD.size + length]
+            if len(body) < length or crc32(body) != crc:
+                raise Fault(f"{where} is damaged at byte {at} (checksum)")
+            try:
+                frames.append(_unpack_frame(body))
+            except (ValueError, Mismatch) as error:  # the crc of an empty frame matches zeros
+                raise Fault(f"{where} is damaged at byte {at}: {error}") from None
+            self.cluster_id = self.cluster_id or frames[-1].cluster_id
+            if frames[-1].cluster_id != self.cluster_id:
+                raise Fault(
+                    f"{where} is of cluster {frames[-1].cluster_id}, the archive of {self.cluster_id}"
+                )
+            at += _HEAD.size + length
+        return frames
+
+    def segment_frames(self, segment: Segment) -> list[Frame]:
+        """Return the frames of a segment, after checking that they hold the entries that its name says."""
+        frames = self._frames(segment.name, segment.size)
+        reached = segment.first - 1
+        for frame in frames:
+            if isinstance(frame.place, str) or frame.place[0] > reached + 1:
+                raise Fault(f"{self.bucket.where(segment.name)} is out of place: it holds {_shown(frame)}")
+            reached = max(reached, frame.place[1])
+        if reached != segment.end.entry:
+            raise Fault(
+                f"{self.bucket.where(segment.name)} is out of place: it ends with {_shown(frames[-1])}"
+            )
+        return frames
+
+    def part_frame(self, snapshot: Snapshot, number: int) -> Frame:
+        name = snapshot.part(number)
+        frames = self._frames(name, snapshot.sizes[number])
+        if [frame.place for frame in frames] != [name]:
+            raise Fault(f"{self.bucket.where(name)} is out of place: it holds {_shown(frames[-1])}")
+        return frames[0]
+
+    # -- reading
+
+    def _plain(self, frame: Frame, name: str) -> bytes:
+        if not frame.encrypted:
+            return frame.data
+        return encryption.decrypt(frame.data, self._identities, self.bucket.where(name))
+
+    def backup(self, snapshot: Snapshot) -> backup_file.Reader:
+        """Return a reader that downloads a snapshot part by part."""
+        numbers = range(1, snapshot.count + 1)
+        parts = (self._plain(self.part_frame(snapshot, number), snapshot.part(number)) for number in numbers)
+        return backup_file.Reader(Joined(parts), self.bucket.where(snapshot.name))
+
+    def entries(self, catalog: Catalog, after: int, last: int) -> Iterator[Entry]:
+        """Yield the entries after the index `after`, up to `last`, without what the cluster has skipped."""
+        previous: Entry | None = None
+        relisted_at = -1
+        while after < last:
+            try:
+                for segment in catalog.chain(after):
+                    for frame in self.segment_frames(segment):
+                        for entry in self._entries_of(frame, segment, after, previous):
+                            yield after_skips(entry, catalog.skips)
+                            previous = entry
+                            after = entry.index
+                            if after == last:
+                                return
+                raise Fault(f"{self.bucket.where('log')}/{after + 1:016}-* is missing")
+            except Missing:  # an uploader has joined it with its neighbours
+                if relisted_at == after:
+                    raise
+                catalog = self.catalog()
+                relisted_at = after
+
+    def readable_entries(self, segment: Segment) -> dict[int, Entry]:
+        """Return the entries of a segment by index, without those for which there is no private key."""
+        entries: list[Entry] = []
+        for frame in self.segment_frames(segment):
+            with suppress(PermissionError):
+                entries += self._entries_of(frame, segment, int(frame.place[0]) - 1, None)
+        return {entry.index: entry for entry in entries}
+
+    def _entries_of(self, frame: Frame, segment: Segment, after: int, previous: Entry | None) -> list[Entry]:
+        """Return the entries of a frame that follow the index `after`, whose entry may be known."""
+        assert not isinstance(frame.place, str)
+        (first, last), where = frame.place, self.bucket.where(segment.name)
+        if last <= after:
+            return []
+        try:
+            entries = unpack_entries(zstandard.decompress(self._plain(frame, segment.name)))
+        except (zstandard.ZstdError, ValueError, Mismatch) as error:
+            raise Fault(f"{where} is damaged: {error}") from None
+        if [entry.index for entry in entries] != [*range(first, last + 1)]:
+            raise Fault(f"{where} is damaged: it does not hold {_shown(frame)}")
+        overlap = after + 1 - first
+        if previous is not None:
+            fits = entries[overlap - 1] == previous if overlap else frame.after_ms in (0, stamp_of(previous))
+            if not fits:
+                raise Fault(
+                    f"{where} does not continue entry {after}: it is of a diverged copy of the cluster"
+                )
+        return entries[overlap:]
+
+
+def _shown(frame: Frame) -> str:
+    return frame.place if isinstance(frame.place, str) else "the entries from {} to {}".format(*frame.place)

@@ -1,0 +1,83 @@
+"""Histories of one shard in an archive: which of its folders was in use at a given time.
+
+The time of a folder's last write says nothing about that, because a restore sets it back. The state in the
+folder's snapshots says where its history stands (docs/decisions/0042-histories.md).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ironkv.errors import Fault
+from ironkv.modules.archive.store import backup_file
+from ironkv.modules.archive.store.catalog import Catalog, OutOfReach, Snapshot
+from ironkv.modules.archive.store.objects import Archive
+
+
+class Folder(NamedTuple):
+    """Archive of one history of a shard. It has at least one snapshot."""
+
+    archive: Archive
+    catalog: Catalog
+
+
+class _Standing(NamedTuple):
+    """Place of a folder among the folders with the same shard name."""
+
+    place: int
+    """Version of the map with which its history has begun, or a later one that it has had."""
+    seen_ms: int
+    """Earliest time at which the history is known to have been in use."""
+    is_beginning: bool
+    """Whether the history has begun at that time. Otherwise the objects before it were deleted."""
+    map_id: bytes
+    folder: Folder
+
+
+def in_use(folders: Sequence[Folder], at_ms: int) -> Folder:
+    """Return the folder of the history that a shard had at a time, or else that of its earliest history.
+
+    Raises Fault, OutOfReach, BucketError.
+    """
+    if len(folders) == 1:
+        return folders[0]
+    standings = sorted(map(_standing, folders), key=lambda each: (each.place, each.seen_ms))
+    newest = standings.pop()
+    for other in standings:
+        if other.map_id != newest.map_id:
+            urls = " and ".join(each.folder.archive.bucket.url for each in (other, newest))
+            raise OutOfReach(f"{urls} are shards of different clusters: move the foreign one away")
+    while standings and _had_not_begun(newest, standings[-1], at_ms):
+        newest = standings.pop()
+    return newest.folder
+
+
+def _had_not_begun(later: _Standing, earlier: _Standing, at_ms: int) -> bool:
+    if later.is_beginning:
+        return at_ms < later.seen_ms
+    # Its beginning is unknown, so only a write proves that the earlier history was still in use.
+    return at_ms <= earlier.folder.catalog.ranges[-1].end.time_ms
+
+
+def _standing(folder: Folder) -> _Standing:
+    """Read the oldest snapshot of a folder that is not damaged."""
+    *older, newest = (snapshot for one in folder.catalog.ranges for snapshot in one.snapshots)
+    for snapshot in older:
+        try:
+            return _standing_at(folder, snapshot)
+        except Fault:  # `archive verify` reports it, and later points do not need it
+            continue
+    return _standing_at(folder, newest)
+
+
+def _standing_at(folder: Folder, snapshot: Snapshot) -> _Standing:
+    reader = folder.archive.backup(snapshot)
+    sharding = backup_file.read_sharding(reader)
+    if sharding is None:
+        raise Fault(f"{reader.name} is not the snapshot of a shard")
+    if (history := sharding.history_of(sharding.token)) is not None:
+        return _Standing(history.place, history.began_ms, True, sharding.map.id, folder)
+    # The original log of a shard has no record, and version 0.3 has made none for a rejoin either. But each
+    # such log began with the newest map, and its first snapshot was uploaded after the one before had ended.
+    return _Standing(sharding.map.version, reader.header.made_ms, snapshot.is_start, sharding.map.id, folder)

@@ -1,0 +1,353 @@
+"""Source: the nodes of a cluster, of which the uploader reads one at a time.
+
+A frozen node accepts connections and never answers, and a slow node may need seconds. A timeout cannot tell
+them apart within the two seconds that an archive promises. So the source greets the next nodes as well when
+one is silent, and uses whichever answers first, as in "Happy Eyeballs" (RFC 8305).
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import ssl
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from tempfile import TemporaryFile, gettempdir
+from typing import IO, Final, NamedTuple
+
+import msgspec
+
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, maps
+from ironkv.admin.client.shards import ShardingStatus
+from ironkv.message_pack import Mismatch
+from ironkv.modules.archive.store import backup_file
+from ironkv.modules.archive.store.bucket import BucketError
+from ironkv.modules.archive.store.catalog import UNLIMITED, Point
+from ironkv.modules.archive.store.objects import stamp_of, unpack_entries
+from ironkv.raft.messages import Entry
+from ironkv.state.tables.migration import NO_EXPIRY_MS
+from ironkv.storage.archive_evidence import Evidence
+from ironkv.storage.origins import Ancestry, Origin
+from ironkv.storage.skips import Skip, skips_in
+
+ANSWER_S: Final = 5.0
+"""Seconds after which a request fails, even if no other node answers."""
+SILENT_S: Final = 0.3
+"""Seconds without a reply after which the source checks that the node still runs."""
+HEAD_START_S: Final = 0.2
+"""Seconds that a node has for a greeting before the next one is greeted, too."""
+SNAPSHOT_HEAD_START_S: Final = 2.0
+"""The same during a snapshot, which another node would have to begin again."""
+
+
+class NodeError(Unreachable):
+    """Error: the current node cannot serve the uploader now. Another one may."""
+
+
+class WrongCluster(OSError):
+    """Error: the nodes and the archive do not belong together. An operator must decide what to do."""
+
+
+class OtherCluster(WrongCluster):
+    """Error: a node is of another cluster than those before it, as after a restore at the same addresses."""
+
+    def __init__(self, message: str, node: Access) -> None:
+        super().__init__(message)
+        self.node = node
+
+
+@dataclass(frozen=True, slots=True)
+class ParentNode(Access):
+    """The node that has started this process. It leads to no other member (`modules.archive.node.uploader_supervisor`)."""
+
+    control: socket.socket | None = None
+
+    def connect(self, host: str = "", port: int = 0, name: str = "", timeout: float = 10.0) -> Client:
+        assert self.control is not None
+        mine, theirs = socket.socketpair()
+        with theirs:
+            socket.send_fds(self.control, [b"."], [theirs.fileno()])
+        return Client(self.host, self.port, timeout, connected=mine)
+
+
+class EntriesReply(NamedTuple):
+    """Reply to IRONKV ENTRIES."""
+
+    is_current: bool
+    """Whether a majority has confirmed that the node has applied all that was committed before."""
+    first_index: int
+    applied: int
+    entries: list[Entry]
+
+
+class _Greeted(NamedTuple):
+    """Node that has answered on a new connection."""
+
+    node: Access
+    client: Client
+    members: list[Access]
+    """Members of its cluster; none if the user may not ask."""
+
+
+def _greet(node: Access, context: ssl.SSLContext | None) -> Future[_Greeted]:
+    """Connect to a node in a thread of its own."""
+    future: Future[_Greeted] = Future()
+
+    def greet() -> None:
+        client = None
+        try:
+            client = replace(node, context=context).connect(timeout=ANSWER_S)
+            members = []
+            if not isinstance(node, ParentNode):
+                with suppress(ErrorReply):  # NOPERM: the seeds must do
+                    members = [
+                        replace(node, host=each["host"], port=each["port"], name=each["id"])
+                        for each in maps(client.call("RAFT", "MEMBERS"))
+                    ]
+            future.set_result(_Greeted(node, client, members))
+        except Exception as error:
+            if client is not None:
+                client.close()
+            future.set_exception(error)
+
+    threading.Thread(target=greet, name="greeting", daemon=True).start()
+    return future
+
+
+def _hang_up(greeting: Future[_Greeted]) -> None:
+    if greeting.exception() is None:
+        greeting.result().client.close()
+
+
+def _first_to_answer(
+    nodes: Sequence[Access], context: ssl.SSLContext | None, head_start_s: float
+) -> _Greeted:
+    """Greet the first node, and while it is silent also the others. Raises the error of the first node."""
+    waiting = deque(nodes)
+    preferred = _greet(waiting.popleft(), context)
+    greetings = [preferred]
+    try:
+        while True:
+            timeout_s = head_start_s if waiting else None
+            done, _ = wait(greetings, timeout_s, FIRST_COMPLETED)
+            for greeting in [each for each in greetings if each in done]:
+                greetings.remove(greeting)
+                if greeting is preferred or greeting.exception() is None:
+                    return greeting.result()
+            if waiting:
+                greetings.append(_greet(waiting.popleft(), context))
+    finally:
+        for greeting in greetings:
+            greeting.add_done_callback(_hang_up)
+
+
+def _lacks_option(error: Exception) -> bool:
+    """Return whether an error is the reply of version 0.4.0 to the option EVIDENCE or SKIPS."""
+    return isinstance(error, ErrorReply) and any(
+        text in str(error) for text in ("syntax error", "not an integer")
+    )
+
+
+class Source:
+    """Connection to one node, for one thread. Its methods raise NodeError and WrongCluster."""
+
+    def __init__(
+        self,
+        seeds: Sequence[Access],
+        tls: Callable[[], ssl.SSLContext | None] = lambda: None,
+        shard: str = "",
+    ) -> None:
+        """`seeds` are the nodes that the operator has named. The other members are learned from them.
+
+        `tls` makes the context for each connection anew, because certificates are renewed meanwhile. `shard`
+        names a further shard. Without it, seeds of any shard lead to the first one.
+        """
+        self._seeds = seeds
+        self._tls = tls
+        self._shard = shard
+        self.is_shard = False
+        """Whether a node has reported that its cluster is a shard, and no current one has since denied it."""
+        self.nodes = deque(seeds)
+        """Known nodes, the current one first."""
+        self.cluster_id = ""
+        """Id that the nodes must have; empty until the first reply."""
+        self.map_id = ""
+        """Id of the map of their sharded cluster; empty without shards, and from nodes of 0.3."""
+        self.connections = 0
+        self._client: Client | None = None
+
+    @property
+    def address(self) -> str:
+        node = self.nodes[0]
+        return node.host if isinstance(node, ParentNode) else f"{node.host}:{node.port}"
+
+    def close(self) -> None:
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+    def switch(self) -> None:
+        """Use the next node from now on."""
+        self.close()
+        known = {(each.host, each.port) for each in self.nodes}
+        self.nodes += (each for each in [*self._seeds] if (each.host, each.port) not in known)  # a new map's
+        self.nodes.rotate(-1)
+
+    def _connected(self) -> Client:
+        if self._client is None:
+            current, self._client, members = _first_to_answer(self.nodes, self._tls(), HEAD_START_S)
+            self._watch(self._client, SILENT_S, HEAD_START_S, ANSWER_S)
+            self.connections += 1
+            known = {(each.host, each.port): each for each in (*self._seeds, *(members or self.nodes))}
+            here = current.host, current.port
+            order = sorted(known.keys() - {here}, key=lambda at: (at < here, at))  # the same ring each time
+            self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
+        return self._client
+
+    def _watch(self, client: Client, interval_s: float, head_start_s: float, limit_s: float) -> None:
+        """Let a client wait for replies up to `limit_s`, but not for a node that has stopped running."""
+
+        def keeps_waiting(silent_s: float) -> bool:
+            if silent_s >= limit_s:
+                return False
+            if len(self.nodes) == 1:
+                return True
+            try:
+                greeted = _first_to_answer(self.nodes, self._tls(), head_start_s)
+            except (OSError, ProtocolFault):  # it may only refuse further connections
+                return True
+            greeted.client.close()
+            return greeted.node == self.nodes[0]
+
+        client.wait_while(keeps_waiting, interval_s)
+
+    def _failed(self, error: Exception) -> NodeError:
+        self.close()
+        reason = getattr(error, "strerror", None) or error
+        return NodeError(str(error) if isinstance(error, Unreachable) else f"{self.address}: {reason}")
+
+    def call(self, *command: Argument) -> Reply:
+        try:
+            return self._connected().call(*command)
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            raise self._failed(error) from None
+
+    def ask_about(self, archive: str) -> tuple[int, tuple[Origin, ...]]:
+        """Return the newest entry that the node takes for uploaded to an archive, and its origins."""
+        try:
+            match self._connected().call("IRONKV", "ARCHIVED", archive):
+                case [int(uploaded), bytes(packed)]:
+                    return uploaded, msgspec.json.decode(packed, type=Ancestry).origins
+            raise ProtocolFault("not a reply to IRONKV ARCHIVED")
+        except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
+            raise self._failed(error) from None
+
+    def evidence(self, archive: str) -> Evidence | None:
+        """Return the node's evidence for an archive; None if it has none."""
+        try:
+            match self._connected().call("IRONKV", "ARCHIVED", archive, "EVIDENCE"):
+                case bytes(packed):
+                    return msgspec.json.decode(packed, type=Evidence)
+            return None
+        except (OSError, ErrorReply, ProtocolFault, msgspec.MsgspecError) as error:
+            if _lacks_option(error):
+                return None
+            raise self._failed(error) from None
+
+    def note(self, archive: str, evidence: Evidence) -> bool:
+        """Replace the nodes' evidence for an archive. Return False if the node's version keeps none."""
+        try:
+            self._connected().call("IRONKV", "ARCHIVED", archive, "EVIDENCE", msgspec.json.encode(evidence))
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            if _lacks_option(error):
+                return False
+            raise self._failed(error) from None
+        return True
+
+    def skips(self, archive: str) -> list[Skip]:
+        """Return what `ironkv skip` has removed from the node's log."""
+        try:
+            match self._connected().call("IRONKV", "ARCHIVED", archive, "SKIPS"):
+                case bytes(names):
+                    return skips_in(names)
+            raise ProtocolFault("not a reply to IRONKV ARCHIVED")
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            if _lacks_option(error):
+                return []
+            raise self._failed(error) from None
+
+    def tell(self, archive: str, what: str, reason: str) -> None:
+        """Tell the nodes that an archive has FAILED or LOST objects, if they can be reached."""
+        with suppress(NodeError):
+            self.call("IRONKV", "ARCHIVED", archive, what, reason)
+
+    def read(self, first: int) -> EntriesReply:
+        """Return some committed entries from `first` on; none if the node does not have that one."""
+        match self.call("IRONKV", "ENTRIES", first):
+            case [bytes(cluster_id), int(is_current), int(first_index), int(applied), bytes(packed), *shard]:
+                self._check_shard(shard)
+                self.cluster_id = self.cluster_id or cluster_id.decode()
+                if cluster_id.decode() != self.cluster_id:
+                    text = f"{self.address} is now of cluster {cluster_id.decode()}, not of {self.cluster_id}"
+                    raise OtherCluster(text, self.nodes[0])
+                if is_current and not shard:  # as after SHARDS DISABLE
+                    self.is_shard = False
+                with suppress(ValueError, Mismatch):
+                    return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
+        raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))
+
+    def _check_shard(self, reported: Sequence[Reply]) -> None:
+        """Raise NodeError if the node is of another shard. The first shard's nodes are tried next."""
+        self.is_shard |= bool(reported)
+        if (reported or [b""])[0] == self._shard.encode():
+            if len(reported) > 1 and isinstance(reported[1], bytes):
+                self.map_id = reported[1].hex()
+            return
+        error = NodeError(f"{self.address} is not a node of {self._shard or 'the first shard'}")
+        if not self._shard and (
+            members := ShardingStatus.of(self.call("SHARDS", "STATUS")).shards[0].members
+        ):
+            login = self.nodes[0]
+            self._seeds = [replace(login, host=each.host, port=each.port, name=each.id) for each in members]
+            self.nodes = deque(self._seeds)
+        self.close()
+        raise error
+
+    def snapshot(self) -> tuple[Point, IO[bytes]]:
+        """Return a backup of the node as its point and a temporary file, which the caller closes.
+
+        A local file takes it quickly. So the node never has to keep a snapshot for a slow bucket. Raises
+        BucketError if the file does not fit, because no other node would help.
+        """
+        file = TemporaryFile(prefix="ironkv-archive-")  # noqa: SIM115
+        try:
+            return self._write_snapshot(file), file
+        except BaseException:
+            with suppress(OSError):  # it may still lack the space for its buffer
+                file.close()
+            raise
+
+    def _write_snapshot(self, file: IO[bytes]) -> Point:
+        self.read(UNLIMITED)  # this finds the first shard
+        try:
+            client = self._connected()
+            self._watch(client, SNAPSHOT_HEAD_START_S, SNAPSHOT_HEAD_START_S, backup_file.TIMEOUT_S)
+            manifest, _ = backup_file.fetch(client, file, lambda doing, done: None)
+            self._watch(client, SILENT_S, HEAD_START_S, ANSWER_S)
+            file.flush()
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            if getattr(error, "errno", None) not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+                raise self._failed(error) from None
+            self.close()
+            raise BucketError(
+                f"{gettempdir()} has no space for a snapshot: enlarge it, or set TMPDIR"
+            ) from None
+        entries = self.read(manifest.index).entries  # this also checks the cluster's id
+        # During a migration, and before the first write, the state has no time of its own.
+        time_ms = max(manifest.stamp_ms, stamp_of(entries[0]) if entries else 0)
+        return Point(manifest.index, manifest.term, time_ms if time_ms > NO_EXPIRY_MS else manifest.taken_ms)

@@ -1,0 +1,415 @@
+"""Uploader: each second, it copies the newly committed entries from any node to the archive.
+
+It keeps no state of its own: the bucket tells where to continue, and the nodes keep the entries after that
+point (`modules.archive.node.marks`). If they no longer have them, the archive begins again with a snapshot.
+
+A copy of the nodes' disks has the same cluster id. So the uploader continues a folder only with proof that
+the folder's last entry is in the nodes' log (docs/decisions/0066):
+
+    the node has that entry, or its evidence names it      continue
+    the node has another entry there, or had one before    refuse
+    neither is known, or a copy has written to the folder  begin a new history, in a branch of the folder
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import signal
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.outcomes import is_rejected_login
+from ironkv.modules.archive.store import histories, mixtures
+from ironkv.modules.archive.store.bucket import BucketError, Unavailable
+from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point
+from ironkv.modules.archive.store.maintenance import (
+    ArchiveMaintenance,
+    RetentionPolicy,
+    Stopped,
+    persistently,
+)
+from ironkv.modules.archive.store.objects import OBJECT_BYTES, Archive, end_of, stamp_of
+from ironkv.modules.archive.store.source import NodeError, OtherCluster, Source, WrongCluster
+from ironkv.raft.log import size_of
+from ironkv.raft.messages import Entry
+from ironkv.storage.archive_evidence import Evidence
+from ironkv.storage.origins import Origin
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S: Final = 1.0
+RETRY_MAX_S: Final = 5.0
+"""Maximum seconds between two attempts while the bucket fails. Each one reads the entries again."""
+COMPLAIN_EVERY_S: Final = 30.0
+TELL_AFTER_S: Final = 5.0
+"""Seconds for which the bucket may be unavailable before the nodes report that as an error."""
+TRUSTED_S: Final = 3.0
+"""Seconds without an upload after which the folder is listed before the next one. A copy can only continue an
+end that is older than the copy itself, so that takes a pause."""
+LOOK_BACK: Final = 100
+"""Maximum entries before the archive's end among which the last batch is searched."""
+FINISH_S: Final = 5.0
+"""Seconds after the request to stop in which further objects are begun, if the archive lacks entries."""
+
+
+def on_termination(stop: Callable[[], None]) -> None:
+    """Call `stop` on SIGTERM and Ctrl-C."""
+    for number in (signal.SIGTERM, signal.SIGINT):
+        # In a thread, because the handler may interrupt code that holds the lock of an event.
+        signal.signal(number, lambda *_: threading.Thread(target=stop).start())
+
+
+class Uploader:
+    """Uploader for one archive. The constructor raises BucketError, so that a wrong URL shows at once."""
+
+    def __init__(self, archive: Archive, make_source: Callable[[], Source], policy: RetentionPolicy) -> None:
+        self.archive = archive
+        self.source = make_source()
+        self.stopping = threading.Event()
+        self.maintenance = ArchiveMaintenance(archive, make_source(), policy, self.stopping)
+        self.position: Point | None = None
+        """Newest point of the archive; None if it has none."""
+        self.has_resumed = False
+        """Whether the folder of the nodes' history was found. Otherwise the next round looks for it."""
+        self._name = archive.root.url
+        """Name of the archive's mark on the nodes."""
+        archive.catalog()
+        self._stamp_ms = 0
+        """Timestamp of the entry at `position`; 0 if it has none, or if it is not known."""
+        self._finish_by = 0.0
+        """Monotonic time at which `FINISH_S` ends; 0 until the request to stop was noticed."""
+        self._trusted_until = 0.0
+        """Monotonic time at which `TRUSTED_S` ends."""
+        self._proven: Point | None = None
+        """Newest point of the folder that this uploader has written, or has found in the nodes' log."""
+        self._checked = 0
+        """Number of the last connection whose node was found to have the archive's log."""
+
+    def run(self, interval_s: float = INTERVAL_S) -> None:
+        """Upload until `stopping` is set. Raises WrongCluster, a rejected login, or any unexpected error."""
+        failing_since = 0.0
+        complain_at = 0.0
+        pause_s = 0.0
+        try:
+            while True:
+                is_last, began = self.stopping.wait(pause_s), time.monotonic()
+                self.maintenance.raise_error()
+                try:
+                    is_complete = self.upload()
+                except (NodeError, BucketError) as error:
+                    if is_last or (isinstance(error, NodeError) and is_rejected_login(error)):
+                        raise
+                    failing_since = failing_since or began
+                    if began >= complain_at:
+                        log.warning("not uploading for %.0f s: %s", time.monotonic() - failing_since, error)
+                        complain_at = began + COMPLAIN_EVERY_S
+                    is_brief = time.monotonic() - failing_since < TELL_AFTER_S
+                    if isinstance(error, BucketError) and not (is_brief and isinstance(error, Unavailable)):
+                        self.source.tell(self._name, "FAILED", str(error))
+                    waited = min((began - failing_since) / 4, RETRY_MAX_S)
+                    pause_s = max(interval_s / 4, waited if isinstance(error, BucketError) else 0.0)
+                    continue
+                if failing_since:
+                    log.info("uploading again after %.0f s, at %s", began - failing_since, self.position)
+                    failing_since = complain_at = 0.0
+                if is_last and not is_complete and self._may_finish():
+                    continue
+                if is_last:
+                    assert self.position is not None
+                    self.archive.describe(self.position.entry)
+                    return
+                self.maintenance.start()
+                pause_s = max(began + interval_s - time.monotonic(), 0.0) if is_complete else 0.0
+        except Stopped:
+            pass
+
+    def _may_finish(self) -> bool:
+        """Return whether there is time for another object, although `stopping` is set."""
+        self._finish_by = self._finish_by or time.monotonic() + FINISH_S
+        return time.monotonic() < self._finish_by
+
+    def run_once(self) -> None:
+        """Upload what is committed now, and do the chores that are due. Raises as `upload` does."""
+        self.maintenance.wait_for_entries = self.upload
+        while not self.upload():
+            pass
+        for error in self.maintenance.do_chores(time.time_ns() // 1_000_000):
+            raise error
+
+    def close(self) -> None:
+        self.stopping.set()
+        self.source.close()
+        self.maintenance.close()
+
+    def upload(self) -> bool:
+        """Upload one segment, or the snapshot with which the archive begins. Return False if more waits.
+
+        Raises BucketError, WrongCluster, Stopped, and NodeError if no node can serve.
+        """
+        try:
+            return self._upload()
+        except WrongCluster as refusal:
+            # The process ends now. Without a word to the nodes, nothing but its log would show that.
+            if not isinstance(refusal, OtherCluster):
+                self.source.tell(self._name, "FAILED", str(refusal))
+            raise
+
+    def _upload(self) -> bool:
+        if self.maintenance.in_doubt.is_set():
+            self.maintenance.in_doubt.clear()
+            self.has_resumed = False
+        tried: set[str] = set()
+        failures: list[NodeError] = []
+        trimmed: Access | None = None
+        before = self.position
+        while self.source.address not in tried:
+            tried.add(self.source.address)
+            try:
+                if not self.has_resumed:
+                    self._resume()
+                    before = self.position
+                if self.position is None:
+                    return self._begin()
+                if (is_complete := self._copy_entries(self.position)) is not None:
+                    return is_complete
+                trimmed = self.source.nodes[0]
+            except NodeError as error:
+                failures.append(error)
+            self.source.switch()
+        if trimmed is None:
+            raise max(failures, key=is_rejected_login)
+        catalog = self.archive.catalog()
+        if catalog.end != before:  # another node still had entries, or another uploader has gone on
+            self.has_resumed = False
+            return False
+        self.source.nodes.appendleft(trimmed)
+        assert self.position is not None
+        is_ours = self._has(self.position)
+        if is_ours is None:
+            return self._begin_branch(f"nothing proves that the nodes' log has {self.position}")
+        return self._begin() if is_ours else self._leave(self.position)
+
+    def _resume(self) -> None:
+        """Continue from the end of the nodes' history in the archive, or prepare a folder for it."""
+        archive = self.archive
+        source = self.source
+        source.read(UNLIMITED)
+        # The node is asked before the bucket is listed, because another uploader may advance both.
+        uploaded, origins = source.ask_about(self._name)
+        uploaded = max(uploaded, self.maintenance.uploaded)
+        evidence = source.evidence(self._name)
+        if evidence is not None and evidence.reached is None and evidence.branch:
+            uploaded = 0  # the mark is still that of the folder which the cluster has left
+        catalog = self._enter_history(origins, archive.branch if evidence is None else evidence.branch)
+        url = archive.bucket.url
+        described = archive.description
+        if described is not None and described.encrypted and not archive.recipients:
+            raise histories.not_encrypting(url)
+        self.maintenance.source.cluster_id = source.cluster_id
+        if mixtures.sides(archive, catalog):
+            self._begin_branch("copies of this cluster have written different entries there")
+            return self._resume()
+        if uploaded > (catalog.end.entry if catalog.end else 0):
+            left = f"it ends with {catalog.end}" if catalog.end else "nothing can be restored"
+            loss = f"{url} has lost objects: it had entry {uploaded}, and now {left}"
+            log.error("%s", loss)
+            source.tell(self._name, "LOST", loss)
+        archive.describe(described.has_entry if described else 0, source.map_id)
+        is_news = catalog.end != self.position
+        self._move_to(catalog.end)
+        self.has_resumed = True
+        self._checked = 0
+        if is_news or self.position is None:
+            for problem in catalog.problems():
+                log.error("%s: %s", url, problem)
+        if self._proven is None and self.position is not None:
+            log.info("continuing %s after %s", url, self.position)
+        return None
+
+    def _enter_history(self, origins: tuple[Origin, ...], branch: str) -> Catalog:
+        """Let the archive use the folder of the nodes' history, and list that. Raises WrongCluster."""
+        archive = self.archive
+        cluster_id = self.source.cluster_id
+        catalog = archive.catalog()
+        owner = archive.description.cluster_id if archive.description else archive.cluster_id
+        if owner == cluster_id and archive.branch == branch:
+            archive.cluster_id = cluster_id
+            return catalog
+        folder, origins = histories.folder_for(archive.root, cluster_id, origins, archive.recipients)
+        archive.enter(folder, cluster_id, origins, branch)
+        self._proven = None
+        return archive.catalog()
+
+    def _move_to(self, position: Point | None, stamp_ms: int = 0) -> None:
+        self.position = position
+        self._stamp_ms = stamp_ms
+        self._trusted_until = time.monotonic() + TRUSTED_S
+        self.maintenance.uploaded = position.entry if position else 0
+
+    def _copy_entries(self, position: Point) -> bool | None:
+        """Upload the entries after `position`, as `upload` does.
+
+        Return None if the node has trimmed them, or does not know whether `position` is in its log.
+        """
+        source = self.source
+        reading = source.read(position.entry + 1)
+        if reading.first_index > position.entry + 1:
+            return None
+        is_behind = reading.applied < position.entry
+        if is_behind and not reading.is_current:
+            raise NodeError(f"{source.address} does not reach a leader")
+        if self._checked != source.connections or is_behind:
+            is_ours = self._has(position)
+            if is_ours is None:
+                return None
+            if not is_ours:
+                return self._leave(position)
+            self._note(position)
+            # A node records a skip only while it is stopped, so it is enough to ask each new connection.
+            self.archive.put_skips(source.skips(self._name))
+            self._proven = position
+            self._checked = source.connections
+            self._stamp_ms = next(map(stamp_of, source.read(position.entry).entries), 0)
+        elif reading.entries and time.monotonic() > self._trusted_until:
+            self.has_resumed = False
+            return False
+        entries: list[Entry] = []
+        more = reading.entries
+        size = 0
+        while more:
+            entries += more
+            size += size_of(more)
+            if entries[-1].index >= reading.applied or size >= OBJECT_BYTES:
+                break
+            more = source.read(entries[-1].index + 1).entries
+        if entries:
+            self._note(position, offered=end_of(position, entries))
+            self.has_resumed = (
+                False  # after an error, only a listing can tell whether the segment has arrived
+            )
+            position = self.archive.put_entries(position, self._stamp_ms, entries)
+            self.has_resumed = True
+            self._proven = position
+            self._move_to(position, stamp_of(entries[-1]))
+        if (described := self.archive.description) is not None and source.map_id not in (
+            "",
+            described.map_id,
+        ):
+            self.archive.describe(described.has_entry, source.map_id)  # the cluster has become a shard
+        self._report(position.entry)
+        if not reading.is_current:  # it may be cut off, and would then have nothing new for ever
+            raise NodeError(f"{source.address} does not reach a leader")
+        return position.entry >= reading.applied
+
+    def _has(self, point: Point) -> bool | None:
+        """Return whether a point of the folder is in the nodes' log; None if the node cannot tell."""
+        if (is_same := self._compare(point)) is not None:
+            return is_same
+        evidence = self.source.evidence(self._name)
+        if evidence is None:  # the nodes of version 0.4.0 have left only a mark
+            is_proven = self.source.ask_about(self._name)[0] == point.entry
+        elif evidence.lacks is not None:
+            return False
+        else:
+            is_proven = evidence.proves(point)
+        return True if is_proven else None
+
+    def _compare(self, point: Point) -> bool | None:
+        """Return whether the node's entries show a point of the folder; None if they do not decide that.
+
+        Copies count the same indexes and terms. Only the timestamp of the last batch tells their logs apart.
+        """
+        for index in range(point.entry, point.entry - LOOK_BACK, -1):
+            if index == 0:  # the log has no batch
+                return True
+            reading = self.source.read(index)
+            if reading.is_current and reading.applied < index:
+                return False
+            if not reading.entries:
+                return None
+            entry = reading.entries[0]
+            stamp_ms = stamp_of(entry)
+            if stamp_ms > point.time_ms or (index == point.entry and entry.term != point.term):
+                return False
+            if stamp_ms:  # an earlier one is no contradiction: a snapshot may have the time of its upload
+                return True if stamp_ms == point.time_ms else None
+        return None
+
+    def _note(self, reached: Point | None, offered: Point | None = None) -> None:
+        self.source.note(self._name, Evidence(self.archive.branch, reached, offered))
+
+    def _leave(self, end: Point) -> bool:
+        """Leave a folder whose end is not in the nodes' log. Raises WrongCluster unless a branch begins."""
+        if self._proven is not None and self._has(self._proven):  # this cluster was there first
+            return self._begin_branch(f"a copy of this cluster has continued it up to {end}")
+        self.source.note(self._name, Evidence(self.archive.branch, lacks=end))
+        raise WrongCluster(
+            f"the log of {self.source.address} does not have {end}, with which the archive ends. "
+            "Are the nodes' disks a copy, or were they set back? Such a cluster needs a new prefix in "
+            "archive.url, or a history of its own, which `ironkv recover` gives it"
+        )
+
+    def _begin_branch(self, reason: str) -> bool:
+        """Let the next round begin a new history beside the present one. Return False, as `upload` does."""
+        source = self.source
+        url = self.archive.bucket.url
+        if not source.read(UNLIMITED).is_current:
+            raise NodeError(f"{source.address} does not reach a leader")
+        branch = secrets.token_hex(8)
+        if not source.note(self._name, Evidence(branch)):
+            raise NodeError(f"{url} cannot be continued: {reason}. Upgrade the nodes to begin a new history")
+        log.error(
+            "%s cannot be continued: %s. Beginning the history %s. A restore now needs --history",
+            url, reason, branch,
+        )  # fmt: skip
+        self.has_resumed = False
+        return False
+
+    def _report(self, needed: int) -> None:
+        self.source.call("IRONKV", "ARCHIVED", self._name, self.maintenance.uploaded, needed)
+
+    def _begin(self) -> bool:
+        """Begin the archive with a snapshot, or begin it again after a gap."""
+        reading = self.source.read(UNLIMITED)
+        before = self.position
+        if not reading.is_current:
+            raise NodeError(f"{self.source.address} does not reach a leader")
+        if before is not None:
+            log.error(
+                "the archive has a gap after %s: the nodes have dropped later entries, because these "
+                "exceeded journal.max_archive_backlog or the disk. Beginning again with a snapshot",
+                before,
+            )
+        self._report(reading.applied)
+        point, file = self.source.snapshot()
+        with file:
+            self._note(before, offered=point)
+            for write in self.archive.snapshot_parts(point, file, is_start=True):
+                write_part = partial(self._write_part, write, reading.applied)
+                try:
+                    persistently(write_part, self.stopping)
+                except Stopped:  # without this snapshot, none of the last writes could be restored
+                    if not self._may_finish():
+                        raise
+                    write_part()
+        log.info("%s can be restored from %s on", self.archive.bucket.url, point)
+        self._move_to(point)
+        self._proven = point
+        self._report(point.entry)
+        return False
+
+    def _write_part(self, write: Callable[[], None], needed: int) -> None:
+        """Write a part of the first snapshot. That may take long, so the nodes hear how it goes."""
+        try:
+            write()
+        except BucketError as error:
+            self.source.tell(self._name, "FAILED", str(error))
+            raise
+        with suppress(NodeError):
+            self._report(needed)

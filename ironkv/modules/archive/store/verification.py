@@ -1,0 +1,91 @@
+"""Verification: reads every object of an archive, and replays its log from each snapshot to the next.
+
+A snapshot has the digest that the cluster itself computed. So a replay that arrives at the same digest has
+rebuilt exactly the cluster's state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+from ironkv import __version__
+from ironkv.errors import Fault
+from ironkv.modules.archive.store import backup_file
+from ironkv.modules.archive.store.backup_file import Report
+from ironkv.modules.archive.store.bucket import Missing
+from ironkv.modules.archive.store.catalog import DESCRIPTION, Catalog, Snapshot
+from ironkv.modules.archive.store.objects import Archive
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.feature_level import TooOld
+
+
+@dataclass(slots=True)
+class Verdict:
+    problems: list[str] = field(default_factory=list)
+    compared: int = 0
+    """Number of snapshots whose digest a replay has reproduced."""
+
+    @contextmanager
+    def noting(self) -> Iterator[None]:
+        """End the block at a problem, and record it."""
+        try:
+            yield
+        except (Fault, Missing) as error:
+            if not any(str(error).startswith(known) for known in self.problems):
+                self.problems.append(str(error))
+
+
+def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool = False) -> Verdict:
+    """Check all that precedes the newest snapshot, or with `latest` only the replay that leads to it.
+
+    The caller checks the rest by restoring the newest point.
+    """
+    verdict = Verdict(catalog.problems())
+    if archive.description is None:
+        verdict.problems.append(f"{DESCRIPTION} is missing or damaged")
+    legs: list[tuple[Snapshot, Snapshot | None, int]] = []
+    for one in catalog.ranges:
+        for snapshot, following in zip(one.snapshots, [*one.snapshots[1:], None], strict=True):
+            legs.append((snapshot, following, (following.point if following else one.end).entry))
+    for snapshot, following, last in legs[-2 if latest else 0 : -1]:
+        with verdict.noting(), suppress(TooOld):  # only version 0.4.0 can replay that part
+            verdict.compared += _replay(archive, catalog, snapshot, following, last, report)
+    # A replay stops at the first problem, and skips segments that others overlap.
+    since = legs[-2:][0][0].point.entry if latest and legs else 0
+    used = {segment for one in catalog.ranges for segment in one.segments if not verdict.problems}
+    for segment in catalog.segments:
+        if segment not in used and segment.end.entry > since:
+            with verdict.noting(), suppress(Missing):  # an uploader has joined it with its neighbours
+                archive.segment_frames(segment)
+    return verdict
+
+
+def _replay(
+    archive: Archive,
+    catalog: Catalog,
+    snapshot: Snapshot,
+    following: Snapshot | None,
+    last: int,
+    report: Report,
+) -> bool:
+    """Load a snapshot and replay the log up to `last`. Return whether that gave the next one's digest."""
+    machine = StateMachine()
+    first = snapshot.point.entry
+    backup_file.load(archive.backup(snapshot), machine.keyspace, report)
+    machine.applied = first
+    for entry in archive.entries(catalog, first, last):
+        machine.apply(entry)
+        report(f"replaying the log: entry {entry.index:,}", (entry.index - first) / (last - first))
+    if following is None:
+        return False
+    header = archive.backup(following).header
+    if digest_of_keyspace(machine.keyspace) == header.manifest.digest:
+        return True
+    if header.version != __version__:  # another version may encode the same state differently
+        return False
+    raise Fault(
+        f"the log after {snapshot.name} leads to another state than the cluster had in {following.name}"
+    )

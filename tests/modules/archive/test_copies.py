@@ -1,0 +1,367 @@
+"""Copies of the nodes' disks that have the original's archive, in virtual time."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Argument, ErrorReply, encode
+from ironkv.modules.archive.store import histories, maintenance, uploader
+from ironkv.modules.archive.store.bucket import Bucket, Unavailable
+from ironkv.modules.archive.store.maintenance import RetentionPolicy
+from ironkv.modules.archive.store.objects import Archive
+from ironkv.modules.archive.store.source import Source, WrongCluster
+from ironkv.modules.archive.store.uploader import Uploader
+from ironkv.storage import archive_evidence
+from tests.cli.test_shard_directories import state_of
+from tests.modules.archive.helpers import catch_up, ironkv, restore
+from tests.node.virtual import Cluster, Maker, clusters
+
+pytestmark = pytest.mark.system
+
+NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
+
+
+class LeaderClient:
+    """Blocking client of whichever virtual node leads."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def call(self, *arguments: Argument) -> Any:
+        client = self._cluster.leader().client().raw(encode(arguments))
+        self._cluster.settle()
+        while not (replies := client.take()):
+            self._cluster.advance(10)
+        client.vanish()
+        if isinstance(replies[0], str):
+            raise ErrorReply(replies[0].removeprefix("-"))
+        return replies[0]
+
+    def wait_while(self, *arguments: object) -> None:
+        pass
+
+
+class LeaderSource(Source):
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__([Access("leader", 0)])
+        self._leader = LeaderClient(cluster)
+        self.connections = 1
+
+    def _connected(self) -> Any:
+        return self._leader
+
+
+class Shop:
+    """A cluster with an archive, and a copy of its disks. Only one of the two runs at a time."""
+
+    def __init__(self, cluster: Cluster, path: Path) -> None:
+        self.cluster = cluster
+        self.path = path
+        self.url = f"file://{path}/archive"
+        self.call = LeaderClient(cluster).call
+        cluster.boot().elect()
+        self.write("common")
+        self.upload()
+        self.write("common")
+        self.upload()
+
+    def write(self, value: str, count: int = 1) -> None:
+        for _ in range(count):
+            self.cluster.advance(5)
+            self.call("SET", "a", value)
+
+    def uploader(self, url: str = "") -> Uploader:
+        archive = Archive(Bucket(url or self.url, create=True))
+        made = Uploader(archive, lambda: LeaderSource(self.cluster), RetentionPolicy(0, keep_days=1))
+        made.maintenance.wait_for_entries = made.upload
+        return made
+
+    def upload(self, url: str = "") -> None:
+        with closing(self.uploader(url)) as made:
+            catch_up(made)
+
+    def trim(self) -> None:
+        """Let all nodes drop their entries, as if these exceeded the limit for the archive's backlog."""
+        for node in self.cluster.nodes.values():
+            node.client().ask("CONFIG SET journal.max_archive_backlog 0", "BGSAVE")
+        self.cluster.advance(500)
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        for name in self.cluster.names:
+            self.cluster.crash(name)
+        yield
+        self.cluster.boot().elect()
+
+    def copy_disks(self) -> None:
+        with self.stopped():
+            shutil.copytree(self.cluster.path, self.path / "other")
+
+    def swap(self) -> None:
+        """Stop the original and start the copy, or the other way round."""
+        with self.stopped():
+            shutil.move(self.cluster.path, self.path / "stopped")
+            shutil.move(self.path / "other", self.cluster.path)
+            shutil.move(self.path / "stopped", self.path / "other")
+
+    def objects(self) -> dict[str, int]:
+        return Bucket(self.url).sizes()
+
+    def histories(self) -> list[str]:
+        return [each.id for each in histories.read_histories(Bucket(self.url))]
+
+    def restored(self, *words: object) -> Any:
+        assert restore(self.url, self.path / "new", *words).json
+        value = state_of(self.path / "new").database(0).find(b"a")
+        shutil.rmtree(self.path / "new")
+        return value
+
+    def restored_by_choice(self) -> set[bytes]:
+        """Check that a restore needs a choice, and return the values of all histories."""
+        refused = restore(self.url, self.path / "new")
+        assert (refused.status, "choose one with --history" in refused.err) == (1, True)
+        assert all(f"history {each}: " in refused.err for each in self.histories())
+        return {self.restored("--history", each) for each in self.histories()}
+
+
+@pytest.fixture
+def make(tmp_path: Path) -> Iterator[Maker]:
+    yield from clusters(tmp_path)
+
+
+@pytest.fixture
+def shop(make: Maker, tmp_path: Path) -> Shop:
+    return Shop(make(1, snapshot=NO_TAIL), tmp_path)
+
+
+def start_copy_after_orders(shop: Shop) -> None:
+    shop.copy_disks()
+    shop.write("order", 3)
+    shop.upload()
+    shop.swap()
+
+
+@pytest.mark.smoke
+def test_refusal_outlasts_forget_trimming_and_restarts(shop: Shop) -> None:
+    start_copy_after_orders(shop)
+    before = shop.objects()
+    for _ in range(2):
+        with pytest.raises(WrongCluster, match=r"needs a new prefix .* `ironkv recover`"):
+            shop.upload()
+        shop.call("IRONKV", "FORGET-ARCHIVE", shop.url)
+        shop.write("staging", 10)
+        shop.trim()
+        with shop.stopped():
+            pass
+    assert shop.objects() == before
+    shop.upload(f"{shop.url}-staging")
+    assert shop.restored() == b"order"
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("writes", [3, 10], ids=["trimmed just to the end", "trimmed beyond the end"])
+def test_copy_that_cannot_be_compared_gets_a_history_of_its_own(shop: Shop, writes: int) -> None:
+    start_copy_after_orders(shop)
+    before = shop.objects()
+    shop.write("staging", writes)
+    shop.trim()
+    for _ in range(2):
+        shop.write("staging")
+        shop.upload()
+    assert {name: size for name, size in shop.objects().items() if "branches/" not in name} == before
+    assert len(shop.histories()) == 2
+    assert shop.restored_by_choice() == {b"order", b"staging"}
+    assert ironkv("archive", "verify", shop.url, "-q").out.count(": ok;") == 2
+    assert ironkv("archive", "delete", shop.url, "--history", shop.histories()[0], "--yes").status == 0
+    shop.write("last")
+    shop.upload()
+    assert shop.restored() == b"last"
+
+
+def test_copy_that_wrote_first_is_not_taken_for_the_original(shop: Shop) -> None:
+    shop.copy_disks()
+    shop.write("staging", 10)
+    shop.swap()  # both have begun one term since the copy
+    shop.write("order", 3)
+    shop.upload()
+    shop.swap()
+    shop.upload()
+    assert shop.restored_by_choice() == {b"order", b"staging"}
+
+
+def test_idle_original_leaves_a_folder_that_a_copy_has_continued(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(uploader, "TRUSTED_S", -1.0)
+    with closing(shop.uploader()) as original:
+        catch_up(original)
+        shop.copy_disks()
+        shop.swap()
+        shop.write("staging", 3)
+        shop.upload()
+        shop.swap()
+        shop.write("order")
+        catch_up(original)
+    assert ironkv("archive", "verify", shop.url, "-q").status == 0
+    assert shop.restored_by_choice() == {b"order", b"staging"}
+
+
+def fail_one_upload(shop: Shop, *, is_stored: bool) -> None:
+    with closing(shop.uploader()) as failing, pytest.MonkeyPatch.context() as patch:
+        put = Bucket.put
+
+        def time_out(bucket: Bucket, name: str, data: bytes) -> None:
+            if is_stored:
+                put(bucket, name, data)
+            raise Unavailable("timed out")
+
+        patch.setattr(Bucket, "put", time_out)
+        with pytest.raises(Unavailable):
+            failing.upload()
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_original_continues_after_an_outage_a_restart_and_trimming(shop: Shop, is_stored: bool) -> None:
+    shop.write("order")
+    fail_one_upload(shop, is_stored=is_stored)
+    with shop.stopped():
+        pass
+    shop.write("last", 3)
+    shop.trim()
+    shop.upload()
+    assert len(ironkv("archive", "list", shop.url, "--json").json["gaps"]) == 1
+    assert shop.restored() == b"last"
+
+
+def test_node_that_was_replaced_during_an_outage_continues(make: Maker, tmp_path: Path) -> None:
+    shop = Shop(make(snapshot=NO_TAIL), tmp_path)
+    cluster = shop.cluster
+    shop.write("last", 3)
+    shop.trim()
+    name = cluster.followers()[0].id
+    cluster.crash(name)
+    shutil.rmtree(cluster.path / name)
+    cluster.boot(name).advance(3000).elect(name)
+    shop.upload()
+    assert shop.restored() == b"last"
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_original_without_evidence_resumes(shop: Shop, has_mark: bool) -> None:
+    """Version 0.4.0 has left only a mark."""
+    shop.cluster.advance(6000)
+    if not has_mark:
+        shop.call("IRONKV", "FORGET-ARCHIVE", shop.url)
+    with shop.stopped():
+        (shop.cluster.path / "node1" / archive_evidence.FILE).unlink()
+    shop.write("last", 3)
+    shop.trim()
+    shop.upload()
+    assert len(shop.histories()) == (1 if has_mark else 2)
+    assert shop.restored("--history", shop.histories()[-1]) == b"last"
+
+
+def mix(shop: Shop, kind: str) -> None:
+    """Add the copy's objects to the archive, as version 0.4.0 did. The original runs in the end."""
+    staging = shop.path / "staging"
+    shop.copy_disks()
+    shop.swap()
+    shop.write("staging", 2 if kind == "shorter" else 10)
+    if kind in ("shorter", "longer"):  # the copy has continued the same point
+        shutil.copytree(shop.path / "archive", staging)
+    shop.upload(f"file://{staging}")
+    shop.write("staging")
+    shop.upload(f"file://{staging}")
+    shop.swap()
+    for _ in range(4 if kind == "overtaken" else 1):
+        shop.write("order", 5)
+        shop.upload()
+    shutil.copytree(staging, shop.path / "archive", dirs_exist_ok=True)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("kind", ["after a gap", "overtaken", "shorter", "longer"])
+def test_mixture_is_reported_and_restored_only_by_choice(shop: Shop, kind: str) -> None:
+    mix(shop, kind)
+    verified = ironkv("archive", "verify", shop.url, "-q")
+    assert (verified.status, "is a mixture" in verified.out) == (70, True)
+    assert shop.restored_by_choice() == {b"order", b"staging"}
+    assert "--history" in restore(shop.url, shop.path / "new", "--at", 8).err
+    wrong = next(each for each in shop.histories() if shop.restored("--history", each) == b"staging")
+    assert ironkv("archive", "delete", shop.url, "--history", wrong, "--yes").status == 0
+    assert ironkv("archive", "verify", shop.url, "-q").status == 0
+    assert shop.restored() == b"order"
+
+
+@pytest.mark.parametrize("kind", ["after a gap", "shorter"])
+def test_no_side_of_a_mixture_is_joined_or_deleted(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr(maintenance, "DAY_MS", 0)
+    with closing(shop.uploader()) as running:
+        catch_up(running)
+        mix(shop, kind)
+        before = shop.objects()
+        for _ in range(2):
+            assert running.maintenance.do_chores(1 << 42) == []
+            shop.write("last")
+            catch_up(running)
+    assert before.items() <= shop.objects().items()
+    assert shop.restored_by_choice() == {b"order", b"staging", b"last"}
+
+
+def test_histories_of_a_further_shard_need_a_choice_too(shop: Shop) -> None:
+    first = shutil.copytree(shop.path / "archive", shop.path / "sharded")
+    (cluster_id,) = shop.histories()
+    mix(shop, "after a gap")
+    shutil.copytree(shop.path / "archive", first / "shards" / "shard2" / cluster_id)
+    found = histories.read_histories(Bucket(f"file://{first}"))
+    with pytest.raises(histories.ChoiceNeeded, match="of shard2"):
+        histories.choose(found, [])
+    for folder in found[0].shards:
+        assert histories.choose(found, [folder.archive.history_id]).shards == [folder]
+
+
+@pytest.mark.parametrize("conditions", ["refused", "ignored"])
+@pytest.mark.parametrize("rival_after", range(1, 7))
+def test_only_one_new_cluster_takes_a_store_without_conditional_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conditions: str, rival_after: int
+) -> None:
+    """The rival makes its whole attempt between any two requests of the first cluster."""
+    monkeypatch.setattr(Bucket, "create", Bucket.put if conditions == "ignored" else lambda *_: None)
+    first, rival = (Archive(Bucket(f"file://{tmp_path}")) for _ in range(2))
+    first.cluster_id = "1" * 16
+    rival.cluster_id = "2" * 16
+    winners = []
+    requests = []
+
+    def attempt(archive: Archive) -> None:
+        try:
+            archive.describe(0)
+        except Unavailable:
+            return
+        winners.append(archive.cluster_id)
+
+    def interrupted(request: Any) -> Any:
+        def call(*arguments: Any) -> Any:
+            requests.append(request)
+            if len(requests) == rival_after:
+                attempt(rival)
+            return request(*arguments)
+
+        return call
+
+    for name in ("get", "put", "create", "sizes", "delete"):
+        monkeypatch.setattr(first.bucket, name, interrupted(getattr(first.bucket, name)))
+    attempt(first)
+    described = rival.read_description()
+    assert described is not None
+    assert winners == [described.cluster_id]
+    assert [*rival.bucket.sizes()] == ["archive.json"]
