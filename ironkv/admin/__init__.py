@@ -3,7 +3,6 @@
     client      a small blocking Redis client, and the search for a leader
     local       nodes on this machine: their files, processes and status
     diagnosis   the findings of `ironkv doctor` and of the console
-    archive     backup files, and continuous backup to an object store
 
 The programs in `cli` and the fixtures in `testing` are built from these parts.
 """

@@ -5,7 +5,6 @@
     arguments   argument types and options that several subcommands share
     failure     the one line and the exit status for an error
     files       files to read and write, and `-` for standard input and output
-    backups     URLs of archives, keys of age, and backup files to read
     output      tables, JSON and progress bars
     serve       runs a node; `ironkv.__main__` does the work
     proxy       runs a proxy; `ironkv.proxy` does the work

@@ -3,76 +3,104 @@
 from __future__ import annotations
 
 import argparse
-import importlib
 import re
 from collections.abc import Collection, Mapping, Sequence
-from types import ModuleType
-from typing import Final, NamedTuple
+from itertools import chain
+from typing import Final
 
 from ironkv import exit_status
 from ironkv.cli.arguments import CommandLineParser, add_command, suggestion
+from ironkv.cli.subcommand import Heading, Subcommand
+from ironkv.modules.registry import provided
 from ironkv.system.redaction import without_secrets
 
 _is_url = re.compile(r"(redis|valkey)s?://").match
 _is_address = re.compile(r"([\w.-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}").fullmatch
 
 
-class Subcommand(NamedTuple):
-    """A row of the table."""
-
-    name: str
-    module: str
-    """Module below `ironkv.cli` that has the functions `add_arguments` and `run`."""
-    summary: str
-    parses_itself: bool = False
-    """True if the module's `run` takes the unparsed words, as `options.words`."""
-    default_action: str = ""
-    """Nested subcommand that runs if the words name none."""
-
-    def load(self) -> ModuleType:
-        return importlib.import_module(f"ironkv.cli.{self.module}")
-
-
-GROUPS: Final = {
-    "Run": (
-        Subcommand("serve", "serve", "Run one node", parses_itself=True),
-        Subcommand("proxy", "proxy", "Give applications one address that survives the loss of any node"),
-        Subcommand("cluster", "local.start_cluster", "Start, stop and check a cluster on this machine"),
-        Subcommand(
-            "config", "config", "Show the settings of a node, or convert a redis.conf", parses_itself=True
-        ),
+_OF_THE_CORE: Final = (
+    Subcommand(Heading.RUN, "serve", "ironkv.cli.serve", "Run one node", parses_itself=True),
+    Subcommand(
+        Heading.RUN,
+        "proxy",
+        "ironkv.cli.proxy",
+        "Give applications one address that survives the loss of any node",
     ),
-    "Manage a running cluster": (
-        Subcommand("status", "online.status", "Show the nodes, their roles and their lag"),
-        Subcommand("doctor", "online.doctor", "Find problems and say how to solve them"),
-        Subcommand("members", "online.members", "List, add or remove nodes, or transfer leadership"),
-        Subcommand("shards", "online.shards", "Show, add or remove shards, or move slots between them"),
-        Subcommand("snapshot", "online.snapshot", "Take a snapshot now"),
-        Subcommand("watch", "online.watch", "Print the changes of keys as they happen"),
+    Subcommand(
+        Heading.RUN,
+        "cluster",
+        "ironkv.cli.local.start_cluster",
+        "Start, stop and check a cluster on this machine",
     ),
-    "Move data": (
-        Subcommand("backup", "online.backup", "Back up a running node to a file, or verify such a file"),
-        Subcommand(
-            "archive", "online.archive", "Back up continuously to an object store", default_action="run"
-        ),
-        Subcommand(
-            "restore", "offline.restore", "Create a new cluster's directories from a backup or archive"
-        ),
-        Subcommand("import", "online.import_rdb", "Load an RDB or append-only file of Redis or Valkey"),
-        Subcommand("export", "offline.export_rdb", "Write a stopped node's data as an RDB file"),
-        Subcommand("migrate", "online.migrate", "Take over the data of a running Redis server"),
+    Subcommand(
+        Heading.RUN,
+        "config",
+        "ironkv.cli.config",
+        "Show the settings of a node, or convert a redis.conf",
+        parses_itself=True,
     ),
-    "Inspect and repair a stopped node": (
-        Subcommand("dump", "offline.dump", "Show the keys and the log in a data directory"),
-        Subcommand("verify", "offline.verify", "Check data directories and compare them"),
-        Subcommand("compact", "offline.compact", "Shrink a data directory"),
-        Subcommand(
-            "recover", "offline.recover", "Create a new cluster after a majority of the nodes is lost"
-        ),
-        Subcommand("skip", "offline.skip", "Find and skip a log entry that stops every node"),
+    Subcommand(
+        Heading.MANAGE, "status", "ironkv.cli.online.status", "Show the nodes, their roles and their lag"
     ),
-    "Shell": (Subcommand("completion", "completion", "Print a completion script for a shell"),),
-}
+    Subcommand(
+        Heading.MANAGE, "doctor", "ironkv.cli.online.doctor", "Find problems and say how to solve them"
+    ),
+    Subcommand(
+        Heading.MANAGE,
+        "members",
+        "ironkv.cli.online.members",
+        "List, add or remove nodes, or transfer leadership",
+    ),
+    Subcommand(
+        Heading.MANAGE,
+        "shards",
+        "ironkv.cli.online.shards",
+        "Show, add or remove shards, or move slots between them",
+    ),
+    Subcommand(Heading.MANAGE, "snapshot", "ironkv.cli.online.snapshot", "Take a snapshot now"),
+    Subcommand(
+        Heading.MANAGE,
+        "watch",
+        "ironkv.cli.online.watch",
+        "Print the changes of keys as they happen",
+        needs_word=True,
+    ),
+    Subcommand(
+        Heading.MOVE,
+        "import",
+        "ironkv.cli.online.import_rdb",
+        "Load an RDB or append-only file of Redis or Valkey",
+    ),
+    Subcommand(
+        Heading.MOVE, "export", "ironkv.cli.offline.export_rdb", "Write a stopped node's data as an RDB file"
+    ),
+    Subcommand(
+        Heading.MOVE,
+        "migrate",
+        "ironkv.cli.online.migrate",
+        "Take over the data of a running Redis server",
+        names_other_server=True,
+    ),
+    Subcommand(
+        Heading.REPAIR, "dump", "ironkv.cli.offline.dump", "Show the keys and the log in a data directory"
+    ),
+    Subcommand(
+        Heading.REPAIR, "verify", "ironkv.cli.offline.verify", "Check data directories and compare them"
+    ),
+    Subcommand(Heading.REPAIR, "compact", "ironkv.cli.offline.compact", "Shrink a data directory"),
+    Subcommand(
+        Heading.REPAIR,
+        "recover",
+        "ironkv.cli.offline.recover",
+        "Create a new cluster after a majority of the nodes is lost",
+    ),
+    Subcommand(
+        Heading.REPAIR, "skip", "ironkv.cli.offline.skip", "Find and skip a log entry that stops every node"
+    ),
+    Subcommand(Heading.SHELL, "completion", "ironkv.cli.completion", "Print a completion script for a shell"),
+)
+_ALL: Final[list[Subcommand]] = [*chain(_OF_THE_CORE, *provided(lambda module: module.subcommands))]
+GROUPS: Final = {heading.value: [each for each in _ALL if each.heading is heading] for heading in Heading}
 SUBCOMMANDS: Final = {each.name: each for group in GROUPS.values() for each in group}
 
 DESCRIPTION: Final = "A replicated, durable key-value store that any Redis client can use."
@@ -179,14 +207,14 @@ def _with_url_option(words: list[str], commands: Mapping[str, argparse.ArgumentP
         if not word.startswith("-") and (index == 0 or words[index - 1] not in with_value)
     ]
     names = [words[index] for index in bare]
-    if names[0] == "migrate" or "add" in names[1:3]:  # their own argument is an address
+    chosen = SUBCOMMANDS[names[0]]
+    if chosen.names_other_server or "add" in names[1:3]:  # their own argument is an address
         return words
     for index in bare:
         word = words[index]
         if _is_url(word):
             return [*words[:index], f"--url={word}", *words[index + 1 :]]
-        # A single argument of `watch` is its prefix, even if it looks like an address, as `user:1` does.
-        if _is_address(word) and not (names[0] == "watch" and len(names) < 3):
+        if _is_address(word) and not (chosen.needs_word and len(names) < 3):
             return [*words[:index], f"--url=redis://{word}", *words[index + 1 :]]
     return words
 

@@ -79,7 +79,6 @@ from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
-from ironkv.modules.archive.node.archives import Archives, UploaderGate
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage
@@ -94,7 +93,6 @@ GATES: Final = (
     FromSentinel,  # answers INFO, and refuses all that changes something
     NotLoggedIn,  # with open discovery: answers SENTINEL
     Guard,  # NOAUTH, NOPERM
-    UploaderGate,  # NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG
     Subscriptions,  # RESP2: only the commands of subscribers
     LoadingGate,  # LOADING
@@ -192,7 +190,6 @@ class Features:
                 authorizer.stale_logins,
             ),
         )
-        self.archives = Archives(server, self.lineage, self.shards.unjoined)
         self.growth_check = GrowthCheck(server, authorizer, scripts.runner, self.shards.unjoined)
         self.access_report = AccessReport(server, authorizer.accounts)
         self.shard_status = ShardStatus(server, self.shards)

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.scripts.script_activity import ScriptActivity
-from ironkv.modules.archive.node.uploader_supervisor import UploaderSupervisor
 from ironkv.modules.registry import provided
 from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features
@@ -73,7 +72,6 @@ class Node:
         self.features = Features(self.server, script_activity or ScriptActivity(), self.stop)
         self.modules = ModuleParts(_PARTS, self.server, self.features)
         self._listener = Listener(self.server)
-        self._uploader = UploaderSupervisor(self.server, self.features.archives)
         self._ports = NodePorts(self.server)
         self.certificates = self._ports.certificates
         self.busy_signal = BusySignal(self.server, self.features.scripts.runner)
@@ -120,7 +118,6 @@ class Node:
         self.features.scripts.runner.lua.build()
         for part in self.modules.all:
             part.start()
-        self._uploader.start()
         if cluster.enabled:
             await self._ports.open_cluster_port(self.group.links)
         await self._ports.open_client_ports(self._listener)
@@ -151,16 +148,13 @@ class Node:
         if not self.group.loading:
             for part in reversed(self.modules.all):
                 part.begin_stop()
-            self._uploader.begin_stop()
             await hand_over(self.group, self.features)
             self._listener.close_clients()  # so that no write follows the last work of the modules
             for part in reversed(self.modules.all):
                 await part.finish()
-            await self._uploader.finish()
 
     async def _stop(self) -> None:
         self._ports.stop_accepting()
-        self._uploader.close()
         self._listener.close_clients()
         self._cpu_timer.stop()
         self.certificates.close()

@@ -16,7 +16,5 @@ Reading order
     catch_up, confirmations    whether this node may have missed a change of users
     recovery, persistence     the start of a node, and snapshots
     priority                  the preferred leader
-    archive_marks             the log that archives still need
-    archive_evidence          the proof that an archive holds this log
     membership, comparison    changes of the members, and replicas that differ
 """

@@ -5,13 +5,13 @@ all show its findings (docs/decisions/0052-one-judgment.md). This package collec
 
     findings           one finding: its severity and its text
     node_status        facts about one node
-    judgment           the list of all checks
+    health_checks      the facts that each kind of check gets
+    judgment           runs all checks, also those of the modules
 
     cluster_checks     which nodes are up, the leader, links, versions, clocks and access
     node_checks        what keeps a running node from serving
     setting_checks     settings that differ between nodes
     credential_checks  certificates and secrets
-    archive_checks     archives
     migration_checks   a migration from Redis
     change_feed_checks consumer groups that miss records, and feeds that drop them
     proxy_checks       proxies

@@ -20,7 +20,6 @@ from ironkv.admin.diagnosis import (
 from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
-from ironkv.modules.archive import checks as archive_checks
 from ironkv.modules.registry import provided
 
 log = logging.getLogger(__name__)
@@ -39,7 +38,6 @@ CHECKS: Final[list[HealthChecks]] = [
         across_shards=[setting_checks.judge_shards],
         of_whole_cluster=[proxy_checks.judge],
     ),
-    HealthChecks(of_loaded_nodes=[archive_checks.judge], of_whole_cluster=[archive_checks.advise]),
     HealthChecks(of_loaded_nodes=[migration_checks.judge]),
     HealthChecks(of_loaded_nodes=[change_feed_checks.judge]),
     HealthChecks(across_shards=[shard_checks.judge]),

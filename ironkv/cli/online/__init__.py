@@ -12,8 +12,6 @@ report it. They get the list of members from one node, and then query all member
                          `shard_requirements`)
     snapshot             take snapshots now
     watch                print the changes of keys, from a change feed
-    backup               write a backup, or verify one
-    archive              back up continuously; `ironkv.modules.archive.store` does the work
     import_rdb           send the keys of a Redis file to the cluster (`import_target`, `index_copy`)
     migrate              take over a running Redis (`migration_steps`, `scan_source`, `source_fence`,
                          `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`)

@@ -10,7 +10,6 @@ share. Each module stands alone:
     slowlog      SLOWLOG and COMMANDLOG
     latency      LATENCY
     snapshots    SAVE, BGSAVE and backups
-    archive      entries for `ironkv archive`, and its progress
     sync         SYNC, for `redis-cli --rdb` (with `rdb_transfer`)
     shutdown     SHUTDOWN and FAILOVER
     debug        DEBUG

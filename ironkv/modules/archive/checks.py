@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from ironkv.admin.diagnosis.findings import SINCE, Finding, Level, advice, fine, trouble
+from ironkv.admin.diagnosis.health_checks import HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields
 from ironkv.system.units import duration
 
@@ -101,3 +102,6 @@ def _missing_points(name: str, seen: Sequence[_ArchiveView]) -> Iterator[Finding
             "gap, which cannot be restored. Raise journal.max_archive_backlog to bridge longer outages"
         )
         yield Finding(Level.WARNING, "archive", text, gap_s)
+
+
+CHECKS: Final = HealthChecks(of_loaded_nodes=[judge], of_whole_cluster=[advise])

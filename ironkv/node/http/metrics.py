@@ -31,7 +31,6 @@ class Collected(Collector):
         self._stats = stats
 
     def collect(self) -> Iterator[Metric]:
-        storage = _journal, _snapshots, _archives
         yield from _change_feeds(self._stats)
         yield from _health(self._stats)
         for part in (
@@ -40,7 +39,8 @@ class Collected(Collector):
             _commands,
             _clients,
             _keyspace,
-            *storage,
+            _journal,
+            _snapshots,
             _migration,
             _shards,
             *_OF_MODULES,
@@ -350,25 +350,6 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield counter("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
     yield gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
     yield gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
-
-
-def _archives(stats: Stats) -> Iterator[Metric]:
-    for name, field, what in (
-        (
-            "lag_seconds",
-            "lag_s",
-            "Age of the oldest committed write that is not uploaded; 0 if there is none.",
-        ),
-        ("uploaded_index", "uploaded", "Index of the newest entry that the archive can restore."),
-        ("gap_timestamp_seconds", "gap_s", "Unix time at which the archive began again after a gap, or 0."),
-        ("loss_timestamp_seconds", "loss_s", "Unix time at which objects were found to be deleted, or 0."),
-        ("failing", "problem", "1 if the uploader fails, is refused, or has not reported for a minute."),
-    ):
-        values = {each["name"]: each[field] for each in stats["archives"]}
-        if field == "problem":
-            values = {archive: int(bool(problem)) for archive, problem in values.items()}
-        if values:
-            yield labelled(GaugeMetricFamily, f"archive_{name}", what, "archive", values)
 
 
 def _migration(stats: Stats) -> Iterator[Metric]:

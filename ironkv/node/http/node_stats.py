@@ -64,7 +64,6 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "evicted": node.keyspace.counters.evicted,
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
-        "archives": [each._asdict() for each in node.features.archives.marks.status()],
         "change_feeds": _change_feeds(node),
         "migration": _migration(node),
         "tls": _tls(node),

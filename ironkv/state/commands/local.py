@@ -419,9 +419,6 @@ declare(
 )
 declare("IRONKV|BACKUP", -2, "admin noscript no_multi +audited +needs_slots +for_uploader")
 declare("IRONKV|RECORDS", 4, "admin noscript no_multi +for_uploader")
-declare("IRONKV|ENTRIES", 3, "admin noscript no_multi +needs_slots +for_uploader")
-declare("IRONKV|ARCHIVED", -3, "admin noscript no_multi +for_uploader")
-declare("IRONKV|FORGET-ARCHIVE", 3, "admin noscript no_multi +audited +audits_arguments")
 declare("REPLCONF", -1, "admin noscript loading stale allow_busy +direct_only")
 _SYNC: Final = "admin noscript no_async_loading no_multi +after_pending +direct_only +audited +needs_slots"
 declare("SYNC", 1, _SYNC)

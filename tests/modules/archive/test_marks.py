@@ -44,8 +44,7 @@ def report(node: VirtualNode, uploaded: int = -1, needed: int = -1) -> int:
 
 def lags(cluster: Cluster) -> list[list[int]]:
     return [
-        [round(each.lag_s) for each in node.features.archives.marks.status()]
-        for node in cluster.nodes.values()
+        [round(each.lag_s) for each in node.parts.archives.marks.status()] for node in cluster.nodes.values()
     ]
 
 
@@ -164,9 +163,7 @@ def test_bad_reports_and_a_damaged_file_do_no_harm(make: Maker) -> None:
 
 
 def problems(cluster: Cluster) -> list[list[str]]:
-    return [
-        [each.problem for each in node.features.archives.marks.status()] for node in cluster.nodes.values()
-    ]
+    return [[each.problem for each in node.parts.archives.marks.status()] for node in cluster.nodes.values()]
 
 
 def test_configured_archive_that_nobody_writes_is_an_error_on_an_idle_cluster(

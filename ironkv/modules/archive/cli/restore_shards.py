@@ -1,8 +1,8 @@
 """The plan of `ironkv restore` for all shards of a cluster, from their archives, backups or data directories.
 
 Each shard is replayed twice, so only one is in memory at a time. The first pass finds what each shard owned,
-and `modules.archive.store.restore_points` chooses a copy of every slot. The second pass writes the shards with one
-new map.
+and `modules.archive.store.restore_points` chooses a copy of every slot. The second pass writes the shards
+with one new map.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The uploader as a child process of a node. `modules.archive.node.uploader_supervisor` starts it, and explains the socket.
+"""The uploader as a child process of a node.
+
+`modules.archive.node.uploader_supervisor` starts it, and explains the socket.
 
 It archives only the log of its own node. With shards, the leader of each shard has such a child.
 """

@@ -63,7 +63,7 @@ class OtherCluster(WrongCluster):
 
 @dataclass(frozen=True, slots=True)
 class ParentNode(Access):
-    """The node that has started this process. It leads to no other member (`modules.archive.node.uploader_supervisor`)."""
+    """The node that has started this process. It leads to no other member (`uploader_supervisor`)."""
 
     control: socket.socket | None = None
 

@@ -1,0 +1,15 @@
+"""The archive: backup files, continuous backup to an object store, and the restore from both.
+
+Read DESIGN.md, then `store`, `node` and `cli`. The module adds nothing to the replicated state.
+"""
+
+from ironkv.modules.module import Module
+
+MODULE = Module(
+    __name__,
+    commands=["commands.rows"],
+    parts=["node.part:ArchivePart"],
+    metrics=["node.metrics:metrics"],
+    checks=["checks:CHECKS"],
+    subcommands=["cli:SUBCOMMANDS"],
+)

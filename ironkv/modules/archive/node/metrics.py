@@ -1,0 +1,28 @@
+"""Prometheus metrics of the archives."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from ironkv.node.http.metric_families import Stats, labelled
+
+
+def metrics(stats: Stats) -> Iterator[Metric]:
+    for name, field, what in (
+        (
+            "lag_seconds",
+            "lag_s",
+            "Age of the oldest committed write that is not uploaded; 0 if there is none.",
+        ),
+        ("uploaded_index", "uploaded", "Index of the newest entry that the archive can restore."),
+        ("gap_timestamp_seconds", "gap_s", "Unix time at which the archive began again after a gap, or 0."),
+        ("loss_timestamp_seconds", "loss_s", "Unix time at which objects were found to be deleted, or 0."),
+        ("failing", "problem", "1 if the uploader fails, is refused, or has not reported for a minute."),
+    ):
+        values = {each["name"]: each[field] for each in stats["archives"]}
+        if field == "problem":
+            values = {archive: int(bool(problem)) for archive, problem in values.items()}
+        if values:
+            yield labelled(GaugeMetricFamily, f"archive_{name}", what, "archive", values)

@@ -1,0 +1,37 @@
+"""The part of the archive in a node: builds its features, and starts and stops the uploader."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ironkv.features.acl.authorization import Guard
+from ironkv.modules.archive.node.archives import Archives, UploaderGate
+from ironkv.modules.archive.node.uploader_supervisor import UploaderSupervisor
+from ironkv.node.features import Features
+from ironkv.node.module_part import ModulePart, ModuleParts
+from ironkv.server.server import Server
+
+
+class ArchivePart(ModulePart):
+    """The commands of uploaders, and the node's own uploader."""
+
+    gates = {UploaderGate: Guard}  # NOPERM
+
+    def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
+        self.archives = Archives(server, features.lineage, features.shards.unjoined)
+        self.uploader = UploaderSupervisor(server, self.archives)
+
+    def stats(self) -> dict[str, Any]:
+        return {"archives": [each._asdict() for each in self.archives.marks.status()]}
+
+    def start(self) -> None:
+        self.uploader.start()
+
+    def begin_stop(self) -> None:
+        self.uploader.begin_stop()
+
+    async def finish(self) -> None:
+        await self.uploader.finish()
+
+    async def close(self) -> None:
+        self.uploader.close()
