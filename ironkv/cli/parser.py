@@ -61,7 +61,7 @@ _OF_THE_CORE: Final = (
     Subcommand(
         Heading.MANAGE,
         "watch",
-        "ironkv.cli.online.watch",
+        "ironkv.modules.feeds.cli.watch",
         "Print the changes of keys as they happen",
         needs_word=True,
     ),

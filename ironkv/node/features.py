@@ -24,7 +24,6 @@ from ironkv.features.announcements import Announcements
 from ironkv.features.attachment import Attachment
 from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
-from ironkv.features.change_feeds import ChangeFeedReports
 from ironkv.features.cluster.cluster import ClusterCommands
 from ironkv.features.cluster.discovery import NotLoggedIn, OpenDiscovery
 from ironkv.features.cluster.raft import RaftCommands
@@ -79,6 +78,7 @@ from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
+from ironkv.modules.feeds.node.reports import ChangeFeedReports
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from ironkv.errors import CommandError
+from ironkv.modules.feeds.state.change_feeds import ChangeFeeds
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication.batch import PREPARED, Batch
 from ironkv.state.commands.named_keys import named_keys
@@ -14,7 +15,6 @@ from ironkv.state.commands.table import ONE_KEY, TABLE, Args, command_named, fin
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import NeedsState, commands_of
-from ironkv.state.tables.change_feeds import ChangeFeeds
 
 CHECKED_COMMANDS_MAX: Final = 2_000
 """Maximum number of commands that are searched. With more, the keys are assumed to have changed."""

@@ -30,18 +30,18 @@ from ironkv.errors import (
     ReplyError,
     internal_error,
 )
+from ironkv.modules.feeds.commands.change_feeds import parse_rule
+from ironkv.modules.feeds.commands.estimates import bound_of_records, needs_room
+from ironkv.modules.feeds.state.change_feeds import ChangeFeed, ChangeFeeds
 from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.server.cooldown import Cooldown
 from ironkv.server.extension_point import ExtensionPoint
-from ironkv.state.commands.costs.feed_estimates import bound_of_records, needs_room
 from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost, Sizes, cost_of_request, cost_of_state
 from ironkv.state.commands.costs.write_meter import WriteMeter, refusal_for_length
-from ironkv.state.commands.streams.change_feeds import parse_rule
 from ironkv.state.commands.table import LONG_REQUEST, WRITE, Args, Command
 from ironkv.state.machine.items import Effects, cost_of_size
-from ironkv.state.tables.change_feeds import ChangeFeed, ChangeFeeds
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Work at which a batch is closed, and at which a client's next costly request waits for it."""

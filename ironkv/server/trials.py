@@ -23,13 +23,13 @@ from itertools import islice
 from typing import Any, Final
 
 from ironkv.errors import CommandError, Fault, LimitExceeded, ReplyError, internal_error
+from ironkv.modules.feeds.commands.estimates import costs_on_draft
 from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server import admission
 from ironkv.server.admission import Admission, Shortage
 from ironkv.server.budget import Budget
-from ironkv.state.commands.costs.feed_estimates import costs_on_draft
 from ironkv.state.commands.costs.meter import HELD_FREE
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter

@@ -20,10 +20,10 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.change_feeds import FeedInfo, FeedReader, FeedRecord, Gap, list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.admin.client.outcomes import Outcome, has_cost_two_leaders, outcome_of
+from ironkv.modules.feeds.client import FeedInfo, FeedReader, FeedRecord, Gap, list_feeds
 from ironkv.testing import wait_for
 from tests.long_run.recording import DETAIL, Recorder
 from tests.long_run.values import FAR_DEADLINE_MS, SHORT_LIFE_MS, Command, ModelKey

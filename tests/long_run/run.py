@@ -16,10 +16,10 @@ from random import Random
 from typing import Final
 
 from ironkv import __version__
-from ironkv.admin.client.change_feeds import list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.modules.feeds.client import list_feeds
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.tables import feature_level
 from ironkv.storage.snapshots.store import Manifest

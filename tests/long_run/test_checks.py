@@ -9,8 +9,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from ironkv.admin.client.change_feeds import FeedInfo, FeedRecord
 from ironkv.admin.client.connection import ReplyReader
+from ironkv.modules.feeds.client import FeedInfo, FeedRecord
 from tests.long_run import growth, plot
 from tests.long_run.clients import CheckingClient, Endpoint, FeedChecker, InDoubt
 from tests.long_run.growth import MB

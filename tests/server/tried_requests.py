@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ironkv.errors import CommandError
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import NEVER, WRITE, Args, Command, every, find
-from tests.change_feeds.trials import TRIALS, Trial
+from tests.modules.feeds.trials import TRIALS, Trial
 from tests.rows.data import Data
 from tests.rows.requests import Requests
 

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from ironkv.admin.diagnosis import (
-    change_feed_checks,
     cluster_checks,
     credential_checks,
     host_checks,
@@ -20,6 +19,7 @@ from ironkv.admin.diagnosis import (
 from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.modules.feeds import checks as change_feed_checks
 from ironkv.modules.registry import provided
 
 log = logging.getLogger(__name__)

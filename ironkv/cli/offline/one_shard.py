@@ -21,9 +21,9 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.online import connection_options
 from ironkv.message_pack import unpacker_of
+from ironkv.modules.feeds.state.change_feeds import ChangeFeeds
 from ironkv.state.commands.cluster.shards import decode_map
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.tables.change_feeds import ChangeFeeds
 from ironkv.state.tables.shard_map import (
     ALL_SLOTS,
     ShardMap,

@@ -15,7 +15,6 @@ from typing import Final
 
 from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.change_feeds import FeedInfo, list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.admin.client.shards import ShardingStatus
@@ -24,6 +23,7 @@ from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import shard_plan, shard_requirements
 from ironkv.cli.online.shard_plan import PlannedTransfer
 from ironkv.cli.online.shard_requirements import ShardContents
+from ironkv.modules.feeds.client import FeedInfo, list_feeds
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.shard_map import bits_of, format_slots
 

@@ -7,15 +7,15 @@ from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple
 
-from ironkv.admin.client.change_feeds import list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, mapped
 from ironkv.admin.diagnosis.host_checks import FULL
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.cli import output
 from ironkv.cli.online.node_queries import read_status
+from ironkv.modules.feeds.client import list_feeds
+from ironkv.modules.feeds.state.change_feeds import is_within_slot
 from ironkv.state.slots import SLOTS
-from ironkv.state.tables.change_feeds import is_within_slot
 from ironkv.state.tables.shard_map import ranges_of, slots_in
 from ironkv.state.tables.sharding import import_limit
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.modules.feeds.commands import change_feeds  # noqa: F401
 from ironkv.modules.registry import provided
 from ironkv.state.commands import (  # noqa: F401
     blocking,
@@ -27,13 +28,12 @@ from ironkv.state.commands.scripting import eval, fcall, function_libraries, ref
 from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.state.commands.sets import set_operations, sets  # noqa: F401
 from ironkv.state.commands.sorted_sets import set_operations as sorted_set_operations  # noqa: F401
-from ironkv.state.commands.streams import (  # noqa: F401
-    change_feeds,
-    stream_claims,
-    stream_groups,
-    stream_info,
-    stream_reads,
-    streams,
+from ironkv.state.commands.streams import (
+    stream_claims,  # noqa: F401
+    stream_groups,  # noqa: F401
+    stream_info,  # noqa: F401
+    stream_reads,  # noqa: F401
+    streams,  # noqa: F401
 )
 from ironkv.state.commands.strings import (  # noqa: F401
     bitfields,

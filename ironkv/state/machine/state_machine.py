@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from ironkv.errors import Fault
+from ironkv.modules.feeds.machine.change_recorder import ChangeRecorder
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
 from ironkv.resp.replies import Reply
@@ -23,7 +24,6 @@ from ironkv.state.commands.table import Handler
 from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.application import Application
-from ironkv.state.machine.change_recorder import ChangeRecorder
 from ironkv.state.machine.early_entries import EarlyEntries
 from ironkv.state.machine.items import Effects, Item
 from ironkv.state.machine.receipts import Receipt, keep

@@ -17,8 +17,8 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
+from ironkv.modules.feeds.state.change_feeds import ChangeFeedsTable
 from ironkv.modules.registry import UnknownData, provided
-from ironkv.state.tables.change_feeds import ChangeFeedsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.former_sharding import FormerShardingTable

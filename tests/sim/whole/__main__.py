@@ -19,7 +19,7 @@ from multiprocessing import get_context
 from multiprocessing.queues import Queue
 from pathlib import Path
 
-from tests.change_feeds.trials import REFUSED, TRIALS
+from tests.modules.feeds.trials import REFUSED, TRIALS
 from tests.programs import REDIS
 from tests.serial import server
 from tests.sim.whole import branches, cluster, seeds

@@ -8,7 +8,7 @@ Readers begin under load. Small streams, flushes, and writers that damage the st
 
 Many ordinary seeds have one rule and two random writers beside their other clients. A *feed history*
 (`tools/sim --feeds`) has no other clients. It has several rules, and sends every writing command of the table
-(`tests.change_feeds.trials`).
+(`tests.modules.feeds.trials`).
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from ironkv.admin.client.change_feeds import FeedRecord
+from ironkv.modules.feeds.client import FeedRecord
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.state_machine import StateMachine
-from tests.change_feeds.copies import CopyingReader, EntryByEntry, differences, matching_keys
-from tests.change_feeds.trials import DATABASE, TRIALS, TrialWriter
+from tests.modules.feeds.copies import CopyingReader, EntryByEntry, differences, matching_keys
+from tests.modules.feeds.trials import DATABASE, TRIALS, TrialWriter
 from tests.serial.grammar import GROUPS, Grammar, Scale, templates
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Request

@@ -12,6 +12,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.modules.feeds.state.change_feeds import is_within_slot
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import integer
@@ -20,7 +21,6 @@ from ironkv.state.commands.containers import container
 from ironkv.state.commands.local import declare
 from ironkv.state.commands.table import Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
-from ironkv.state.tables.change_feeds import is_within_slot
 from ironkv.state.tables.former_sharding import FormerSharding
 from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges

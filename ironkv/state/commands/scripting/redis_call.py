@@ -18,10 +18,10 @@ from msgspec import Struct, field
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.interruption import runs_reads
 from ironkv.message_pack import FIRST_BYTES, pack_into
+from ironkv.modules.feeds.commands.estimates import costs_on_draft
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 from ironkv.state.commands.acl.permissions import Permissions
 from ironkv.state.commands.arguments import database_index, integer
-from ironkv.state.commands.costs.feed_estimates import costs_on_draft
 from ironkv.state.commands.costs.meter import HELD_FREE, check_read
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.costs.write_meter import WriteMeter

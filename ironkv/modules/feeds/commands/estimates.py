@@ -10,12 +10,12 @@ from functools import cache
 from math import ceil
 from typing import Any, Final
 
+from ironkv.modules.feeds.state.change_feeds import ChangeFeeds, FeedRule
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import Args, Command, command_named, find
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import any_begins_with
-from ironkv.state.tables.change_feeds import ChangeFeeds, FeedRule
 from ironkv.state.types.packing import readable
 from ironkv.state.types.value_types import VALUE_TYPES, type_of
 from ironkv.state.types.values import Value

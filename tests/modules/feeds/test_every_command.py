@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ironkv.errors import CommandError, LimitExceeded
+from ironkv.modules.feeds.state.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.write_meter import LacksMemory, WriteMeter
 from ironkv.state.commands.streams.stream_ids import id_text
@@ -19,8 +20,7 @@ from ironkv.state.commands.table import WRITE, Args, Command, every
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
-from tests.change_feeds.copies import apply_record, copy_of_keys, differences, records_after
+from tests.modules.feeds.copies import apply_record, copy_of_keys, differences, records_after
 from tests.profiles import scaled
 from tests.rows.data import NOW_MS, SMALL, Data
 from tests.rows.direct import has_arity, naming, runs_alone

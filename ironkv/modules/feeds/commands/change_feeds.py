@@ -1,7 +1,7 @@
 """CHANGEFEED: creates, drops and lists the rules of change feeds (docs/guides/change-feed.md).
 
 CREATE and DROP are each the last item of their entry. So one set of rules holds for all items of an entry,
-and `state.machine.change_recorder` reads the rules only once.
+and `modules.feeds.machine.change_recorder` reads the rules only once.
 """
 
 from __future__ import annotations
@@ -10,6 +10,16 @@ from collections.abc import Collection
 from typing import Final
 
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.modules.feeds.state.change_feeds import (
+    NAME_MAX,
+    PREFIXES_MAX,
+    RULES_MAX,
+    VALUES_MAX,
+    ChangeFeed,
+    ChangeFeeds,
+    FeedRule,
+    is_within_slot,
+)
 from ironkv.resp.keyspace_events import SIDE_EVENTS
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
@@ -20,16 +30,6 @@ from ironkv.state.commands.slot_checks import refuse_with_shards
 from ironkv.state.commands.streams.stream_ids import id_text, stream_at
 from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.change_feeds import (
-    NAME_MAX,
-    PREFIXES_MAX,
-    RULES_MAX,
-    VALUES_MAX,
-    ChangeFeed,
-    ChangeFeeds,
-    FeedRule,
-    is_within_slot,
-)
 from ironkv.state.tables.shard_map import bits_of
 from ironkv.state.tables.sharding import Sharding
 from ironkv.state.types.stream_blocks import ID_MAX, id_of

@@ -8,8 +8,8 @@ import pytest
 
 from ironkv.state.commands.table import WRITE, every
 from ironkv.state.machine.state_machine import StateMachine
-from tests.change_feeds.copies import EntryByEntry
-from tests.change_feeds.trials import FORMS, LOAD_SCRIPTS, REFUSED, TRIALS, clearing
+from tests.modules.feeds.copies import EntryByEntry
+from tests.modules.feeds.trials import FORMS, LOAD_SCRIPTS, REFUSED, TRIALS, clearing
 from tests.node.conftest import make_cluster
 from tests.node.virtual import Maker, encode
 from tests.profiles import scaled

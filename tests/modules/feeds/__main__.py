@@ -7,9 +7,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.change_feeds import campaign
+from tests.modules.feeds import campaign
 
-parser = argparse.ArgumentParser(prog="python -m tests.change_feeds", description=campaign.__doc__)
+parser = argparse.ArgumentParser(prog="python -m tests.modules.feeds", description=campaign.__doc__)
 parser.add_argument("--kills", type=int, default=50, metavar="N", help="leaders to kill (%(default)s)")
 parser.add_argument("--timers", type=int, default=100_000, metavar="N", help="keys that expire (%(default)s)")
 

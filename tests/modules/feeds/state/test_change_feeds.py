@@ -1,8 +1,8 @@
-"""The sample of change feeds for `test_tables`. Their behaviour is tested in `tests.change_feeds`."""
+"""The sample of change feeds for `test_tables`. Their behaviour is tested in `tests.modules.feeds`."""
 
 from __future__ import annotations
 
-from ironkv.state.tables.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
+from ironkv.modules.feeds.state.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
 from ironkv.state.types.stream_blocks import id_of
 
 

@@ -9,17 +9,17 @@ import pytest
 
 from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.errors import CommandError
+from ironkv.modules.feeds.machine import change_recorder
 from ironkv.resp.replies import OK
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.observers import EVERY_KEY, Cause, Observer
-from ironkv.state.machine import change_recorder
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types.packing import PackedValue
-from tests.change_feeds.copies import EntryByEntry, records_after
+from tests.modules.feeds.copies import EntryByEntry, records_after
 
 NOW_MS = 1_800_000_000_000 >> 10 << 10
 """The beginning of a bucket of the expiry index."""

@@ -7,7 +7,7 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.features.memory import counted_memory
 from ironkv.testing import Server
-from tests.change_feeds.copies import records_after
+from tests.modules.feeds.copies import records_after
 from tests.node.conftest import make_cluster
 from tests.node.virtual import Client, Maker, VirtualNode
 from tests.server.test_admission import LIMIT, MARGIN, MB, Gauge, ask, gauge

@@ -1,6 +1,6 @@
 """Change feeds: the rules that say which changes of keys are recorded in which stream.
 
-`state.commands.streams.change_feeds` has the commands, and `state.machine.change_recorder` makes the records.
+`modules.feeds.commands.change_feeds` has the commands, and `modules.feeds.machine.change_recorder` makes the records.
 """
 
 from __future__ import annotations

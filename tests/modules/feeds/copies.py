@@ -6,12 +6,12 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from itertools import compress
 from typing import Any, NamedTuple, TypeAlias
 
-from ironkv.admin.client.change_feeds import FeedInfo, FeedRecord
+from ironkv.modules.feeds.client import FeedInfo, FeedRecord
+from ironkv.modules.feeds.state.change_feeds import ChangeFeed, FeedRule
 from ironkv.state.commands.streams.stream_ids import id_text, parse_id
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.slots import SLOTS, slot_of
-from ironkv.state.tables.change_feeds import ChangeFeed, FeedRule
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types.field_expiry import LiveFields
 from ironkv.state.types.packing import readable

@@ -14,15 +14,15 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.client import change_feeds
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.change_feeds import FeedInfo
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.cli.__main__ import main
+from ironkv.modules.feeds import client as change_feeds
+from ironkv.modules.feeds.client import FeedInfo
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.testing import Cluster, wait_for
-from tests.change_feeds import campaign
 from tests.cli.test_shards import settings as shard_settings
+from tests.modules.feeds import campaign
 
 pytestmark = pytest.mark.system
 

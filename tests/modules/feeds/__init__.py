@@ -7,7 +7,7 @@
     test_nodes          what else must notice the records: blocked readers, WATCH, tracking, shards
     test_memory         records stay within the margin above `maxmemory`
     test_tools          `ironkv watch`, the offline tools, and the examples of the guide
-    campaign            real nodes under kills; `python -m tests.change_feeds` runs its long form
+    campaign            real nodes under kills; `python -m tests.modules.feeds` runs its long form
 
 The whole-node simulation has its own clients of feeds (`tests.sim.whole.change_feeds`).
 """

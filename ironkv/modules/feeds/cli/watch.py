@@ -10,15 +10,15 @@ import sys
 from datetime import UTC, datetime
 from typing import Final
 
-from ironkv.admin.client.change_feeds import FeedInfo, FeedReader, FeedRecord, Gap, RuleIsGone, list_feeds
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused
 from ironkv.cli.online import connection_options
 from ironkv.cli.output import shown
+from ironkv.modules.feeds.client import FeedInfo, FeedReader, FeedRecord, Gap, RuleIsGone, list_feeds
+from ironkv.modules.feeds.state.change_feeds import VALUES_MAX
 from ironkv.state.keyspace.keyspace import DATABASES
-from ironkv.state.tables.change_feeds import VALUES_MAX
 
 VALUE_SHOWN: Final = 200
 """Maximum bytes of a value, or of each field of a hash, in a line of text."""

@@ -1,16 +1,16 @@
 """The status of change feeds, for INFO, the metrics and the console.
 
-The feeds themselves are part of the state machine (`state.machine.change_recorder`), because they write.
+The feeds themselves are part of the state machine (`modules.feeds.machine.change_recorder`), because they write.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from ironkv.modules.feeds.state.change_feeds import NAME_MAX, ChangeFeed, FeedRule
 from ironkv.resp.quoting import quoted
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields
-from ironkv.state.tables.change_feeds import NAME_MAX, ChangeFeed, FeedRule
 from ironkv.state.types.stream_blocks import ID_MAX
 from ironkv.state.types.streams import Stream
 

@@ -25,14 +25,14 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from ironkv.admin.client.change_feeds import FeedInfo, FeedRecord
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.modules.feeds.client import FeedInfo, FeedRecord
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.testing import Cluster, wait_for
-from tests.change_feeds.copies import Args, CopyingReader, EntryByEntry
-from tests.change_feeds.trials import DATABASE, REFUSED, TRIALS, TrialWriter
 from tests.modules.archive.helpers import ironkv, restore, state_of
+from tests.modules.feeds.copies import Args, CopyingReader, EntryByEntry
+from tests.modules.feeds.trials import DATABASE, REFUSED, TRIALS, TrialWriter
 
 TIMERS: Final = 1
 CACHE: Final = 3
