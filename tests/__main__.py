@@ -58,7 +58,7 @@ NIGHT = {
     "applications behind two proxies, with growth": (sys.executable, "-m", "tests.applications.growth"),
     "change feeds in virtual time": ("tools/sim", "--feeds", "--seeds", "1000"),
     "change feeds under kills": (sys.executable, "-m", "tests.modules.feeds"),
-    "a large migration from Redis": (sys.executable, "-m", "tests.features.migration"),
+    "a large migration from Redis": (sys.executable, "-m", "tests.modules.migration"),
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.modules.archive"),
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
     "shards beside a Redis Cluster": (sys.executable, "-m", "tests.redis_cluster"),

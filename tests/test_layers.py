@@ -87,7 +87,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "admin.client": {"message_pack", "repetition", "state.tables", "system.tls"},
-    "admin.client.source_indexes": {"admin.client", "errors", "resp", "state.commands", "state.tables"},
+    "modules.migration.client.source_indexes": {"admin.client", "errors", "resp", "state.commands", "state.tables"},
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
     "modules.archive.store": {

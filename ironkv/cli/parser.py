@@ -68,16 +68,19 @@ _OF_THE_CORE: Final = (
     Subcommand(
         Heading.MOVE,
         "import",
-        "ironkv.cli.online.import_rdb",
+        "ironkv.modules.migration.cli.import_rdb",
         "Load an RDB or append-only file of Redis or Valkey",
     ),
     Subcommand(
-        Heading.MOVE, "export", "ironkv.cli.offline.export_rdb", "Write a stopped node's data as an RDB file"
+        Heading.MOVE,
+        "export",
+        "ironkv.modules.migration.cli.export_rdb",
+        "Write a stopped node's data as an RDB file",
     ),
     Subcommand(
         Heading.MOVE,
         "migrate",
-        "ironkv.cli.online.migrate",
+        "ironkv.modules.migration.cli.migrate",
         "Take over the data of a running Redis server",
         names_other_server=True,
     ),

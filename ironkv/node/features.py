@@ -42,9 +42,6 @@ from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
 from ironkv.features.limits.timeouts import Timeouts
 from ironkv.features.memory.memory import NodeMemory
-from ironkv.features.migration.importer import RedisImporter
-from ironkv.features.migration.read_gate import MigrationReadGate
-from ironkv.features.migration.sentinel_connections import FromSentinel, SentinelConnections
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
 from ironkv.features.pause import (
@@ -79,6 +76,9 @@ from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
 from ironkv.modules.feeds.node.reports import ChangeFeedReports
+from ironkv.modules.migration.node.importer import RedisImporter
+from ironkv.modules.migration.node.read_gate import MigrationReadGate
+from ironkv.modules.migration.node.sentinel_connections import FromSentinel, SentinelConnections
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage

@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from ironkv.errors import NotAvailable
+from ironkv.modules.migration.state.migration import Phase
 from ironkv.replication import messages
 from ironkv.replication.group import Group
 from ironkv.replication.messages import Message
-from ironkv.state.tables.migration import Phase
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ import argparse
 
 import pytest
 
-from ironkv.cli.online.sentinel_source import SentinelUrl, source_url
+from ironkv.modules.migration.cli.sentinel_source import SentinelUrl, source_url
 
 
 def test_parts() -> None:

@@ -15,13 +15,13 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.one_shard import rejoined
-from ironkv.cli.online.import_target import temporary_name
 from ironkv.config.archive_url import folder_of
 from ironkv.message_pack import pack_fast
 from ironkv.modules.archive.store import backup_file, shard_histories
 from ironkv.modules.archive.store.bucket import Bucket
 from ironkv.modules.archive.store.catalog import Point
 from ironkv.modules.archive.store.objects import Archive
+from ironkv.modules.migration.cli.import_target import temporary_name
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.shards import parts

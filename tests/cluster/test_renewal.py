@@ -19,7 +19,7 @@ import trustme
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, Node, Server, free_ports, surroundings, wait_for
 from tests.cluster.conftest import CALM
-from tests.features.migration.source_server import PASSWORD, running_source
+from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.system.test_certificates import MountedSecret
 from tests.write_load import Pattern, WriteLoad
 

@@ -21,10 +21,10 @@ from ironkv.admin.local.cluster import Sections
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.cluster.conftest import CALM
-from tests.features.migration.source_server import PASSWORD as SOURCE_PASSWORD
-from tests.features.migration.source_server import running_source
 from tests.health.observers import Problem, console, texts_of, tool, wait_until_healthy
 from tests.modules.archive.test_absent_nodes import wait_until_uploaded
+from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
+from tests.modules.migration.source_server import running_source
 from tests.node.http.conftest import TOKEN
 
 SETTINGS: Sections = {**CALM, "http": {"enabled": True, "token": TOKEN}}

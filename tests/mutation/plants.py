@@ -63,7 +63,7 @@ SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/modules/search/node/test_queries.py", WHOLE)
 ENGINE: Final = ("tests/modules/search/state/test_against_scan.py",)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
-SOURCE_FAILOVERS: Final = ("tests/features/migration/test_failovers.py",)
+SOURCE_FAILOVERS: Final = ("tests/modules/migration/test_failovers.py",)
 
 
 class Plant(NamedTuple):
@@ -155,14 +155,14 @@ PLANTS: Final = (
     ),
     Plant(
         "a migration follows a Sentinel that has missed a failover",
-        "features/migration/sentinel_poller.py",
+        "modules/migration/node/sentinel_poller.py",
         "if best.epoch > known_epoch or is_unanimous:",
         "if best.epoch != known_epoch or is_unanimous:",
         SOURCE_FAILOVERS,
     ),
     Plant(
         "a new leader serves the old keys of a migration whose source is lost",
-        "features/migration/importer.py",
+        "modules/migration/node/importer.py",
         "            if is_in_contact:\n",
         "            if without_s < LOST_AFTER_S:\n",
         SOURCE_FAILOVERS,
@@ -176,17 +176,19 @@ PLANTS: Final = (
     ),
     Plant(
         "a transfer takes indexes that the source has changed after its snapshot",
-        "features/migration/source.py",
+        "modules/migration/node/source.py",
         "if read_indexes(client.call) != indexes:",
         "if False:",
-        ("tests/features/migration/test_search_indexes.py",),
+        ("tests/modules/migration/test_search_indexes.py",),
     ),
     Plant(
         "the switch compares the offsets of two streams after a failover",
-        "cli/online/migration_steps.py",
+        "modules/migration/cli/migration_steps.py",
         'and replid == replication.get("master_replid"):',
         'and replid in (replication.get("master_replid"), replication.get("master_replid2")):',
-        ("tests/cluster/test_migration_from_sentinel.py::test_new_address_must_be_of_the_same_source",),
+        (
+            "tests/modules/migration/cli/test_migration_from_sentinel.py::test_new_address_must_be_of_the_same_source",
+        ),
     ),
     # -- membership
     Plant(

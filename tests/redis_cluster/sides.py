@@ -13,7 +13,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.state.commands.table import Args
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
-from tests.features.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.state.commands.wire import ErrorReply, meaning, read_reply
 
 SHARDS: Final = (0, 1)

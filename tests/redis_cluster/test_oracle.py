@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.state.rdb import file
-from tests.features.migration.source_server import PASSWORD
+from tests.modules.migration.source_server import PASSWORD
 from tests.programs import REDIS
 from tests.redis_cluster.cases import TAGS
 from tests.redis_cluster.comparison import Comparison

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.modules.migration.commands.follow import SOURCE, EffectKind
 from ironkv.raft.config import Overloaded
-from ironkv.state.commands.admin.follow import SOURCE, EffectKind
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import EVICT
 from ironkv.state.machine.items import Effects

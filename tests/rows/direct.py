@@ -10,9 +10,9 @@ from time import thread_time_ns
 from typing import Final
 
 from ironkv.errors import CommandError
+from ironkv.modules.migration.commands import source_commands
 from ironkv.resp.replies import Reply, encode
 from ironkv.state.commands import blocking
-from ironkv.state.commands.admin import source_commands
 from ironkv.state.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.state.commands.key_specs import keys_and_uses
 from ironkv.state.commands.reply_future import WouldBlock

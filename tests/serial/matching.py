@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ironkv.modules.migration.commands.follow import SOURCE
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.state.commands.admin.follow import SOURCE
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.machine import entry_codec
 from tests.serial.operations import MARK_KEY, Kind, Operation, Outcome, shown

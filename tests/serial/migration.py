@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ironkv.state.commands.admin.follow import SOURCE, EffectKind
-from ironkv.state.tables.migration import Phase
+from ironkv.modules.migration.commands.follow import SOURCE, EffectKind
+from ironkv.modules.migration.state.migration import Phase
 from tests.serial.matching import Logged
 
 

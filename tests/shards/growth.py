@@ -27,8 +27,8 @@ from ironkv.admin.local.cluster import Sections
 from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Node, ShardedCluster
 from tests.chaos import clients as chaos
-from tests.features.migration.source_server import running_source
-from tests.features.migration.workload import _CREATE, CHUNK, _ask, _command, _contents
+from tests.modules.migration.source_server import running_source
+from tests.modules.migration.workload import _CREATE, CHUNK, _ask, _command, _contents
 from tests.shards.router import UNKNOWN, Command, Router, ironkv, tag_of
 from tests.sim.whole.history import Op
 

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 from bench import history
-from tests.features.migration.source_server import PASSWORD, running_source
+from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.upgrade import PREVIOUS_COMMIT, RECORDING
 
 

@@ -10,7 +10,6 @@ from ironkv.admin.diagnosis import (
     cluster_checks,
     credential_checks,
     host_checks,
-    migration_checks,
     node_checks,
     proxy_checks,
     setting_checks,
@@ -20,6 +19,7 @@ from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.modules.feeds import checks as change_feed_checks
+from ironkv.modules.migration import checks as migration_checks
 from ironkv.modules.registry import provided
 
 log = logging.getLogger(__name__)

@@ -22,9 +22,9 @@ from ironkv.admin.diagnosis.node_checks import refused_scripts
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
 from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.cli import arguments, output
-from ironkv.cli.online import migrate
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.shard_queries import read_cluster
+from ironkv.modules.migration.cli import migrate
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",

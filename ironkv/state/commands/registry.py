@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.modules.feeds.commands import change_feeds  # noqa: F401
+from ironkv.modules.migration.commands import follow  # noqa: F401
 from ironkv.modules.registry import provided
 from ironkv.state.commands import (  # noqa: F401
     blocking,
@@ -19,7 +20,12 @@ from ironkv.state.commands import (  # noqa: F401
     transactions,
 )
 from ironkv.state.commands.acl import acl  # noqa: F401
-from ironkv.state.commands.admin import encoding_limits, follow, memory, modules, shared_config  # noqa: F401
+from ironkv.state.commands.admin import (
+    encoding_limits,  # noqa: F401
+    memory,  # noqa: F401
+    modules,  # noqa: F401
+    shared_config,  # noqa: F401
+)
 from ironkv.state.commands.cluster import shards  # noqa: F401
 from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
 from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
+from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
 from ironkv.state.expiry import BUCKET_MS
 from ironkv.state.keyspace.accesses import Accesses
 from ironkv.state.keyspace.counters import KeyspaceCounters
@@ -23,7 +24,6 @@ from ironkv.state.keyspace.database import Database, ExpiryNotLogged
 from ironkv.state.keyspace.garbage import Garbage
 from ironkv.state.keyspace.observers import Cause, DerivedData, Observers, Replacement
 from ironkv.state.slots import SLOTS
-from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.shard_map import ALL_SLOTS, bits_of, ranges_of
 from ironkv.state.tables.sharding import Sharding

@@ -17,8 +17,8 @@ from typing import Any, Final, cast
 
 from ironkv.errors import LOCAL_FAILURES, CommandError, Fault
 from ironkv.modules.feeds.machine.change_recorder import ChangeRecorder
+from ironkv.modules.migration.commands.follow import read_only
 from ironkv.resp.replies import Reply
-from ironkv.state.commands.admin.follow import read_only
 from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
 from ironkv.state.commands.scripting.effects import EffectsFailed
 from ironkv.state.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler

@@ -15,9 +15,9 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from ironkv.modules.migration.commands.follow import SOURCE
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.commands.acl.names import ABSENT
-from ironkv.state.commands.admin.follow import SOURCE
 from ironkv.state.commands.scripting.effects import EFFECTS, FEATURE_LEVEL, SCRIPT
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec

@@ -12,7 +12,7 @@ from ironkv import errors, repetition
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, outcome_of
-from ironkv.state.tables.migration import READ_ONLY
+from ironkv.modules.migration.state.migration import READ_ONLY
 from tests.test_layers import PACKAGE, modules, tree_of
 
 CODE = re.compile(r"-?(NOTLEADER|MOVED|READONLY|CLUSTERDOWN|TRYAGAIN|LOADING|BUSY|UNKNOWN) ?")

@@ -13,7 +13,7 @@ from ironkv.state.commands.acl.permissions import permissions_of
 from ironkv.state.commands.acl.rules import changed
 from ironkv.state.commands.table import find
 from ironkv.state.tables.users import User
-from tests.features.migration.source_server import running_source
+from tests.modules.migration.source_server import running_source
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.programs import REDIS, VALKEY, Release
 

@@ -12,10 +12,10 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import buffers, counted_memory
 from ironkv.features.memory.counted_memory import FLUCTUATION
+from ironkv.modules.migration.state.migration import Migration
 from ironkv.replication.item_keys import named_among
 from ironkv.state.commands.bulk import split_into_bulks
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.tables.migration import Migration
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.profiles import chosen
 from tests.state.commands.compare import meaning

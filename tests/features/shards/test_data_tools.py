@@ -6,18 +6,18 @@ import io
 
 import pytest
 
-from ironkv.features.migration.importer import _without_functions
-from ironkv.features.migration.source import Received
-from ironkv.state.commands.admin.follow import EffectKind
+from ironkv.modules.migration.commands.follow import EffectKind
+from ironkv.modules.migration.node.importer import _without_functions
+from ironkv.modules.migration.node.source import Received
+from ironkv.modules.migration.state.migration import Phase
 from ironkv.state.rdb import file
 from ironkv.state.tables.libraries import Libraries, Library
-from ironkv.state.tables.migration import Phase
 from ironkv.state.tables.shard_map import Shard as InMap
 from ironkv.state.tables.shard_map import ShardMap
 from ironkv.state.tables.sharding import Sharding
-from tests.features.migration.test_follow import TOKEN, Replica
 from tests.features.shards.test_moves import A, begin, without_report
 from tests.features.shards.virtual import Shard, Shards
+from tests.modules.migration.test_follow import TOKEN, Replica
 
 
 def test_rdb_file_lacks_the_keys_that_arrive(shards: Shards, first: Shard, second: Shard) -> None:

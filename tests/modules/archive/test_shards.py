@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import info
-from ironkv.cli.online import import_target
 from ironkv.modules.archive.cli import backup
+from ironkv.modules.migration.cli import import_target
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for

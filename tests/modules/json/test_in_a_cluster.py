@@ -11,9 +11,9 @@ from unittest import mock
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.cli.offline.append_only import AppendOnlyReading
 from ironkv.errors import Fault
 from ironkv.modules.json.state import effort
+from ironkv.modules.migration.cli.append_only import AppendOnlyReading
 from ironkv.state.commands.table import CATEGORY_LEVELS
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine

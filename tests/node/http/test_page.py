@@ -14,7 +14,7 @@ import pytest
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
-from tests.features.migration.source_server import PASSWORD, running_source
+from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.node.http.chromium import Page
 from tests.node.http.conftest import TOKEN, get, post, settled
 

@@ -210,8 +210,8 @@ CONSTANTS: Final[Table] = {
     "replication.recovery.SLICE_S": (-1.0,),
     "replication.recovery.REPORT_EVERY_S": (-1,),
     # migrations
-    "features.migration.importer.LOST_AFTER_S": (0.05, 0.3),
-    "features.migration.importer.RETRY_S": (0.0,),
+    "modules.migration.node.importer.LOST_AFTER_S": (0.05, 0.3),
+    "modules.migration.node.importer.RETRY_S": (0.0,),
     # archives
     "modules.archive.node.marks.MARKS_MAX": (1,),
     "modules.archive.node.marks.SILENT_S": (1.0,),

@@ -11,9 +11,9 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
-from ironkv.features.migration.source import Received, SourceLink
-from ironkv.state.commands.admin.follow import EffectKind
-from ironkv.state.tables.migration import Phase
+from ironkv.modules.migration.commands.follow import EffectKind
+from ironkv.modules.migration.node.source import Received, SourceLink
+from ironkv.modules.migration.state.migration import Phase
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -50,9 +50,9 @@ def applied(cluster: Cluster) -> Iterator[None]:
 
     with (
         mock.patch.object(SourceLink, "run", transfer),
-        mock.patch("ironkv.features.migration.importer.threading", SimpleNamespace(Thread=thread)),
+        mock.patch("ironkv.modules.migration.node.importer.threading", SimpleNamespace(Thread=thread)),
         mock.patch(
-            "ironkv.features.migration.importer.secrets", SimpleNamespace(token_bytes=chance.randbytes)
+            "ironkv.modules.migration.node.importer.secrets", SimpleNamespace(token_bytes=chance.randbytes)
         ),
     ):
         yield

@@ -18,7 +18,7 @@ PACKAGE = Path(ironkv.__file__).parent
 NAMES = {command.name for command in every()}
 
 TABLES_OF_HANDLERS = [
-    "state/commands/admin/source_commands.py",  # forms in which another server sends a write
+    "modules/migration/commands/source_commands.py",  # forms in which another server sends a write
     "state/commands/bulk.py",  # handlers of runs
     "state/commands/scripting/redis_call.py",  # LOCAL commands as a script sees them
 ]

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
+from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
 from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource

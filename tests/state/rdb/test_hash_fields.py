@@ -7,7 +7,7 @@ from struct import pack
 
 import pytest
 
-from ironkv.cli.online import import_target
+from ironkv.modules.migration.cli import import_target
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats import listpack
 from ironkv.state.rdb.formats.corrupt import Corrupt

@@ -12,10 +12,10 @@ import pytest
 from ironkv.admin.client import cluster_client
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import ErrorReply
-from ironkv.cli.offline.export_rdb import items
-from ironkv.cli.online import import_target
-from ironkv.cli.online.import_target import Import, Refused, client_for_import, run_batch
 from ironkv.errors import CommandError
+from ironkv.modules.migration.cli import import_target
+from ironkv.modules.migration.cli.export_rdb import items
+from ironkv.modules.migration.cli.import_target import Import, Refused, client_for_import, run_batch
 from ironkv.resp.replies import Status
 from ironkv.state.rdb.file import RdbKey
 from tests.state.commands.local import Local

@@ -14,8 +14,7 @@ import pytest
 
 from ironkv.cli import output
 from ironkv.cli.__main__ import main
-from ironkv.cli.offline import export_rdb
-from ironkv.cli.online import import_target
+from ironkv.modules.migration.cli import export_rdb, import_target
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.types.values import Value

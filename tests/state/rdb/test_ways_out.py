@@ -14,8 +14,8 @@ import pytest
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, wait_for
-from tests.features.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
-from tests.features.migration.states import differences
+from tests.modules.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
+from tests.modules.migration.states import differences
 from tests.programs import REDIS, REDIS_7_0, VALKEY, Release
 from tests.state.rdb.keys import MAKERS
 

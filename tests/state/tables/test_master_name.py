@@ -1,4 +1,4 @@
-"""The sample of the master's name, for `test_tables`. `features/migration/test_failovers` tests its use."""
+"""The sample of the master's name, for `test_tables`. `modules/migration/node/test_failovers` tests its use."""
 
 
 def sample() -> bytes:

@@ -14,6 +14,7 @@ import pytest
 
 from ironkv.errors import CommandError
 from ironkv.message_pack import pack
+from ironkv.modules.migration.state.migration import Migration
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -22,7 +23,6 @@ from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.libraries import Libraries, Library
-from ironkv.state.tables.migration import Migration
 from ironkv.state.tables.refused_scripts import RefusedScripts
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.scripts import ScriptCache

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from ironkv.cli.offline import export_rdb, key_listing
-from ironkv.cli.online import import_target
+from ironkv.cli.offline import key_listing
 from ironkv.errors import CommandError
+from ironkv.modules.migration.cli import export_rdb, import_target
 from ironkv.node.http import key_browser, replies
 from ironkv.resp.replies import OK, Status
 from ironkv.state.commands.table import CATEGORIES, find

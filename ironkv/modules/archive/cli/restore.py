@@ -36,8 +36,8 @@ from ironkv.modules.archive.cli.restore_steps import (
     write_shards,
 )
 from ironkv.modules.archive.store.catalog import UNLIMITED
+from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.storage.snapshots.store import Manifest
 
 EPILOG = """\

@@ -29,8 +29,8 @@ from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.bucket import BucketError
 from ironkv.modules.archive.store.catalog import UNLIMITED, Point
 from ironkv.modules.archive.store.objects import stamp_of, unpack_entries
+from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
 from ironkv.raft.messages import Entry
-from ironkv.state.tables.migration import NO_EXPIRY_MS
 from ironkv.storage.archive_evidence import Evidence
 from ironkv.storage.origins import Ancestry, Origin
 from ironkv.storage.skips import Skip, skips_in

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 from ironkv.errors import CommandError
 from ironkv.features.memory import machine_memory
 from ironkv.features.memory.machine_memory import free_for_query
+from ironkv.modules.migration.state.migration import Phase
 from ironkv.modules.search.commands.views import DOCUMENT_NS, NotBuilt
 from ironkv.modules.search.node.backlog import IndexBacklog
 from ironkv.modules.search.state.extraction_timer import running_timer
@@ -36,7 +37,6 @@ from ironkv.server.states import State
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
-from ironkv.state.tables.migration import Phase
 from ironkv.state.tables.table import Table
 from ironkv.system import clock
 

@@ -12,6 +12,7 @@ from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.modules.migration.state.migration import READ_ONLY
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Members, Reply, Status
@@ -26,7 +27,6 @@ from ironkv.state.lua.interpreter import SCRIPT_BYTES
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.tables.libraries import Function, Libraries, Library
-from ironkv.state.tables.migration import READ_ONLY
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import LIBRARIES_BYTES, check_total
 from ironkv.system import clock

@@ -19,6 +19,7 @@ from ironkv.errors import CommandError, NotAvailable
 from ironkv.interruption import runs_reads
 from ironkv.message_pack import FIRST_BYTES, pack_into
 from ironkv.modules.feeds.commands.estimates import costs_on_draft
+from ironkv.modules.migration.state.migration import READ_ONLY
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 from ironkv.state.commands.acl.permissions import Permissions
 from ironkv.state.commands.arguments import database_index, integer
@@ -44,7 +45,6 @@ from ironkv.state.commands.slot_checks import (
 from ironkv.state.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.migration import READ_ONLY
 from ironkv.state.tables.sharding import Sharding
 from ironkv.system import clock
 

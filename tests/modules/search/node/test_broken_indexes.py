@@ -11,8 +11,8 @@ import pytest
 
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli.failure import Refused
-from ironkv.cli.online import index_copy
 from ironkv.errors import CommandError
+from ironkv.modules.migration.cli import index_copy
 from ironkv.modules.search import checks as search_checks
 from ironkv.modules.search.commands.views import view_of
 from ironkv.modules.search.state.extraction import Extractor

@@ -1,0 +1,180 @@
+"""Append-only files of Redis: their commands are applied to a keyspace in memory, as Redis does at its start.
+
+The commands depend on each other, so only their result can be imported. No key expires meanwhile: the file
+contains a DEL for every key that had expired before a later command.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from ironkv.cli.offline.create import load_libraries
+from ironkv.cli.output import Report
+from ironkv.errors import CommandError
+from ironkv.modules.migration.cli.export_rdb import items
+from ironkv.modules.migration.commands import source_commands
+from ironkv.modules.search.state.indexes import INDEXES
+from ironkv.state.commands.arguments import database_index
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.rdb import append_only, file
+from ironkv.state.rdb.formats.corrupt import Corrupt, Truncated
+from ironkv.state.rdb.formats.reader import ByteSource
+from ironkv.state.rdb.saved_indexes import SavedIndexes
+from ironkv.state.tables import feature_level
+
+_HEAD_BYTES: Final = 4096
+_PREAMBLES: Final = (b"aof-base\xc0\x01", b"aof-preamble\xc0\x01")
+"""Fields at the beginning of RDB files that are part of an append-only file."""
+_REPORT_BYTES: Final = 1 << 20
+
+
+def is_append_only(path: Path) -> bool:
+    """Return whether this is an append-only directory, or a file with commands. Raises Corrupt, OSError."""
+    if path.is_dir():
+        return True
+    with path.open("rb") as stream:
+        head = stream.read(_HEAD_BYTES)
+    found = head.startswith((b"*", b"#TS:")) or any(each in head for each in _PREAMBLES)
+    if found and any(path.parent.glob("*.manifest")):
+        raise Corrupt(f"{path} is one of several parts: import its directory, {path.parent.absolute()}")
+    return found
+
+
+class AppendOnlyReading:
+    """Contents of an append-only directory or file. It has the attributes of `state.rdb.file.RdbReader`."""
+
+    def __init__(
+        self, path: Path, on_unsupported: Callable[[file.UnsupportedKey], object] | None, report: Report
+    ) -> None:
+        """Read everything into memory. Raises Corrupt, OSError."""
+        self.offset = 0
+        """Number of bytes read."""
+        self.aux: dict[bytes, bytes] = {}
+        self.modules: list[str] = []
+        self.indexes = SavedIndexes()
+        """The search indexes of the RDB file at the beginning, whose definitions were skipped."""
+        self.dropped: set[str] = set()
+        self.empty_keys = 0
+        self.incomplete_bytes = 0
+        """Bytes of an incomplete command or transaction at the end, which is ignored, as in Redis."""
+        self._on_unsupported = on_unsupported
+        self._machine = StateMachine()
+        self._machine.keyspace.feature_level = feature_level.LEVEL
+        self._now_ms = time.time_ns() // 1_000_000
+        """Time of all commands. That of the state stays 0, which is before every deadline."""
+        self._database = self._machine.keyspace.database(0)
+        paths = _parts(path)
+        size = sum(each.stat().st_size for each in paths) or 1
+        self._size = size
+        self._reported = 0
+        self._report = report
+        for each in paths:
+            try:
+                with each.open("rb") as stream:
+                    self._apply_part(stream, each.stat().st_size, is_last=each == paths[-1])
+            except Corrupt as error:
+                raise type(error)(f"{each.name} {error}") from None
+        keyspace = self._machine.keyspace
+        self.libraries = [library.text for library in keyspace.tables.libraries]
+        self.catalog = INDEXES.of(keyspace)
+        """The search indexes that the commands have created."""
+        self.keys = sum(map(len, keyspace.used()))
+
+    def __iter__(self) -> Iterator[file.RdbKey]:
+        return items(self._machine.keyspace)
+
+    def _advance(self, offset: int) -> None:
+        if offset - self._reported >= _REPORT_BYTES:
+            self._reported = offset
+            self._report("reading", offset / self._size)
+
+    def _apply_part(self, stream: BinaryIO, size: int, *, is_last: bool) -> None:
+        before = self.offset
+        self._database = self._machine.keyspace.database(0)
+        is_rdb = stream.read(len(file.MAGIC)) in (file.MAGIC, file.VALKEY_MAGIC[: len(file.MAGIC)])
+        stream.seek(0)
+        source = self._load(stream) if is_rdb else ByteSource(more=stream.read)
+        end = source.offset
+        try:
+            for end, commands in append_only.complete(source):
+                for command in commands:
+                    self._apply(command)
+                self._advance(before + end)
+        except Truncated as error:
+            if not is_last:
+                raise Corrupt(f"at byte {source.offset}: {error}") from None
+            self.incomplete_bytes = size - end
+        except (Corrupt, CommandError) as error:
+            raise Corrupt(f"at byte {source.offset}: {error}") from None
+        self.offset = before + size
+
+    def _load(self, stream: BinaryIO) -> ByteSource:
+        """Load the RDB file at the beginning, and return the rest."""
+        reading = file.read(stream, self._on_unsupported)
+        keyspace = self._machine.keyspace
+        for item in reading:
+            keyspace.database(item.db).restore(item.key, item.value, item.deadline_ms)
+            self._advance(self.offset + reading.offset)
+        load_libraries(self._machine, reading.libraries)
+        self.aux = reading.aux
+        self.modules = reading.modules
+        self.indexes = reading.indexes
+        self.empty_keys = reading.empty_keys
+        self.dropped |= reading.dropped
+        return reading.source
+
+    def _changes_saved_index(self, row: Command, command: Args) -> bool:
+        """Return whether a command changes an index of the RDB file at the beginning.
+
+        The import leaves such an index out, and says so. The command would fail without the index.
+        """
+        if not self.indexes.number or row.name == "FT.CREATE":
+            return False
+        name = command[-1] if row.name.startswith("FT.ALIAS") else command[1]
+        return INDEXES.of(self._machine.keyspace).get(name) is None
+
+    def _apply(self, command: Args) -> None:
+        """Apply a command. Raises CommandError: a command that failed would not be in the file."""
+        keyspace = self._machine.keyspace
+        if command[0].upper() == b"SELECT" and len(command) == 2:
+            self._database = keyspace.database(database_index(command[1]))
+            return
+        row = source_commands.find_command(command)
+        if row.uses_index and self._changes_saved_index(row, command):
+            return
+        if row.runs_lua:
+            raise CommandError(
+                f"{row.name}: scripts in append-only files are not supported. Send BGREWRITEAOF to the old "
+                "server and import again"
+            )
+        keyspace.applying = True
+        try:
+            if source_commands.is_write(row):
+                source_commands.apply(self._database, source_commands.normalized(row, command), self._now_ms)
+            elif source_commands.loads_library(row):
+                source_commands.change_libraries(Context(), self._database, command, self._now_ms)
+            else:
+                raise CommandError("it does not change keys")
+        except CommandError as error:
+            raise CommandError(f"{row.name} cannot be imported: {error}") from None
+        keyspace.applying = False
+        if keyspace.packing_due:
+            keyspace.pack_oldest()
+
+
+def _parts(path: Path) -> list[Path]:
+    """Return the files of an append-only directory in order, or the file itself. Raises Corrupt, OSError."""
+    if not path.is_dir():
+        return [path]
+    manifests = list(path.glob("*.manifest"))
+    if len(manifests) != 1:
+        raise Corrupt(f"{path} must contain one manifest (*.manifest), not {len(manifests)}")
+    try:
+        return [path / name for name in append_only.parts(manifests[0].read_text())]
+    except UnicodeDecodeError as error:
+        raise Corrupt(f"{manifests[0]}: {error}") from None

@@ -1,0 +1,322 @@
+"""`ironkv import dump.rdb`: imports a file of Redis or Valkey into a running cluster.
+
+The file may also be an append-only file or directory. The import sends one RESTORE per key, in pipelines, and
+splits large values into parts. It holds one batch in memory at a time, but append-only files completely. It
+understands the replies of all modes of `server.on_follower_write`, and continues after a change of leader
+(`import_target`). After an interruption, the same command continues.
+
+The import cannot read the definitions of search indexes from an RDB file. It names these indexes, or takes
+them from the running server that `--indexes-from` names.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.files import reading
+from ironkv.cli.offline.create import build, founders, load_libraries
+from ironkv.cli.online import connection_options
+from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.output import Report
+from ironkv.errors import CommandError
+from ironkv.modules.json.state.large_documents import LargeDocuments
+from ironkv.modules.migration.cli import index_copy
+from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
+from ironkv.modules.migration.cli.import_target import BATCH_KEYS, Import, client_for_import
+from ironkv.modules.migration.cli.migrate import PASSWORD, source_login
+from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
+from ironkv.resp.quoting import quoted
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.rdb import file
+from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
+from ironkv.state.types.write_limits import WriteLimits
+
+SHOWN_MAX: Final = 100
+"""Maximum skipped keys that are listed. All are counted."""
+
+Contents: TypeAlias = file.RdbReader | AppendOnlyReading
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Load an RDB file or an append-only file of Redis (up to 8.10) or Valkey (up to 9.1) into a running "
+        "cluster, or into new data directories."
+    )
+    parser.epilog = (
+        "The import finds the leader, also if it changes. After an interruption, the same command continues. "
+        "The exit status is 0 if all keys are in the cluster, and 1 if some exist with other values."
+    )
+    parser.add_argument(
+        "file",
+        type=arguments.path_or_stream,
+        metavar="FILE",
+        help="RDB file, append-only file or directory; - for an RDB file on standard input",
+    )
+    parser.add_argument(
+        "--into",
+        action=arguments.NodeDirectories,
+        metavar="ID=DIR",
+        help="create a new node's data directory instead; repeat it for each node of a new cluster",
+    )
+    parser.add_argument(
+        "--cluster",
+        type=arguments.name,
+        default="ironkv",
+        metavar="NAME",
+        help="with --into: name of the new cluster (default: %(default)s)",
+    )
+    parser.add_argument("--replace", action="store_true", help="overwrite existing keys and search indexes")
+    parser.add_argument(
+        "--skip-unknown",
+        action="store_true",
+        help="skip keys of types that IronKV does not have (arrays, modules), and list them",
+    )
+    parser.add_argument(
+        "--indexes-from",
+        type=connection_options.url,
+        metavar="URL",
+        help="also create the search indexes of this running Redis server, which an RDB file cannot provide. "
+        f"{PASSWORD} may hold its password",
+    )
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+    add_options(parser)
+
+
+class Skipped:
+    """Keys that were skipped because IronKV does not have their type."""
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def add(self, key: file.UnsupportedKey) -> None:
+        """Count a key, and name it on stderr unless there were many."""
+        self.count += 1
+        if self.count <= SHOWN_MAX:
+            print(f"skipped: key {key.key!r} in database {key.db} is {key.what}", file=sys.stderr)
+        elif self.count == SHOWN_MAX + 1:
+            print("skipped: more keys, which are only counted", file=sys.stderr)
+
+
+@contextlib.contextmanager
+def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> Iterator[Contents]:
+    """Check the checksum of a file, then open it. A pipe is checked as it is read. Raises Corrupt."""
+    on_unsupported = skipped.add if options.skip_unknown else None
+    path: Path | None = options.file
+    if path is not None and not path.is_fifo() and is_append_only(path):
+        yield AppendOnlyReading(path, on_unsupported, report)
+        return
+    with reading(path) as stream:
+        if path is not None and path.is_file():
+            report("checking the file", None)
+            file.verify(stream)
+            stream.seek(0)
+        yield file.read(stream, on_unsupported)
+
+
+def _items(
+    options: argparse.Namespace, contents: Contents, report: Report, keys: Callable[[], int]
+) -> Iterator[file.RdbKey]:
+    """Yield the keys and show the progress. `keys` returns how many are in."""
+    size = 0 if options.file is None else options.file.stat().st_size
+    for number, item in enumerate(contents):
+        yield item
+        if number % BATCH_KEYS == 0:
+            share: float | None
+            if isinstance(contents, AppendOnlyReading):
+                share = number / max(contents.keys, 1)
+            else:
+                share = contents.offset / size if size else None
+            report(f"importing: {keys():,} keys", share)
+
+
+def _catalog(options: argparse.Namespace, contents: Contents) -> IndexCatalog:
+    """Return the search indexes to create. Raises Refused, OSError, ErrorReply."""
+    url: connection_options.Url | None = options.indexes_from
+    if url is not None:
+        login = source_login(options, url.user, url.password, tls=url.tls)
+        with login.connect(url.host, url.port) as source:
+            return index_copy.catalog_at(source)
+    return contents.catalog if isinstance(contents, AppendOnlyReading) else IndexCatalog()
+
+
+def _with_saved_aliases(catalog: IndexCatalog, contents: Contents) -> IndexCatalog:
+    """Add the aliases of the file to the indexes of `--indexes-from`, because FT.INFO does not show any.
+
+    Commands behind the RDB file of an append-only file may have changed them, so those are not taken.
+    """
+    if isinstance(contents, AppendOnlyReading):
+        return catalog
+    saved = contents.indexes.aliases_by_name
+    aliases = {alias: name for name in catalog.definitions for alias in saved.get(name, ())}
+    return IndexCatalog(catalog.definitions, aliases)
+
+
+def _into_cluster(options: argparse.Namespace) -> int:
+    began = time.monotonic()
+    cluster = client_for_import(access_from(options))
+    skipped = Skipped()
+    todo = Import(cluster, replace=options.replace)
+    try:
+        with (
+            output.progress(options.quiet) as report,
+            _opened(options, skipped, report) as contents,
+        ):
+            catalog = _catalog(options, contents)
+            index_copy.check_target(cluster, catalog)
+            for item in _items(options, contents, report, lambda: todo.keys):
+                todo.add(item)
+            todo.flush()
+            if todo.too_large.count:
+                raise Refused(str(todo.too_large))
+            todo.load(contents.libraries)
+            catalog = _with_saved_aliases(catalog, contents)
+            different = index_copy.create(cluster, catalog, replace=options.replace)
+    except (KeyboardInterrupt, Refused):
+        if todo.keys:
+            print(f"{todo.keys:,} keys are in the cluster. The same command continues", file=sys.stderr)
+        raise
+    finally:
+        cluster.close()
+    _report(options, todo, contents, catalog, skipped, time.monotonic() - began)
+    if different:
+        names = index_copy.listed(different)
+        print(f"search indexes exist with other definitions: {names} (see --replace)", file=sys.stderr)
+    return 1 if todo.different or different else 0
+
+
+def _into_directories(options: argparse.Namespace) -> int:
+    """Create the data directories of a new cluster that contains the file's keys."""
+    began = time.monotonic()
+    nodes: dict[str, Path] = options.into
+    machine = StateMachine()
+    expired = 0
+    large = LargeDocuments()
+    default_limit = WriteLimits().json_document_bytes
+    skipped = Skipped()
+    machine.keyspace.advance(time.time_ns() // 1_000_000)
+    with output.progress(options.quiet) as report, _opened(options, skipped, report) as contents:
+        catalog = _catalog(options, contents)
+        for item in _items(options, contents, report, lambda: sum(map(len, machine.keyspace.used()))):
+            if item.deadline_ms is not None and item.deadline_ms <= machine.keyspace.stamp_ms:
+                expired += 1
+            else:
+                machine.keyspace.database(item.db).restore(item.key, item.value, item.deadline_ms)
+                large.add_if_above(default_limit, item.db, item.key, item.value)
+    if large.count:  # the new nodes have no settings yet, and load a document of any size
+        print(f"warning: {large}, or these documents cannot grow", file=sys.stderr)
+    try:
+        load_libraries(machine, contents.libraries)
+    except CommandError as error:
+        raise Refused(f"a function library cannot be loaded: {error}") from None
+    catalog = _with_saved_aliases(catalog, contents)
+    machine.keyspace.tables.replace(INDEXES, catalog)
+    machine.skip(1)
+    with output.progress(options.quiet) as report:
+        manifest = build(machine, 1, nodes, options.cluster, report, founders(nodes), options.file)
+    seconds = round(time.monotonic() - began, 3)
+    passed_over = _passed_over(contents, catalog)
+    if options.json:
+        counts = {"written": manifest.keys, "expired": expired, "skipped": skipped.count}
+        counts["indexes"] = len(catalog.definitions)
+        print(json.dumps(counts | {"passed_over": passed_over, "seconds": seconds}))
+    else:
+        print(f"{manifest.keys:,} keys in {', '.join(map(str, nodes.values()))}, in {seconds:.1f} s")
+        _report_indexes(catalog, is_from_server=options.indexes_from is not None)
+        for each in passed_over:
+            print(f"skipped: {each}")
+    return 0
+
+
+def _passed_over(contents: Contents, catalog: IndexCatalog) -> list[str]:
+    """Describe what the file has and the cluster lacks, other than whole keys."""
+    found = [*(f"data of the module {name}" for name in contents.modules), *sorted(contents.dropped)]
+    if isinstance(contents, AppendOnlyReading) and contents.incomplete_bytes:
+        found.append(f"an incomplete command of {contents.incomplete_bytes} bytes at the end")
+    return [*found, *_indexes_left_out(contents, catalog)]
+
+
+def _indexes_left_out(contents: Contents, catalog: IndexCatalog) -> Iterator[str]:
+    """Describe the search indexes and aliases of the file that `catalog` lacks."""
+    saved = contents.indexes
+    if not saved.aliases_by_name and saved.number > len(catalog.definitions):
+        count = index_copy.counted(saved.number - len(catalog.definitions))
+        yield f"{count} of unknown name (see --indexes-from)"
+    for name, aliases in saved.aliases_by_name.items():
+        if name not in catalog.definitions:
+            yield f"the search index {quoted(name)} (see --indexes-from)"
+        for alias in aliases:
+            if alias not in catalog.aliases:
+                yield f"the alias {quoted(alias)} of {quoted(name)}"
+
+
+def _report_indexes(catalog: IndexCatalog, *, is_from_server: bool) -> None:
+    if catalog.definitions:
+        print(index_copy.summary(catalog.definitions, catalog.aliases))
+        if is_from_server:
+            print(index_copy.NOT_COPIED)
+
+
+def _report(
+    options: argparse.Namespace,
+    done: Import,
+    contents: Contents,
+    catalog: IndexCatalog,
+    skipped: Skipped,
+    seconds: float,
+) -> None:
+    passed_over = _passed_over(contents, catalog)
+    if options.json:
+        document = {
+            "written": done.written,
+            "libraries": done.libraries,
+            "indexes": len(catalog.definitions),
+            "there_already": done.there_already,
+            "different": done.different,
+            "expired": done.expired,
+            "empty": contents.empty_keys,
+            "skipped": skipped.count,
+            "passed_over": passed_over,
+            "bytes": contents.offset,
+            "seconds": round(seconds, 3),
+            "redis_version": contents.aux.get(b"redis-ver", b"").decode(errors="replace"),
+        }
+        print(json.dumps(document))
+        return
+    libraries = f" and {done.libraries} function libraries" if done.libraries else ""
+    print(f"{done.written:,} keys{libraries} written in {seconds:.1f} s")
+    _report_indexes(catalog, is_from_server=options.indexes_from is not None)
+    what = "keys or libraries" if contents.libraries else "keys"
+    if done.there_already:
+        print(f"{done.there_already:,} {what} were there already, as in the file")
+    if done.expired:
+        print(f"{done.expired:,} keys had expired")
+    if contents.empty_keys:
+        print(f"{contents.empty_keys:,} keys without elements were skipped, as in Redis")
+    if skipped.count:
+        print(f"{skipped.count:,} keys were skipped, because IronKV does not have their type")
+    if done.different:
+        print(f"{done.different:,} {what} exist with other values: not changed (--replace overwrites them)")
+    for each in passed_over:
+        print(f"skipped: {each}")
+
+
+def run(options: argparse.Namespace) -> int:
+    """Run the import and return the exit status. Raises Refused, Corrupt, OSError."""
+    if "url" in options and options.url.database:
+        raise WrongUsage("-u must not name a database: each key goes into the one that it has in the file")
+    try:
+        return _into_directories(options) if options.into else _into_cluster(options)
+    except Unsupported as error:
+        raise Refused(f"{error} (--skip-unknown imports the other keys)") from None
+    except ValueError as error:
+        raise Corrupt(str(error)) from error

@@ -1,0 +1,175 @@
+"""Index copy: creates search indexes in a cluster, for `ironkv import` and `ironkv migrate --mode scan`.
+
+Every step can be repeated. An index is in the cluster if FT.INFO there shows the same definition, no matter
+which attempt created it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import Client, ErrorReply, Reply, info
+from ironkv.cli import output
+from ironkv.cli.failure import Refused
+from ironkv.modules.migration.cli.import_target import run_batch
+from ironkv.modules.migration.client.source_indexes import IndexesRefused, definition_from, read_indexes
+from ironkv.modules.search.state.indexes import IndexCatalog, IndexDefinition, create_command
+from ironkv.resp.quoting import quoted
+
+NOT_COPIED: Final = "An alias that is not listed here is missing. PHONETIC and TEMPORARY are not copied"
+"""What FT.INFO does not show."""
+NEAR_KEYS: Final = 2_000
+"""Maximum number of keys that may still wait for indexing when a migration switches."""
+SHOW_EVERY_S: Final = 2.0
+
+
+def listed(names: Iterable[bytes]) -> str:
+    """Return names of indexes or aliases for a message."""
+    return ", ".join(map(quoted, names))
+
+
+def counted(count: int) -> str:
+    return f"{count:,} search {'index' if count == 1 else 'indexes'}"
+
+
+def summary(names: Collection[bytes], aliases: Iterable[bytes] = ()) -> str:
+    """Return a line that names the indexes and aliases which the cluster has taken."""
+    return f"{counted(len(names))}: {listed(names)}. Aliases: {listed(aliases) or 'none'}"
+
+
+def catalog_at(source: Client) -> IndexCatalog:
+    """Return the indexes of a Redis server, without their aliases. Raises Refused, OSError, ErrorReply."""
+    indexes = read_indexes(source.call)
+    if indexes.denial:
+        raise Refused(f"the source may have search indexes, but does not list them: {indexes.denial}")
+    try:
+        indexes.check()
+    except IndexesRefused as error:
+        raise Refused(str(error)) from None
+    return IndexCatalog(indexes.definitions)
+
+
+def is_sharded(cluster: ClusterClient) -> bool:
+    """Return whether the cluster is a shard, even the only one. A shard refuses all FT.* commands."""
+    return "shard_count" in info(_run(cluster, b"INFO", b"cluster"))
+
+
+def check_target(cluster: ClusterClient, catalog: IndexCatalog) -> None:
+    """Raise Refused if there are indexes to create, and the cluster has shards."""
+    if catalog.definitions and is_sharded(cluster):
+        raise no_indexes_on_shards(catalog.definitions)
+
+
+def no_indexes_on_shards(names: Iterable[bytes]) -> Refused:
+    return Refused(f"a cluster with shards cannot have search indexes, and the source has {listed(names)}")
+
+
+def create(cluster: ClusterClient, catalog: IndexCatalog, *, replace: bool) -> list[bytes]:
+    """Create the indexes and aliases that the cluster lacks. Raises Refused.
+
+    An index that exists with another definition is replaced if `replace` is set. Otherwise it stays, and
+    the result has its name.
+    """
+    different = []
+    for name, wanted in catalog.definitions.items():
+        present = _definition_in(cluster, name)
+        if present == wanted:
+            continue
+        if present is not None:
+            if not replace or present.name != name:  # an alias of this name must not cost its index
+                different.append(name)
+                continue
+            _drop(cluster, name)
+        (reply,) = run_batch(cluster, 0, [create_command(wanted)])
+        # A command that is repeated after a change of leader finds its own index.
+        if isinstance(reply, ErrorReply) and _definition_in(cluster, name) != wanted:
+            raise Refused(f"the search index {quoted(name)} cannot be created: {reply}")
+    for alias, name in catalog.aliases.items():
+        if name in different:
+            continue
+        present = _definition_in(cluster, alias)
+        if present is None or replace:
+            _run(cluster, b"FT.ALIASUPDATE", alias, name)
+        elif present.name != name:
+            different.append(alias)
+    return different
+
+
+def mirror(source: Client, cluster: ClusterClient) -> list[bytes]:
+    """Give the cluster exactly the indexes of the source, and return their names. Raises Refused, OSError."""
+    catalog = catalog_at(source)
+    (present,) = run_batch(cluster, 0, [[b"FT._LIST"]])
+    for name in _names(present):
+        if name not in catalog.definitions:
+            _drop(cluster, name)
+    if different := create(cluster, catalog, replace=True):
+        raise Refused(f"the cluster has aliases with the names of the source's indexes: {listed(different)}")
+    return [*catalog.definitions]
+
+
+def wait_until_indexed(cluster: ClusterClient, meanwhile: Callable[[], None] = lambda: None) -> None:
+    """Wait until the indexes are built and nearly up to date, and call `meanwhile` often. Raises Refused.
+
+    After an earlier switch, the application's queries and its writes of indexed keys would have to wait. The
+    source serves them during this wait, so it has no time limit. Waiting would not repair a broken index.
+    """
+    next_line = 0.0
+    while True:
+        fields = info(_run(cluster, b"INFO", b"search"))
+        if broken := fields.get("search_first_broken_index"):
+            raise Refused(
+                f"the search index {broken} is broken on the leader, so its queries would fail after the "
+                f"switch. `FT.INFO {broken}` there names the key: change or delete that key at the source"
+            )
+        building = int(fields.get("search_indexes_building", 0))
+        dirty = int(fields.get("search_dirty_keys", 0))
+        if not building and dirty <= NEAR_KEYS:
+            return
+        if time.monotonic() >= next_line:
+            left = f"{counted(building)} to build" if building else f"{dirty:,} keys to index"
+            output.line(f"the switch waits for the cluster, which has {left}")
+            next_line = time.monotonic() + SHOW_EVERY_S
+        meanwhile()
+        time.sleep(0.1)
+
+
+def explain_followed(cluster: ClusterClient) -> None:
+    """Print which indexes and aliases a cluster has taken from the source that it follows."""
+    try:
+        names = _names(cluster.call("FT._LIST"))
+        aliases = [alias for name in names for alias in _names(cluster.call("FT.ALIASLIST", name))]
+    except (OSError, ErrorReply):  # a shard has no indexes, and the step has succeeded in any case
+        return
+    if names:
+        output.line(summary(names, aliases))
+        output.line(NOT_COPIED)
+
+
+def _names(reply: Reply) -> list[bytes]:
+    return [each for each in reply if isinstance(each, bytes)] if isinstance(reply, list) else []
+
+
+def _definition_in(cluster: ClusterClient, name: bytes) -> IndexDefinition | None:
+    """Return the index that has this name or alias in the cluster, or None."""
+    (reply,) = run_batch(cluster, 0, [[b"FT.INFO", name]])
+    if not isinstance(reply, ErrorReply):
+        return definition_from(reply)
+    if str(reply).endswith("no such index"):
+        return None
+    raise Refused(f"the search index {quoted(name)}: {reply}")
+
+
+def _drop(cluster: ClusterClient, name: bytes) -> None:
+    (reply,) = run_batch(cluster, 0, [[b"FT.DROPINDEX", name]])
+    if isinstance(reply, ErrorReply) and _definition_in(cluster, name) is not None:
+        raise Refused(f"the search index {quoted(name)} cannot be dropped: {reply}")
+
+
+def _run(cluster: ClusterClient, *words: bytes) -> Reply:
+    (reply,) = run_batch(cluster, 0, [[*words]])
+    if isinstance(reply, ErrorReply):
+        raise Refused(f"{words[0].decode()}: {reply}")
+    return reply

@@ -1,0 +1,242 @@
+"""`ironkv migrate`: takes over the data of a running Redis server.
+
+The cluster does the work (`ironkv.modules.migration.node`). This module has the command line. `migration_steps`
+begins, finishes and aborts a migration, and `scan_source` copies from a server that refuses replicas.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import secrets
+import ssl
+from typing import Final
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import Client, info, maps
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.online import connection_options
+from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.modules.migration.cli import (
+    migration_steps,
+    redis_cluster,
+    scan_source,
+    sentinel_source,
+    source_replicas,
+)
+from ironkv.modules.migration.cli.import_target import client_for_import
+from ironkv.modules.migration.cli.migration_lock import MigrationLocked, lock
+from ironkv.modules.migration.cli.migration_steps import Fields
+from ironkv.modules.migration.cli.sentinel_source import MigrationSource, SentinelSet, SentinelUrl
+from ironkv.modules.migration.cli.source_fence import release
+from ironkv.modules.migration.state.migration import format_address, parse_address
+
+PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
+LEADER_S: Final = 30.0
+"""Seconds for which each step waits for a leader."""
+
+EPILOG = """\
+examples:
+  ironkv migrate -p 7000 redis://10.0.0.5:6379    # copy the data, and keep following the source
+  ironkv migrate -p 7000 redis+sentinel://10.0.0.5,10.0.0.6,10.0.0.7/mymaster
+                                                  # the same, through the failovers of Sentinel
+  ironkv migrate -p 7000 --finish                 # move the writes to the cluster
+
+The connection options name a node of the IronKV cluster, which must be empty. For a Redis Cluster, SOURCE is
+any of its nodes, and the IronKV cluster needs one shard for each primary."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    parser.add_argument(
+        "source", nargs="?", type=sentinel_source.source_url, metavar="SOURCE",
+        help=f"the Redis server, as {connection_options.URL_FORM}, or its Sentinels, as "
+        f"{sentinel_source.URL_FORM}. `rediss` uses TLS. {PASSWORD} may hold the password of the data",
+    )  # fmt: skip
+    steps = parser.add_mutually_exclusive_group()
+    steps.add_argument(
+        "--finish", action="store_true", help="stop writes at the source, and make this cluster writable"
+    )
+    steps.add_argument("--abort", action="store_true", help="delete what has arrived, and stop following")
+    steps.add_argument(
+        "--release-source", action="store_true", help="let the source accept writes again after --finish"
+    )
+    parser.add_argument(
+        "--mode", choices=("replica", "scan"), default="replica",
+        help="scan copies the keys one by one, for a managed service that refuses PSYNC (default: replica)",
+    )  # fmt: skip
+    parser.add_argument(
+        "--sentinel-user", metavar="USER",
+        help=f"user at the Sentinels (default: default). {sentinel_source.PASSWORD} holds its password",
+    )  # fmt: skip
+    parser.add_argument(
+        "--force", action="store_true",
+        help="with --finish: continue if the source cannot refuse writes, and do not wait for its Sentinels "
+        "or for search indexes",
+    )  # fmt: skip
+    arguments.add_json(parser)
+    add_options(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Run the step that the options name. Raises Refused, OSError, ErrorReply."""
+    with arguments.commentary(options), ClusterClient(access_from(options), patience_s=LEADER_S) as target:
+        state = _run_step(target, options)
+    if options.json:
+        output.as_json({"state": state})
+    return 0
+
+
+def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
+    """Run the step, and return the state in which it leaves the migration."""
+    if options.release_source:
+        _release(_named_source(options))
+        return "released"
+    if options.source is not None or options.mode == "scan" or not (options.abort or options.finish):
+        _url(options)  # wrong usage shows before any connection
+    if options.abort:
+        migration_steps.abort(target, lambda status: _followed_source(options, status))
+        return "aborted"
+    if options.mode == "scan":
+        _scan(target, options)
+        return "finished"
+    if options.finish:
+        migration_steps.finish(target, lambda status: _followed_source(options, status), force=options.force)
+        return "finished"
+    migration_steps.begin(target, _named_source(options))
+    _explain_finish(options)
+    return "following"
+
+
+def _url(options: argparse.Namespace) -> connection_options.Url | SentinelUrl:
+    """Return the URL of the source. Raises WrongUsage."""
+    url: connection_options.Url | SentinelUrl | None = options.source
+    if url is None:
+        raise WrongUsage(f"name the source: {connection_options.URL_FORM}")
+    if isinstance(url, SentinelUrl):
+        if options.mode == "scan":
+            raise WrongUsage("--mode scan cannot follow a failover: name the primary, not the Sentinels")
+    elif url.database is not None:
+        raise WrongUsage("the source must not name a database: all databases are taken over")
+    return url
+
+
+def _named_source(options: argparse.Namespace) -> MigrationSource:
+    """Return the source on the command line. Sentinels are asked for its primary. Raises Refused, OSError."""
+    url = _url(options)
+    login = source_login(options, url.user, url.password, tls=url.tls)
+    if not isinstance(url, SentinelUrl):
+        return MigrationSource(login.for_node(url.host, url.port))
+    sentinels = _sentinels(login, url.addresses, url.master_name, options.sentinel_user or "").with_others()
+    primary = sentinels.primary()
+    return MigrationSource(login.for_node(primary.host, primary.port), sentinels, primary.epoch)
+
+
+def _followed_source(options: argparse.Namespace, status: Fields) -> MigrationSource:
+    """Return the source that a shard follows. What the command line says goes before what the shard knows."""
+    url: connection_options.Url | SentinelUrl | None = options.source
+    if url is None:
+        login = source_login(
+            options, status.get("migration_user", ""), None, tls=status.get("migration_tls") == "1"
+        )
+    else:
+        login = source_login(options, url.user, url.password, tls=url.tls)
+    address = parse_address(status["migration_source"])
+    if isinstance(url, connection_options.Url):
+        address = url.host, url.port
+    user = options.sentinel_user or status.get("migration_sentinel_user", "")
+    sentinels = None
+    if isinstance(url, SentinelUrl):
+        sentinels = _sentinels(login, url.addresses, url.master_name, user).with_others()
+    elif "migration_sentinels" in status:
+        addresses = [parse_address(each) for each in status["migration_sentinels"].split(",")]
+        sentinels = _sentinels(login, addresses, status["migration_master_name"], user)
+    return MigrationSource(login.for_node(*address), sentinels)
+
+
+def source_login(options: argparse.Namespace, user: str, password: str | None, *, tls: bool) -> Access:
+    """Return the login for the servers of the source, without an address. Raises Refused, OSError."""
+    context: ssl.SSLContext | None = None
+    if tls:  # the source gets the same authorities and the same client certificate as the nodes
+        given = {**connection_options.DEFAULTS, **vars(options), "tls": True}
+        context = connection_options.context_of(argparse.Namespace(**given))
+    return Access(user=user, password=password or os.environ.get(PASSWORD), context=context)
+
+
+def _sentinels(data: Access, addresses: list[tuple[str, int]], master_name: str, user: str) -> SentinelSet:
+    """Return the Sentinels at these addresses. They use the TLS of `data`, but never get its password."""
+    password = os.environ.get(sentinel_source.PASSWORD) or None
+    login = Access(user=user, password=password, context=data.context)
+    return SentinelSet([login.for_node(*address) for address in addresses], master_name)
+
+
+def _explain_finish(options: argparse.Namespace) -> None:
+    given = vars(options)
+    address = "".join(f" --{name} {given[name]}" for name in ("host", "port") if name in given)
+    output.line(f"Reads work here. To move the writes: ironkv migrate{address} --finish")
+
+
+def summary(status: Fields) -> str:
+    """Describe a migration for the cluster's status, from the leader's INFO; empty without one."""
+    state = status.get("migration_state", "none")
+    source = status.get("migration_source")
+    if state == "none":
+        return ""
+    if state == "stopped":
+        return f"the migration from {source} has stopped: {status.get('migration_error')}"
+    if status.get("migration_source_lost") == "1":
+        seconds = status.get("migration_without_source_seconds")
+        why = status.get("migration_trouble") or migration_steps.describe_progress(status)
+        return f"without its source, Redis at {source}, for {seconds} s: {why}"
+    if state == "following" and status.get("migration_link") == "up":
+        return f"following Redis at {source}, {status.get('migration_lag_seconds')} s behind"
+    return f"taking over Redis at {source}: {migration_steps.describe_progress(status)}"
+
+
+def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
+    """Take over the data of a source that refuses PSYNC."""
+    source = _named_source(options).server
+    if migration_steps.has_several_shards(target):
+        raise Refused("--mode scan needs a cluster without shards: add them after the migration")
+    if info(target.call("INFO", "migration")).get("migration_state") != "none":
+        raise Refused("the cluster follows a server already: see --abort")
+    migration_steps.check_single_primary(source)
+    with client_for_import(target.find_leader()) as cluster:
+        fence = scan_source.take_over(source, cluster, at_once=options.finish, force=options.force)
+    address = f"{source.host}:{source.port}"
+    migration_steps.explain_addresses(address, maps(target.call("RAFT", "MEMBERS")))
+    fence.explain(address)
+
+
+def _release(source: MigrationSource) -> None:
+    """Let the source accept writes again: its primaries and all replicas."""
+    servers = [
+        source.server if "myself" in node.flags else node.access
+        for node in redis_cluster.nodes([source.server])
+    ]
+    if len(servers) == 1:
+        servers += source_replicas.replicas_of([source])
+    failures: list[OSError] = []
+    owner = secrets.token_hex(8)
+    with contextlib.ExitStack() as stack:
+        clients: list[tuple[Access, Client]] = []
+        for server in servers:
+            try:
+                client = stack.enter_context(server.connect())
+                lock(client, owner)
+                clients.append((server, client))
+            except MigrationLocked:  # a switch that is under way relies on the pause and on all fences
+                raise
+            except OSError as error:
+                failures.append(error)
+        for server, client in clients:
+            try:
+                release(client)
+                output.line(f"{format_address(server.host, server.port)} accepts writes again")
+            except OSError as error:
+                failures.append(error)
+    for failure in failures:
+        raise failure

@@ -1,0 +1,623 @@
+"""The steps of `ironkv migrate`: each shard follows the primary of the source that has the same slots.
+
+A cluster without shards is one shard, and follows the one server that the operator has named. The switch
+takes these steps, each for all shards together:
+
+1. The replicas are set to refuse all writes once they are promoted (`source_replicas`).
+2. The primaries delay all writes (CLIENT PAUSE).
+3. The shards receive the rest of the replication streams.
+4. The primaries refuse all writes (`min-replicas-to-write`), so two servers never accept writes for a key.
+5. The shards stop following, and accept writes.
+
+A step that fails before the last one is undone. The switch first waits until the search indexes are built. If
+the source has Sentinels, it also waits until they confirm the primary that the cluster follows.
+
+The slots must stay where they are. The tool compares them while it runs, and again during the pause. A slot
+that moves away and back in between does no harm unless it has keys, and at its first key the shard of the
+primary that receives it stops (`modules.migration.commands.follow`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from ironkv.admin.client import shards
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, info, maps
+from ironkv.cli import output
+from ironkv.cli.failure import Refused
+from ironkv.modules.migration.cli import index_copy, redis_cluster, scan_source, source_replicas
+from ironkv.modules.migration.cli.migration_lock import MigrationLocked, lock, locked_nodes
+from ironkv.modules.migration.cli.redis_cluster import SlotMoves, SourceNode
+from ironkv.modules.migration.cli.sentinel_source import MigrationSource, SentinelSet
+from ironkv.modules.migration.cli.source_fence import (
+    CATCH_UP_S,
+    NEAR_BYTES,
+    SourceFence,
+    confirm,
+    is_fenced,
+    offset_of,
+    raised,
+)
+from ironkv.modules.migration.client.source_indexes import IndexesRefused, read_indexes
+from ironkv.modules.migration.state.migration import format_address, parse_address
+from ironkv.state.tables.shard_map import Ranges, format_ranges
+
+LOOK_EVERY_S: Final = 1.0
+"""Interval in which the slots of the source are compared, and every second time the progress is shown."""
+MOVES_S: Final = 120.0
+"""Maximum seconds for giving the empty shards their slots."""
+FAILOVER_S: Final = 60.0
+"""Maximum seconds for which the switch waits until a failover of the source has ended."""
+BEGIN_AGAIN: Final = "Let the source finish its moves, then run `ironkv migrate --abort`, and begin again"
+
+Fields = Mapping[str, str]
+"""Fields of a reply to INFO."""
+
+
+class TargetShard(NamedTuple):
+    """Shard of the IronKV cluster."""
+
+    name: str
+    """Empty if this is the only shard."""
+    slots: Ranges
+    leader: ClusterClient
+
+    @property
+    def subject(self) -> str:
+        """Words for the shard in a message."""
+        return self.name or "the cluster"
+
+    def status(self) -> Fields:
+        return info(self.leader.call("INFO", "migration"))
+
+
+def has_several_shards(cluster: ClusterClient) -> bool:
+    return int(info(cluster.call("INFO", "cluster")).get("shard_count", 1)) > 1
+
+
+@contextlib.contextmanager
+def _targets(cluster: ClusterClient) -> Iterator[list[TargetShard]]:
+    """Provide the shards, the first one first, once no slot moves between them. Raises Refused, OSError."""
+    if not has_several_shards(cluster):
+        yield [TargetShard(shards.ONLY_SHARD.name, shards.ONLY_SHARD.slots, cluster)]
+        return
+    give_up = time.monotonic() + MOVES_S
+    with shards.first_leader(cluster.access) as first:
+        while (status := shards.current_status(first)) is not None and not status.is_settled:
+            if time.monotonic() > give_up:
+                raise Refused(
+                    "slots are moving between the shards, or one is down: see `ironkv shards status`"
+                )
+            time.sleep(0.05)
+    assert status is not None
+    with contextlib.ExitStack() as stack:
+        yield [
+            TargetShard(each.name, each.slots, stack.enter_context(shards.leader_of(each, cluster.access)))
+            for each in status.shards
+        ]
+
+
+def check_single_primary(source: Access) -> None:
+    """Raise Refused if the source has only a part of the keys."""
+    with source.connect() as client:
+        is_cluster = info(client.call("INFO")).get("cluster_enabled") == "1"
+        primaries = int(info(client.call("CLUSTER", "INFO"))["cluster_size"]) if is_cluster else 1
+    if primaries != 1:
+        raise _wrong_count(primaries, 1)
+
+
+def _wrong_count(primaries: int, count: int) -> Refused:
+    """Return the error for a cluster with another number of shards than the source has primaries."""
+    step = f"add {primaries - count} with `ironkv shards add`"
+    if count > primaries:
+        step = f"remove {count - primaries} with `ironkv shards remove`"
+    return Refused(
+        f"the source has {primaries} {'primary' if primaries == 1 else 'primaries'} with slots, and this "
+        f"cluster {output.counted(count, 'shard')}. Each primary needs one empty shard: {step}, and run this "
+        "command again. After the migration, `ironkv shards` can change their number"
+    )
+
+
+# -- begin
+
+
+def begin(cluster: ClusterClient, named: MigrationSource) -> None:
+    """Start the migration, and show it until all shards follow. Raises Refused, OSError, ErrorReply."""
+    source = named.server
+    product = _check_source(cluster, named)
+    _check_indexes(cluster, source)
+    if has_several_shards(cluster):
+        primaries = redis_cluster.primaries([source])
+        with _targets(cluster) as found:
+            if len(found) != len(primaries):
+                raise _wrong_count(len(primaries), len(found))
+            if {each.slots for each in found} != {each.slots for each in primaries}:
+                _assign(found, primaries)
+    else:
+        check_single_primary(source)
+        primaries = [redis_cluster.only_node(source)]
+    with _targets(cluster) as found:
+        pairs = _pairs(found, primaries)
+        _check_functions(pairs)
+        for target, primary in pairs:
+            _follow(target, named._replace(server=primary.access), product)
+        keys = _show_progress(pairs)
+    following = f"all {len(pairs)} shards follow" if len(pairs) > 1 else "the cluster follows"
+    arrived = "1 key is" if keys == 1 else f"{keys:,} keys are"
+    output.line(f"{arrived} here, and {following} the source.")
+    index_copy.explain_followed(cluster)
+
+
+def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
+    """Return name and version of a source that can be followed. Raises Refused, OSError."""
+    with source.server.connect() as client:
+        fields = info(client.call("INFO"))
+        (listeners,) = client.pipeline([["PUBSUB", "NUMSUB", "__sentinel__:hello"]])
+    if "sentinel_masters" in fields:
+        address = format_address(source.server.host, source.server.port)
+        raise Refused(f"the source is a Sentinel: name it as redis+sentinel://{address}/MASTER")
+    if "ironkv_version" in fields:
+        raise Refused("the source is an IronKV node: ironkv backup copies its data")
+    if source.sentinels is None and isinstance(listeners, list) and listeners[1]:
+        output.line(
+            "Sentinel watches this server. To follow failovers, see docs/guides/migration.md#with-sentinel"
+        )
+    logins = [source.server, *(source.sentinels.members if source.sentinels else ())]
+    has_password = any(login.password is not None for login in logins)
+    if has_password and info(cluster.call("INFO", "host")).get("host_cluster_secret") == "none":
+        output.line("without cluster.secret, the journals will hold the source's password as it is")
+    if "valkey_version" in fields:
+        return f"Valkey {fields['valkey_version']}"
+    return f"Redis {fields.get('redis_version', '')}"
+
+
+def _check_indexes(cluster: ClusterClient, source: Access) -> None:
+    """Raise Refused if the source has a search index that the cluster cannot have.
+
+    The leader would find that out, too, but only after the source has begun a transfer.
+    """
+    with source.connect() as client:
+        indexes = read_indexes(client.call)
+        is_cluster = info(client.call("INFO")).get("cluster_enabled") == "1"
+        if indexes.names and is_cluster and info(client.call("CLUSTER", "INFO"))["cluster_size"] != "1":
+            raise index_copy.no_indexes_on_shards(indexes.names)  # several primaries would need shards
+    if indexes.names and index_copy.is_sharded(cluster):
+        raise index_copy.no_indexes_on_shards(indexes.names)
+    try:
+        indexes.check()
+    except IndexesRefused as error:
+        raise Refused(str(error)) from None
+
+
+def _assign(found: list[TargetShard], primaries: list[SourceNode]) -> None:
+    """Give each empty shard the slots of one primary."""
+    if any(each.status()["migration_state"] != "none" for each in found):
+        _pairs(found, primaries)
+    for each in found:
+        if each.leader.call("DBSIZE"):
+            raise Refused(f"{each.name} has keys, and only empty shards can follow. FLUSHALL deletes them")
+    words = [(each.name, format_ranges(node.slots)) for each, node in zip(found, primaries, strict=True)]
+    output.line("giving the shards the slots of the source's primaries")
+    found[0].leader.call("SHARDS", "MOVE", *(word for pair in words for word in pair))
+
+
+def _pairs(
+    found: Sequence[TargetShard], primaries: Sequence[SourceNode]
+) -> list[tuple[TargetShard, SourceNode]]:
+    """Return each shard with the primary that has its slots. Raises SlotMoves."""
+    by_slots = {each.slots: each for each in primaries}
+    for each in found:
+        if each.slots not in by_slots:
+            raise SlotMoves(
+                f"the source has moved slots: none of its primaries has exactly those of {each.name}, "
+                f"{format_ranges(each.slots) or 'none'}. {BEGIN_AGAIN}"
+            )
+    return [(each, by_slots[each.slots]) for each in found]
+
+
+def _primaries(seeds: Sequence[Access]) -> list[SourceNode]:
+    """Return the primaries of a source that the shards follow already."""
+    try:
+        return redis_cluster.primaries(seeds)
+    except SlotMoves as error:
+        raise SlotMoves(f"{error}. {BEGIN_AGAIN}") from None
+
+
+def _check_unchanged(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> None:
+    """Raise Refused if the source moves a slot or has moved one, or if another primary has taken over."""
+    if len(pairs) == 1:  # the operator has named the server, and no slot can leave the only shard
+        return
+    primaries = _primaries([primary.access for _, primary in pairs])
+    for (target, before), (_, now) in zip(pairs, _pairs([each for each, _ in pairs], primaries), strict=True):
+        if before.address != now.address:
+            raise _failed_over(target, now)
+
+
+def _failed_over(target: TargetShard, primary: SourceNode) -> Refused:
+    return Refused(
+        f"the source has failed over to {primary.address}, which {target.subject} does not follow. Run "
+        "`ironkv migrate SOURCE` again"
+    )
+
+
+def _check_functions(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> None:
+    """Raise Refused if a library would be lost: all shards take the functions of the first one."""
+    (_, first), *others = pairs
+    if not others:
+        return
+    kept = redis_cluster.libraries(first)
+    for _, primary in others:
+        if redis_cluster.libraries(primary) - kept:
+            raise Refused(
+                f"{primary.address} has function libraries that {first.address} lacks, but all shards share "
+                "theirs: load the same libraries into all primaries"
+            )
+
+
+def _follow(target: TargetShard, source: MigrationSource, product: str) -> None:
+    """Let a shard follow a primary. `product` is the name and the version of the source."""
+    address = format_address(source.server.host, source.server.port)
+    status = target.status()
+    is_running = status["migration_state"] not in ("none", "stopped")
+    if is_running and status["migration_source"] != address:
+        if not target.name:  # the slots have shown that a shard's source is the same
+            _check_same_source(status, source.server)
+        output.line(f"the source has moved from {status['migration_source']} to {address}")
+    if is_running and "migration_sentinels" in status and source.sentinels is None:
+        output.line("the cluster no longer asks the Sentinels, so it will not follow a failover")
+    target.leader.call("IRONKV", "FOLLOW", *_follow_words(source))
+    if target.name:
+        output.line(f"{target.name}: taking over {address}, slots {format_ranges(target.slots)}")
+    else:
+        output.line(f"taking over {product} at {address}")
+    if source.sentinels is not None:
+        count = output.counted(len(source.sentinels.members), "Sentinel")
+        output.line(f"following the failovers of {source.sentinels.master_name} through {count}")
+
+
+def _check_same_source(status: Fields, new: Access) -> None:
+    """Raise Refused if a new address is evidently that of another source, whose keys would replace the copy.
+
+    A server remembers only its last two streams, so an unknown one proves nothing by itself. But then the old
+    primary would not be sending the cluster's stream any more.
+    """
+    replid = status["migration_replid"]
+    with new.connect() as client:
+        replication = info(client.call("INFO", "replication"))
+    if replid in (replication.get("master_replid"), replication.get("master_replid2")):
+        return
+    if status.get("migration_link") != "up":
+        return
+    old = status["migration_source"]
+    try:
+        with new.connect(*parse_address(old), timeout=source_replicas.REACH_S) as client:
+            replication = info(client.call("INFO", "replication"))
+    except (OSError, ErrorReply):
+        return
+    if (replication.get("role"), replication.get("master_replid")) == ("master", replid):
+        raise Refused(
+            f"the cluster follows {old}, which is still a primary, and this server has other data. "
+            "To follow another source, run --abort first"
+        )
+
+
+def _follow_words(source: MigrationSource) -> list[Argument]:
+    """Return the arguments of IRONKV FOLLOW for a source."""
+    server = source.server
+    words: list[Argument] = [server.host, server.port]
+    if server.context is not None:
+        words.append("TLS")
+    if server.password is not None:
+        words += "AUTH", server.user, server.password
+    if source.sentinels is not None:
+        words += source.sentinels.follow_words(source.epoch)
+    return words
+
+
+def _is_following(status: Fields) -> bool:
+    """Return whether a shard has all keys, gets the source's writes, and answers reads."""
+    is_lost = status.get("migration_source_lost") == "1"
+    return status["migration_state"] == "following" and status.get("migration_link") == "up" and not is_lost
+
+
+def _running(target: TargetShard) -> Fields:
+    """Return the status of a shard's migration. Raises Refused if it has ended."""
+    status = target.status()
+    migration = f"the migration of {target.name}" if target.name else "the migration"
+    if status["migration_state"] == "none":
+        raise Refused(f"{migration} was ended")
+    if status["migration_state"] == "stopped":
+        raise Refused(f"{migration} has stopped: {status['migration_error']}. See --abort")
+    return status
+
+
+def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
+    """Show the progress until all shards follow, and return the number of transferred keys."""
+    looks = 0
+    next_look = time.monotonic()
+    while True:
+        statuses = {target.name: _running(target) for target, _ in pairs}
+        behind = {name: status for name, status in statuses.items() if not _is_following(status)}
+        if not behind or time.monotonic() >= next_look:
+            _check_unchanged(pairs)
+            looks += 1
+            next_look = time.monotonic() + LOOK_EVERY_S
+            if looks % 2:
+                for name, status in behind.items():
+                    output.line(f"{name}: {describe_progress(status)}" if name else describe_progress(status))
+        if not behind:
+            return sum(int(status["migration_keys"]) for status in statuses.values())
+        time.sleep(0.1)
+
+
+def describe_progress(status: Fields) -> str:
+    """Describe how far a shard has copied its source, from INFO migration of its leader."""
+    if trouble := status.get("migration_trouble"):
+        return f"no connection to the source: {trouble}"
+    if status.get("migration_bytes", "0") == "0":
+        return "waiting until the source sends its keys"
+    keys = int(status["migration_keys"])
+    total = int(status.get("migration_total_keys", 0))
+    of = f" of {total:,}" if total else ""
+    size = output.size(int(status.get("migration_bytes", 0)))
+    rate = int(status.get("migration_keys_per_second", 0))
+    left = int(status.get("migration_seconds_left", -1))
+    return f"{keys:,}{of} keys, {size}, {rate:,} keys/s" + (f", {left} s left" if left >= 0 else "")
+
+
+# -- finish
+
+
+def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource], *, force: bool) -> None:
+    """Make the switch. `source_of` returns the source that a shard follows."""
+    with _targets(cluster) as found, contextlib.ExitStack() as stack:
+        is_sharded = len(found) > 1
+        if not is_sharded and not force:
+            if found[0].status()["migration_state"] == "following":
+                index_copy.wait_until_indexed(cluster)
+            _wait_for_sentinels(found[0], source_of)
+        owner = secrets.token_hex(8)
+        stack.enter_context(locked_nodes(found[0].leader, owner))
+        statuses = [each.status() for each in found]
+        if not is_sharded and (state := statuses[0]["migration_state"]) != "following":
+            raise Refused(f"nothing to finish: the state of the migration is {state!r}")
+        sources = [source_of(status) for status in statuses if status["migration_state"] != "none"]
+        if not sources:
+            raise Refused("nothing to finish: no shard follows a source")
+        seeds = [source.server for source in sources]
+        pairs = _pairs(found, _primaries(seeds) if is_sharded else [redis_cluster.only_node(seeds[0])])
+        _check_functions(pairs)
+        followers: list[_FollowingShard] = []
+        for (target, primary), status in zip(pairs, statuses, strict=True):
+            client = stack.enter_context(primary.access.connect())
+            lock(client, owner)  # first: `_FollowingShard` then finds a migration that another run has ended
+            if status["migration_state"] != "none":
+                followers.append(_FollowingShard(target, primary, client, force=force))
+            elif not _was_switched(target, client):
+                raise Refused(f"{target.name} does not follow {primary.address}: run `ironkv migrate SOURCE`")
+        members = maps(cluster.call("RAFT", "MEMBERS"))
+        replicas = source_replicas.replicas_of(sources, members)
+        sentinels = None if force else sources[0].sentinels
+        took, warnings = _switch(followers, pairs, replicas, sentinels, force=force)
+    weakest = min(followers, key=lambda each: (each.fence.is_durable, each.fence.may_refuse))
+    accepting = f"all {len(found)} shards accept" if is_sharded else "this cluster accepts"
+    output.line(f"{accepting} writes. No server accepted writes for {took:.2f} s")
+    if is_sharded:
+        node = next((each for each in members if each["role"] == "leader"), members[0])
+        address = f"{node['host']}:{node['port']}"
+        output.line(f"clients: replace the addresses of the source by {address}, or any other node")
+    elif name := statuses[0].get("migration_master_name"):
+        addresses = ", ".join(format_address(each["host"], each["port"]) for each in members)
+        output.line(f"clients: use a proxy, or replace the Sentinels by {addresses}")
+        output.line(f"         the master's name is still {name}: see docs/guides/migration.md#with-sentinel")
+    else:
+        explain_addresses(weakest.source_address, members)
+    index_copy.explain_followed(cluster)
+    weakest.fence.explain(weakest.source_address)
+    source_replicas.explain(replicas, warnings)
+
+
+def _was_switched(target: TargetShard, primary: Client) -> bool:
+    """Return whether an earlier switch was interrupted after a shard that does not follow its primary.
+
+    The fence alone does not show that, because an abort may have emptied the shard since.
+    """
+    return is_fenced(primary) and bool(target.leader.call("DBSIZE") or not primary.call("DBSIZE"))
+
+
+def _wait_for_sentinels(target: TargetShard, source_of: Callable[[Fields], MigrationSource]) -> None:
+    """Wait until the cluster follows the primary that the Sentinels confirm, if any. Raises Refused."""
+    give_up = time.monotonic() + FAILOVER_S
+    next_line = 0.0
+    while (status := target.status())["migration_state"] not in ("none", "stopped"):
+        sentinels = source_of(status).sentinels
+        if sentinels is None:
+            return
+        doubt = sentinels.doubt(status["migration_source"])
+        if not doubt and _is_following(status):
+            return
+        doubt = doubt or describe_progress(status)
+        if time.monotonic() > give_up:
+            raise Refused(f"{doubt}. Nothing was changed: try again later")
+        if time.monotonic() >= next_line:
+            output.line(f"waiting for the source: {doubt}")
+            next_line = time.monotonic() + 2 * LOOK_EVERY_S
+        time.sleep(0.1)
+
+
+def explain_addresses(source: str, members: Sequence[Mapping[str, Any]]) -> None:
+    """Print what to change in the clients of a cluster without shards. `members` are from RAFT MEMBERS."""
+    addresses = ", ".join(f"{each['host']}:{each['port']}" for each in members)
+    output.line(f"clients: replace {source} by {addresses}")
+    output.line("         docs/guides/connect.md says how clients find the leader")
+
+
+class _FollowingShard:
+    """Shard that follows a primary, with a connection to that primary. The constructor raises Refused."""
+
+    def __init__(self, target: TargetShard, primary: SourceNode, source: Client, *, force: bool) -> None:
+        self.target = target
+        self._primary = primary
+        self._source = source
+        self.source_address = _running(target)["migration_source"]
+        """Address of the primary as the shard knows it. This tool may reach the primary under another one."""
+        self.received_offset()
+        self.fence = SourceFence(source, primary.access)
+        self.fence.check(force=force)
+
+    def source_offset(self) -> int:
+        """Return the end of the primary's replication stream, in bytes."""
+        return offset_of(self._source)[1]
+
+    def received_offset(self) -> int:
+        """Return how much of the stream the shard has. Raises Refused unless it is this primary's stream.
+
+        The offsets of two streams cannot be compared, so the switch could otherwise lose writes.
+        """
+        replication = info(self._source.call("INFO", "replication"))
+        status = _running(self.target)
+        replid = status.get("migration_replid")
+        if self.target.name and status["migration_source"] != self._primary.address:
+            raise _failed_over(self.target, self._primary)
+        if status["migration_state"] == "following" and replid == replication.get("master_replid"):
+            return int(status["migration_offset"])
+        if replid == replication.get("master_replid2"):
+            # The server was promoted, and may have been behind the cluster. The same offsets then stand for
+            # other writes in the two streams. Only PSYNC tells, and the cluster then takes the new id.
+            raise _failed_over(self.target, self._primary)
+        if status["migration_state"] == "following" and not self.target.name:
+            raise Refused("the cluster follows another server than this source")
+        raise Refused(f"{self.target.subject} does not have all keys of {self._primary.address} yet")
+
+
+def _switch(
+    followers: Sequence[_FollowingShard],
+    pairs: Sequence[tuple[TargetShard, SourceNode]],
+    replicas: Sequence[Access],
+    sentinels: SentinelSet | None,
+    *,
+    force: bool,
+) -> tuple[float, list[str]]:
+    """Move the writes to the shards.
+
+    Return the seconds in which no server accepted any, and a line for each replica that is not fenced.
+    """
+    _wait_until_near(followers)
+    with source_replicas.fenced(replicas, force=force) as warnings:
+        began = time.monotonic()
+        with raised([each.fence for each in followers], lambda: _wait_until_equal(followers)):
+            _wait_until_equal(followers)
+            _check_unchanged(pairs)  # no key can move now, because that is a write
+            # A replica without a fence may have been promoted meanwhile, and have writes of its own.
+            if warnings and sentinels and (doubt := sentinels.doubt(followers[0].source_address)):
+                raise Refused(f"{doubt}. Try again later")
+    # From here on nothing is undone: the outcome of the next commands may be unknown.
+    try:
+        for each in followers:
+            each.target.leader.call("IRONKV", "FOLLOW", "NO", "ONE")
+        took = time.monotonic() - began
+    except (OSError, ErrorReply) as error:
+        state = "Some shards may accept writes already" if len(pairs) > 1 else "The source refuses writes now"
+        raise Refused(f"{error}. {state}: repeat --finish") from error
+    finally:
+        for each in followers:
+            with contextlib.suppress(OSError):  # the pause ends by itself
+                each.fence.reject_delayed()
+    confirm([each.fence for each in followers])
+    return took, warnings
+
+
+def _wait_until_near(followers: Sequence[_FollowingShard]) -> None:
+    """Wait until little of each stream is missing, so that the pause is short. Raises Refused."""
+    give_up = time.monotonic() + CATCH_UP_S
+    for each in followers:
+        while each.source_offset() - each.received_offset() > NEAR_BYTES:
+            if time.monotonic() > give_up:
+                raise Refused(f"{each.target.subject} is too far behind the source. Try again later")
+            time.sleep(0.1)
+
+
+def _wait_until_equal(followers: Sequence[_FollowingShard]) -> None:
+    """Wait until each shard has all that its primary had accepted before the pause. Raises Refused."""
+    give_up = time.monotonic() + CATCH_UP_S
+    for each in followers:
+        wanted = each.source_offset()  # only once: with --force, the stream of a replica goes on
+        while each.received_offset() < wanted:
+            if time.monotonic() > give_up:
+                raise Refused(
+                    f"{each.target.subject} did not catch up within {CATCH_UP_S:.0f} s. Try again later"
+                )
+            time.sleep(0.002)
+
+
+# -- abort
+
+
+def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]) -> None:
+    """Delete what has arrived at all shards, and stop following. Raises Refused, OSError, ErrorReply."""
+    with _targets(cluster) as found, contextlib.ExitStack() as stack:
+        # A switch that is under way would otherwise go on, and hand the clients a cluster without their keys.
+        owner = secrets.token_hex(8)
+        stack.enter_context(locked_nodes(found[0].leader, owner))
+        fenced = _lock_reachable(_sources(found), source_of, owner, stack)
+        following = [each for each in found if each.status()["migration_state"] != "none"]
+        if following:
+            _discard(found, following)
+        elif len(found) == 1 and cluster.call("EXISTS", scan_source.MARK):  # --mode scan was interrupted
+            cluster.call("FUNCTION", "FLUSH")  # the scan has begun without libraries
+            cluster.call("FLUSHALL")
+        else:
+            raise Refused("there is no migration to abort")
+    empty = "all shards are empty" if len(found) > 1 else "the cluster is empty"
+    output.line(f"the migration is aborted, and {empty}. The source was not changed")
+    if fenced:
+        output.line("the source still refuses writes since an earlier switch: see --release-source")
+
+
+def _sources(found: Sequence[TargetShard]) -> list[Fields]:
+    """Return the status of each shard that has a source. That of `--mode scan` has only the address."""
+    statuses = [status for each in found if (status := each.status())["migration_state"] != "none"]
+    if statuses or len(found) > 1:
+        return statuses
+    (mark,) = found[0].leader.pipeline([["GET", scan_source.MARK]])
+    return [{"migration_source": mark.decode(errors="replace")}] if isinstance(mark, bytes) else []
+
+
+def _lock_reachable(
+    statuses: Sequence[Fields],
+    source_of: Callable[[Fields], MigrationSource],
+    owner: str,
+    stack: contextlib.ExitStack,
+) -> bool:
+    """Lock the sources that answer, and return whether one of them is fenced. Raises MigrationLocked.
+
+    An abort must also work when the source is gone, or its password is not at hand.
+    """
+    fenced = False
+    for status in statuses:
+        try:
+            client = stack.enter_context(source_of(status).server.connect(timeout=source_replicas.REACH_S))
+            lock(client, owner)
+            fenced |= is_fenced(client)
+        except MigrationLocked:
+            raise
+        except (OSError, ProtocolFault, ValueError):
+            continue
+    return fenced
+
+
+def _discard(found: Sequence[TargetShard], following: Sequence[TargetShard]) -> None:
+    for each in found:
+        if each not in following and each.leader.call("DBSIZE"):
+            raise Refused(
+                f"{each.name} has keys and accepts writes, so a switch may have been interrupted: repeat "
+                "--finish, or delete its keys with FLUSHALL"
+            )
+    for each in following:
+        each.leader.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")

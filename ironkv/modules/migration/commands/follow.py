@@ -1,0 +1,500 @@
+"""IRONKV FOLLOW: the cluster follows a Redis server to take over its data, as REPLICAOF does in Redis.
+
+The leader connects to the source (`ironkv.modules.migration.node`), and logs what it receives as effects:
+
+    ["SOURCE", kind, guard, value, …]
+
+An effect may reach the log late, for example after the migration was ended and another one begun. So the
+`guard` names what the effect belongs to: the number of the migration, or the token of the transfer. Keys and
+commands also name the position at which they begin. An effect that does not match the state changes nothing.
+So nothing is applied twice or out of order, whichever leader has logged it.
+
+During a migration, only the source may write (`read_only`). See docs/decisions/0027-migration.md.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from enum import IntEnum
+from typing import Any, Final, NamedTuple
+
+from ironkv.errors import LOCAL_FAILURES, CommandError, Fault, SyntaxFault
+from ironkv.modules.migration.state.migration import (
+    NO_EXPIRY_MS,
+    READ_ONLY,
+    SENTINELS_MAX,
+    Migration,
+    Phase,
+    SourceSentinels,
+    is_host,
+)
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.admin import (
+    ironkv_container,  # noqa: F401  (IRONKV's own row comes first)
+    sealed_password,
+    source_commands,
+)
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.scripting import effects
+from ironkv.state.commands.slot_checks import refuse_during_move
+from ironkv.state.commands.table import TABLE, Args, Handler, Route, command
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.slots import slot_of
+from ironkv.state.tables.registry import TABLES, Tables
+from ironkv.state.tables.table import Table
+
+log = logging.getLogger(__name__)
+
+SOURCE: Final = b"SOURCE"
+
+
+class EffectKind(IntEnum):
+    """The kinds of SOURCE effects. Each one lists its guard, followed by its values."""
+
+    BEGIN = 0
+    """[number, token]: delete all keys, because a transfer begins."""
+    KEYS = 1
+    """[token, keys so far, [database, [key, deadline or 0, string or [payload], …], …]]: keys."""
+    FOLLOW = 2
+    """[token, keys so far, replid, offset, [item, …], database]: the transfer is complete.
+
+    The items load the function libraries, and create the search indexes.
+    """
+    COMMANDS = 3
+    """[token, offset before, offset after, database after, [item, …]]: a part of the stream."""
+    RENAME = 4
+    """[token, replid]: the stream continues under another replication id."""
+    STOP = 5
+    """[number, reason]: the migration cannot continue."""
+    RESEAL = 6
+    """[number, old password, new password]: the password is sealed with a new cluster secret."""
+    FAILOVER = 7
+    """[number, old address, host, port, epoch]: the Sentinels name another primary, or another epoch."""
+    CONTACT = 8
+    """[number, milliseconds]: the leader has been without the source for so long; 0 if it is back."""
+
+
+_WITHOUT_TRANSFER: Final = frozenset(
+    {EffectKind.BEGIN, EffectKind.STOP, EffectKind.RESEAL, EffectKind.FAILOVER, EffectKind.CONTACT}
+)
+"""The kinds whose guard is the number of the migration."""
+
+
+class Following(NamedTuple):
+    """The parsed arguments of IRONKV FOLLOW. An empty host stands for NO ONE."""
+
+    host: str = ""
+    port: int = 0
+    tls: bool = False
+    user: str = ""
+    password: str = ""
+    is_sealed: bool = False
+    sentinels: SourceSentinels | None = None
+    discard: bool = False
+
+
+def parse_follow(args: Args) -> Following:
+    """Parse the arguments of IRONKV FOLLOW. Raises CommandError.
+
+    The log has SEALED instead of each AUTH if the cluster has a secret.
+    """
+    words = [decode_text(word) for word in args[2:]]
+    upper = [word.upper() for word in words]
+    if upper[:2] == ["NO", "ONE"]:
+        if upper[2:] not in ([], ["DISCARD"]):
+            raise SyntaxFault
+        return Following(discard=len(upper) == 3)
+    host = words[0]
+    port = integer(args[3])
+    if not is_host(host):
+        raise CommandError("ERR host must be a name or an address")
+    if not 1 <= port <= 65535:
+        raise CommandError("ERR Invalid port")
+    tls = upper[2:3] == ["TLS"]
+    rest = words[3:] if tls else words[2:]
+    login = _take_login(rest)
+    sentinels = _take_sentinels(rest)
+    if rest:
+        raise SyntaxFault
+    return Following(host, port, tls, *login, sentinels)
+
+
+def _take_login(words: list[str]) -> tuple[str, str, bool]:
+    """Remove a leading AUTH user password. Return the user, the password, and whether that is sealed."""
+    if len(words) < 3 or words[0].upper() not in ("AUTH", "SEALED"):
+        return "", "", False
+    keyword, user, password = words[:3]
+    del words[:3]
+    try:
+        (user + password).encode()
+    except UnicodeEncodeError:
+        raise CommandError("ERR user and password must be UTF-8") from None
+    return user, password, keyword.upper() == "SEALED"
+
+
+def _take_sentinels(words: list[str]) -> SourceSentinels | None:
+    """Remove and parse a leading SENTINELS master-name epoch addresses [AUTH user password]."""
+    if len(words) < 4 or words[0].upper() != "SENTINELS":
+        return None
+    _, master_name, epoch, addresses = words[:4]
+    del words[:4]
+    if not is_host(master_name):  # Sentinel has the same rule
+        raise CommandError("ERR the master's name must not contain spaces or special characters")
+    if not epoch.isdecimal() or len(epoch) > 18:
+        raise CommandError("ERR the configuration epoch must be a non-negative integer")
+    if addresses.count(",") >= SENTINELS_MAX:
+        raise CommandError(f"ERR a source can have at most {SENTINELS_MAX} Sentinels")
+    sentinels = SourceSentinels(master_name, int(epoch), addresses, *_take_login(words))
+    try:
+        sentinels.endpoints()
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from None
+    return sentinels
+
+
+def seal_password(args: Args, secret: bytes) -> None:
+    """Seal the passwords of an IRONKV FOLLOW before it is logged or forwarded. Raises CommandError.
+
+    The passwords stay as they are if the cluster has no secret.
+    """
+    wanted = parse_follow(args)
+    logins: list[tuple[Following | SourceSentinels, int]] = [(wanted, 5 if wanted.tls else 4)]
+    if wanted.sentinels is not None:
+        logins.append((wanted.sentinels, len(args) - 3))
+    for login, position in logins:
+        if login.password and not login.is_sealed and secret:
+            args[position] = b"SEALED"
+            args[position + 2] = sealed_password.seal(args[position + 2], secret)
+
+
+@command(
+    "IRONKV|FOLLOW",
+    -4,
+    Route.WRITE,
+    "write admin noscript no_multi +ends_entry +has_password +audited +audits_arguments +needs_slots",
+    check=parse_follow,
+    secrets_from=4,
+    counterparts="replicaof slaveof",
+)
+def follow(db: Database, args: Args, now_ms: int) -> Reply:
+    """Take over the data of a Redis server and follow it, or end this.
+
+    IRONKV FOLLOW (host port [TLS] [AUTH username password]
+    [SENTINELS master-name config-epoch addresses [AUTH username password]] | NO ONE [DISCARD])
+    """
+    wanted = parse_follow(args)
+    keyspace = db.keyspace
+    if not wanted.host:
+        return _end(keyspace, now_ms, discard=wanted.discard)
+    refuse_during_move(db)
+    current = keyspace.migration
+    if current is not None and current.phase is not Phase.STOPPED:
+        # The position stays. If the server at a new address does not have the same stream up to there, it
+        # answers PSYNC with a new transfer.
+        _set_source(keyspace, current, wanted)
+        return OK
+    if current is None:
+        _check_empty(keyspace)
+        # Expired keys may still be stored. They would come back to life when the time is set back below.
+        keyspace.flush()
+    # The phase CONNECTING makes `_begin` check again that the cluster is empty. After a failed migration that
+    # check must be skipped: the keys are those of the failed migration, and may be deleted.
+    phase = Phase.CONNECTING if current is None else Phase.TRANSFER
+    _set_source(keyspace, Migration(keyspace.applied_index, wanted.host, wanted.port, phase=phase), wanted)
+    # Only the source may expire keys, and it sends a DEL for each. If a key expired here first, a later
+    # command of the stream, such as PERSIST, would not find it. So the time stands still until the migration
+    # ends.
+    keyspace.stamp_ms = NO_EXPIRY_MS
+    return OK
+
+
+def _set_source(keyspace: Keyspace, migration: Migration, wanted: Following) -> None:
+    keyspace.migration = replace(
+        migration, host=wanted.host, port=wanted.port, tls=wanted.tls, user=wanted.user,
+        password=wanted.password, is_sealed=wanted.is_sealed, sentinels=wanted.sentinels,
+    )  # fmt: skip
+    if wanted.sentinels is not None:
+        keyspace.tables.master_name = wanted.sentinels.master_name.encode()
+
+
+def _check_empty(keyspace: Keyspace) -> None:
+    """Raise CommandError if the cluster has keys or other data, which a transfer would delete."""
+    if keyspace.tables.change_feeds.by_stream:  # first, because FLUSHALL would not remove their streams
+        raise CommandError(f"ERR the cluster is in use: {Tables.change_feeds.blocks_migration}")
+    for database in keyspace.used():
+        if next(database.keys(), None) is not None:
+            raise CommandError(
+                f"ERR the cluster is in use: database {database.index} has keys. Only an empty cluster can "
+                "follow a Redis server. FLUSHALL deletes all keys"
+            )
+    for table in _replaced_tables(keyspace):
+        if not table.is_empty(keyspace.tables.contents(table)):
+            raise CommandError(f"ERR the cluster is in use: {table.blocks_migration}")
+
+
+def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
+    """End the migration: keep the data if it is complete, or delete it."""
+    current = keyspace.migration
+    if current is None:
+        return OK
+    if discard:
+        _clear(keyspace)
+        keyspace.tables.master_name = b""
+    elif current.phase is not Phase.FOLLOWING:
+        why = f": {current.error}" if current.error else ""
+        raise CommandError(
+            f"ERR the data of {current.address} is not complete{why}. IRONKV FOLLOW NO ONE DISCARD deletes it"
+        )
+    keyspace.migration = None
+    keyspace.advance(now_ms)
+    return OK
+
+
+def _clear(keyspace: Keyspace) -> None:
+    keyspace.flush()
+    for table in _replaced_tables(keyspace):
+        keyspace.tables.replace(table, table.empty())
+
+
+def _replaced_tables(keyspace: Keyspace) -> list[Table[Any]]:
+    """Return the tables that a migration empties. A further shard keeps those that it has from the first."""
+    return [
+        table
+        for table in TABLES
+        if table.blocks_migration and (not table.for_all_shards or has_own_libraries(keyspace))
+    ]
+
+
+def has_own_libraries(keyspace: Keyspace) -> bool:
+    """Return whether this cluster decides about its own function libraries.
+
+    Shards other than the first do not. They get their libraries from the first shard, and ignore the
+    source's.
+    """
+    return keyspace.sharding is None or keyspace.sharding.is_first
+
+
+def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | None]:
+    """Return the lookup of handlers that applies during a migration. It refuses the writes of clients.
+
+    This happens at apply and not only on arrival, because a write may already be in flight when the migration
+    begins.
+    """
+
+    def find(name: bytes) -> Handler | None:
+        command = TABLE.get(name)
+        is_allowed = name == effects.EFFECTS or (command is not None and command.during_migration)
+        return handlers.get(name) if is_allowed else _refuse
+
+    return find
+
+
+def _refuse(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return READONLY as the reply. If it were raised, `check_failed` would examine a valid command."""
+    return CommandError(READ_ONLY)
+
+
+# -- effects
+
+
+def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SOURCE, kind, guard, value, …] if its guard matches the running migration."""
+    _, kind, guard, *values = item
+    keyspace = db.keyspace
+    current = keyspace.migration
+    if current is None or current.phase is Phase.STOPPED:
+        return OK
+    expected: int | bytes = current.token
+    if kind in _WITHOUT_TRANSFER:
+        expected = current.number
+    if guard == expected:
+        try:
+            _APPLY[kind](keyspace, current, now_ms, *values)
+        except Corrupt as error:
+            _stop(keyspace, current, now_ms, f"a key of the transfer cannot be read: {error}".encode())
+    return OK
+
+
+def _begin(keyspace: Keyspace, current: Migration, now_ms: int, token: bytes) -> None:
+    """Begin a transfer: delete all keys, and accept only effects with the new token from now on."""
+    if current.phase is Phase.CONNECTING:
+        try:
+            _check_empty(keyspace)  # a write may have been logged together with the IRONKV FOLLOW
+        except CommandError as error:
+            _stop(keyspace, current, now_ms, str(error).removeprefix("ERR ").encode())
+            return
+    _clear(keyspace)
+    keyspace.migration = replace(
+        current, phase=Phase.TRANSFER, token=token, replid="", offset=0, database=0, keys=0
+    )
+
+
+def _add_keys(keyspace: Keyspace, current: Migration, now_ms: int, count: int, parts: list[Any]) -> None:
+    """Store a part of the transfer, if exactly `count` keys have been stored before it."""
+    if current.phase is not Phase.TRANSFER or count != current.keys:
+        return
+    for index, records in zip(parts[::2], parts[1::2], strict=True):
+        db = keyspace.database(index)
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, records[::3]):
+            return
+        for at in range(0, len(records), 3):
+            key, deadline_ms, value = records[at : at + 3]
+            if type(value) is not bytes:
+                value = payload.load(value[0], level=keyspace.feature_level)
+            db.set(key, value)
+            if deadline_ms:
+                db.set_deadline(key, deadline_ms)
+            db.notify(b"restore", key)
+        count += len(records) // 3
+    keyspace.migration = replace(current, keys=count)
+
+
+def _complete(
+    keyspace: Keyspace,
+    current: Migration,
+    now_ms: int,
+    count: int,
+    replid: bytes,
+    offset: int,
+    items: list[Any],
+    database: int = 0,
+) -> None:
+    """End the transfer if all its keys have arrived, and expect the stream from `offset` on."""
+    if current.phase is not Phase.TRANSFER or count != current.keys:
+        return
+    for each in items:
+        try:
+            effects.handler_of(each)(keyspace.database(0), each, now_ms)
+        except CommandError as error:  # a shard refuses indexes, and their total size has a limit
+            why = str(error).removeprefix("ERR ")
+            text = f"the search indexes of the source cannot be created: {why}"
+            _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
+            return
+    keyspace.migration = replace(
+        current, phase=Phase.FOLLOWING, replid=replid.decode(), offset=offset, database=database
+    )
+
+
+def _run(
+    keyspace: Keyspace, current: Migration, now_ms: int, begin: int, end: int, database: int, items: list[Any]
+) -> None:
+    """Apply a part of the stream, if it begins exactly where the previous part has ended."""
+    if current.phase is not Phase.FOLLOWING or begin != current.offset:
+        return
+    db = keyspace.database(current.database)
+    for each in items:
+        if type(each) is int:
+            db = keyspace.database(each)
+            continue
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, named_keys([each])):
+            return
+        try:
+            source_commands.apply(db, each, now_ms)
+        except (Fault, *LOCAL_FAILURES):
+            raise
+        except Exception as error:
+            # Every replica has the same code and state, and fails in the same way. So they can all stop the
+            # migration here. Letting the exception through would fail all nodes instead.
+            if not isinstance(error, CommandError):
+                log.exception("%r of the migration failed", each[0])
+            name = each[0].decode("utf-8", "replace")
+            text = f"{name} after offset {begin} failed here, but not at the source: {error}"
+            _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
+            return
+    keyspace.migration = replace(current, offset=end, database=database)
+
+
+def _stops_at_foreign(db: Database, current: Migration, keys: Iterable[bytes]) -> bool:
+    """Stop the migration and return True if this shard does not own one of the keys.
+
+    No command would ever see such a key, so the migration would seem to succeed while it loses data.
+    """
+    for key in keys:
+        if db.index or not db.owned[slot_of(key)]:
+            name = key[:64].decode("utf-8", "replace")
+            if db.index:
+                why = f"of database {db.index}, and shards have only database 0"
+            else:
+                slot = slot_of(key)
+                why = f"of slot {slot}, which this shard does not own. Has the source moved that slot?"
+            _stop(db.keyspace, current, 0, f"the source has sent the key {name!r} {why}".encode())
+            return True
+    return False
+
+
+def _rename(keyspace: Keyspace, current: Migration, now_ms: int, replid: bytes) -> None:
+    keyspace.migration = replace(current, replid=replid.decode())
+
+
+def _reseal(keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, new: bytes) -> None:
+    # An operator may have given another password meanwhile. That one stays.
+    if current.password == old.decode():
+        current = replace(current, password=new.decode())
+    if current.sentinels is not None and current.sentinels.password == old.decode():
+        current = replace(current, sentinels=replace(current.sentinels, password=new.decode()))
+    keyspace.migration = current
+
+
+def _fail_over(
+    keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, host: bytes, port: int, epoch: int
+) -> None:
+    """Follow the primary that the Sentinels name, unless an operator has named another source meanwhile."""
+    if current.sentinels is not None and current.address == old.decode():
+        sentinels = replace(current.sentinels, epoch=epoch)
+        keyspace.migration = replace(current, host=host.decode(), port=port, sentinels=sentinels)
+
+
+def _note_contact(keyspace: Keyspace, current: Migration, now_ms: int, without_ms: int) -> None:
+    lost_at_ms = max(now_ms - without_ms, 1) if without_ms else 0
+    keyspace.migration = replace(current, lost_at_ms=lost_at_ms)
+
+
+def _stop(keyspace: Keyspace, current: Migration, now_ms: int, reason: bytes) -> None:
+    keyspace.migration = replace(current, phase=Phase.STOPPED, error=reason.decode())
+
+
+_APPLY: Final[dict[int, Callable[..., None]]] = {
+    EffectKind.BEGIN: _begin,
+    EffectKind.KEYS: _add_keys,
+    EffectKind.FOLLOW: _complete,
+    EffectKind.COMMANDS: _run,
+    EffectKind.RENAME: _rename,
+    EffectKind.STOP: _stop,
+    EffectKind.RESEAL: _reseal,
+    EffectKind.FAILOVER: _fail_over,
+    EffectKind.CONTACT: _note_contact,
+}
+
+
+def _effects_within(item: list[Any]) -> list[Any]:
+    """Return the commands that a SOURCE effect amounts to, for tools that show the log as Redis commands."""
+    _, kind, _, *values = item
+    if kind == EffectKind.BEGIN:
+        return [[b"FLUSHALL"]]
+    if kind == EffectKind.FOLLOW:
+        return list(values[3])
+    if kind == EffectKind.COMMANDS:
+        return list(values[3])
+    shown: list[Any] = []
+    if kind == EffectKind.KEYS:
+        for index, records in zip(values[1][::2], values[1][1::2], strict=True):
+            shown.append(index)
+            for at in range(0, len(records), 3):
+                key, deadline_ms, value = records[at : at + 3]
+                if type(value) is not bytes:
+                    shown.append([b"RESTORE", key, b"%d" % deadline_ms, value[0], b"REPLACE", b"ABSTTL"])
+                elif deadline_ms:
+                    shown.append([b"SET", key, value, b"PXAT", b"%d" % deadline_ms])
+                else:
+                    shown.append([b"SET", key, value])
+    return shown
+
+
+effects.HANDLERS[SOURCE] = apply_source
+effects.REDIS_FORMS[SOURCE] = _effects_within

@@ -1,0 +1,115 @@
+"""The memory that a part of the replication stream needs.
+
+The size of the part is no bound: `SETRANGE k 500000000 x` takes about 40 bytes, and allocates 500 MB. So
+writes that are not plain are measured on a draft, as those of clients are. But their time has no limit, and
+neither has `maxmemory` a say, because the source has already acknowledged them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+
+from ironkv.modules.json.state.large_documents import LargeDocuments
+from ironkv.modules.migration.commands import source_commands
+from ironkv.state.commands.costs.meter import Limits
+from ironkv.state.commands.costs.model import Cost, cost_of_request
+from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter, WriteRoom
+from ironkv.state.commands.named_keys import keys_of
+from ironkv.state.commands.table import TABLE, Args, Command
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.slots import slot_of
+
+
+class _Machine:
+    """Room in the machine, whatever `maxmemory` says. Implements `WriteRoom`."""
+
+    limits_data = False
+
+    def __init__(self, room: WriteRoom) -> None:
+        self._room = room
+
+    def fits(self, cost: Cost, promised: int = 0) -> bool:
+        return self._room.fits(Cost(0, 0, cost.memory + cost.scratch))
+
+    def process_bytes(self) -> int:
+        return self._room.process_bytes()
+
+
+class PartWrites:
+    """The writes among the items of a part.
+
+    `database` is the one that is selected at the start of the part.
+    """
+
+    def __init__(self, items: Sequence[Args | int], database: int, document_bytes_max: int) -> None:
+        self.too_large = LargeDocuments()
+        """JSON documents of more than `document_bytes_max` bytes that the `trial` has met."""
+        self._document_bytes_max = document_bytes_max
+        self._items = items
+        self._database = database
+        self.depend_on_state = False
+        """Whether the cost of a write depends on existing values, as that of COPY does."""
+        memory = 0
+        scratch = 0
+        for row, args, _ in self._each():
+            cost = cost_of_request(row, args)
+            memory += cost.memory
+            scratch += cost.scratch
+            self.depend_on_state |= _is_measured(row, args)
+        self.of_requests = Cost(0, memory, scratch)
+        """Upper bound of the cost of all writes, unless they `depend_on_state`."""
+
+    def _each(self) -> Iterator[tuple[Command, Args, int]]:
+        """Yield (row of the command table, arguments, database index) for each write to keys."""
+        database = self._database
+        for item in self._items:
+            if isinstance(item, int):
+                database = item
+            elif (row := TABLE.get(item[0])) is not None and not row.subcommands:
+                yield row, item, database
+
+    def trial(self, keyspace: Keyspace, room: WriteRoom, take: Callable[[Cost], bool]) -> bool:
+        """Run the writes on a draft. All earlier parts must have been applied to `keyspace`.
+
+        `take` is called with the cost of each request before it runs, and at the end with the measured rest.
+        Return False as soon as `take` does, if the memory runs out, or if a document is `too_large`.
+        """
+        meter = WriteMeter(Limits(of_writes=None), _Machine(room))
+        with closing(Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)) as draft:
+            fits = self._run(draft, meter, take)
+        return fits and take(Cost(0, max(meter.memory, meter.process_growth)))
+
+    def _run(self, draft: Draft, meter: WriteMeter, take: Callable[[Cost], bool]) -> bool:
+        for row, args, index in self._each():
+            db = draft.database(index)
+            if not take(cost_of_request(row, args)):
+                return False
+            # After another failure than a lack of memory, the write will fail again when the part is applied,
+            # and stop the migration with a proper message. The writes behind it will never run.
+            try:
+                with draft.writing():
+                    if _is_measured(row, args):
+                        meter.run(row, db, [*args], draft.now_ms, source_commands.apply)
+                    else:
+                        source_commands.apply(db, [*args], draft.now_ms)
+            except (MemoryError, LacksMemory):
+                return False
+            except Refused as refused:
+                return not str(refused).startswith("OOM")
+            except Exception:
+                break
+            for key in {*keys_of(row, args)}:
+                self.too_large.add_if_above(
+                    self._document_bytes_max, index, key, db.values[slot_of(key)].get(key)
+                )
+            if self.too_large.count:
+                return False
+            if draft.packing_due:
+                draft.pack_oldest()
+        return True
+
+
+def _is_measured(row: Command, args: Args) -> bool:
+    return not row.deletes and row.needs_trial(args)

@@ -1,0 +1,91 @@
+"""Read gate: refuses reads during a migration while the keys are incomplete or may be out of date.
+
+    a transfer runs                          LOADING, because a key that is still missing would seem deleted
+    the source is lost, or it has stopped    MASTERDOWN, unless the client accepts stale reads (READONLY)
+
+A replica of Redis has the same two errors, the second one with `replica-serve-stale-data no`. Both conditions
+are replicated state, and a read that has waited for a current state passes the gates again. So all nodes
+decide in the same way. See docs/decisions/0050-coming-from-sentinel.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from ironkv.errors import CommandError
+from ironkv.server.client import Client
+from ironkv.server.server import Server
+from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.table import READ, Args, Command
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
+
+COPYING: Final = "LOADING the cluster is copying the keys of a Redis server: see INFO migration"
+"""The text is not that of a node which loads its state, so the proxy does not look for another node."""
+SOURCE_LOST: Final = (
+    "MASTERDOWN the cluster has lost the Redis server that it follows, so its keys may be out of date: "
+    "see INFO migration"
+)
+STOPPED: Final = "MASTERDOWN the migration has stopped, so the keys may be out of date: see INFO migration"
+
+
+class MigrationReadGate(Gate, Observer):
+    """Gate in front of all clients, for as long as there is a migration."""
+
+    def __init__(self, server: Server, transfer_begins: Callable[[], bool]) -> None:
+        """`transfer_begins` tells whether this node has logged the beginning of a transfer, or is about to.
+
+        A script, or a read behind a write, runs later than the gate. It could find the keys deleted.
+        """
+        self._clients = server.clients
+        self._reads = server.reads
+        self._group = server.group
+        self._transfer_begins = transfer_begins
+        self._group.keyspace.observers.add(self, tables=[Tables.migration])
+        self.table_changed(Tables.migration)
+
+    def table_changed(self, table: Table[Any]) -> None:
+        if self._group.keyspace.migration is None:
+            self._clients.open_gate(self)
+        else:
+            self._clients.close_gate(self)
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        if self._refusal(client) and _reads_keys(command):
+            return self._refuse
+        return command
+
+    def _refuse(self, client: Client, command: Command, args: Args) -> bool:
+        """Refuse a read once the state is current. This is a `Step`.
+
+        A follower may not have applied the switch yet. It must not refuse a client that comes after it.
+        """
+        if client.pending:
+            return False
+        may_wait = command.route is READ or command.needs_current_state
+        if may_wait and not self._reads.is_current_for(client):
+            return False
+        refusal = self._refusal(client) or COPYING  # the link's thread may have just ended the transfer
+        client.refuse(command, args, CommandError(refusal))
+        return True
+
+    def _refusal(self, client: Client) -> str:
+        """Return the error for this client's reads; empty if the client may read."""
+        state = self._group.keyspace.migration
+        if state is None:
+            return ""
+        if state.phase in (Phase.CONNECTING, Phase.TRANSFER) or self._transfer_begins():
+            return COPYING
+        if client.readonly or self._group.read_mode == "stale":
+            return ""
+        if state.phase is Phase.STOPPED:
+            return STOPPED
+        return SOURCE_LOST if state.lost_at_ms else ""
+
+
+def _reads_keys(command: Command) -> bool:
+    if command.name == "DBSIZE":  # operators watch a transfer with it
+        return False
+    return command.runs_lua or (command.route is READ and "readonly" in command.flags)

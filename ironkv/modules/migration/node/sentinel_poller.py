@@ -1,0 +1,98 @@
+"""Sentinel poller: asks the Sentinels of a migration's source which server is the primary.
+
+The leader asks all the time, and not only when its link breaks. A former primary that is frozen or cut off
+keeps the link open, and the cluster would go on serving that server's old data.
+
+Each Sentinel has a thread of its own, so one that hangs delays no other.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from typing import Final
+
+from ironkv.admin.client.access import Access
+from ironkv.modules.migration.client.sentinels import (
+    ANSWER_S,
+    SentinelView,
+    ask_for_primary,
+    majority_of,
+    newest,
+)
+from ironkv.modules.migration.state.migration import format_address
+
+POLL_S: Final = 0.5
+"""Seconds between two questions to a Sentinel."""
+
+
+class SentinelPoller:
+    """The latest answers of some Sentinels. All methods except `_poll` are for the event loop."""
+
+    def __init__(self, sentinels: Sequence[Access], master_name: str) -> None:
+        self._sentinels = sentinels
+        self._master_name = master_name
+        self._answers: list[SentinelView | str | None] = [None] * len(sentinels)
+        """Each Sentinel's view, or why it has given none; None at first. A thread assigns only its own."""
+        self._closed = threading.Event()
+
+    def start(self) -> None:
+        """Begin to ask. Raises RuntimeError if the system has no thread left."""
+        for position in range(len(self._sentinels)):
+            threading.Thread(target=self._poll, args=(position,), name="sentinel", daemon=True).start()
+
+    def close(self) -> None:
+        """Make the threads end soon."""
+        self._closed.set()
+
+    def _poll(self, position: int) -> None:
+        sentinel = self._sentinels[position]
+        address = format_address(sentinel.host, sentinel.port)
+        while not self._closed.is_set():
+            try:
+                with sentinel.connect(timeout=ANSWER_S) as client:
+                    while not self._closed.is_set():
+                        self._answers[position] = ask_for_primary(client, self._master_name)
+                        self._closed.wait(POLL_S)
+            except Exception as error:  # if the thread ended, its last view would count for ever
+                self._answers[position] = f"{address}: {str(error).removeprefix(f'{address}: ')}"
+                self._closed.wait(POLL_S)
+
+    def views(self) -> list[SentinelView]:
+        """Return the views of the Sentinels that have answered the latest question."""
+        return [answer for answer in self._answers if isinstance(answer, SentinelView)]
+
+    @property
+    def has_asked(self) -> bool:
+        """Whether a majority has answered, or each Sentinel has had its chance."""
+        return len(self.views()) >= majority_of(len(self._answers)) or None not in self._answers
+
+    def primary(self, known_epoch: int) -> SentinelView | None:
+        """Return the view to follow, or None if no Sentinel is known to be ahead of `known_epoch`.
+
+        A view without a higher epoch may be that of a Sentinel which has missed a failover. Following it
+        would replace the data by that of the old primary. But epochs also begin again at 0 when an operator
+        sets up the Sentinels anew. So such a view counts if every single Sentinel has it.
+        """
+        views = self.views()
+        if not views:
+            return None
+        best = newest(views)
+        is_unanimous = [view.address for view in views] == [best.address] * len(self._answers)
+        if best.epoch > known_epoch or is_unanimous:
+            return best
+        return None
+
+    def agreeing(self, address: str) -> int:
+        """Return the number of Sentinels that name this primary."""
+        return sum(view.address == address for view in self.views())
+
+    def trouble(self, address: str) -> str:
+        """Return why the first Sentinel that does not name this primary does not; empty if all do."""
+        for sentinel, answer in zip(self._sentinels, self._answers, strict=True):
+            if isinstance(answer, str):
+                return answer
+            if answer is not None and answer.address != address:
+                where = format_address(sentinel.host, sentinel.port)
+                return f"{where} names {answer.address} as the primary of epoch {answer.epoch}"
+        return ""

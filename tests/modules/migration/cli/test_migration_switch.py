@@ -1,0 +1,350 @@
+"""The switch of a migration beside other operators, and a restore of a state from before the switch."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.modules.migration.cli import index_copy, migration_steps, scan_source, source_fence
+from ironkv.testing import Server
+from tests.cli.test_shard_directories import state_of
+from tests.modules.archive.helpers import Ran, ironkv
+from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
+
+pytestmark = pytest.mark.system
+
+
+@pytest.fixture
+def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[SourceServer]:
+    monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
+    with running_source(tmp_path / "redis") as running:
+        yield running
+
+
+def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
+    source: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_until_equal = migration_steps._wait_until_equal
+    second: list[Ran] = []
+
+    def with_second_switch(followers: Any) -> None:
+        monkeypatch.setattr(migration_steps, "_wait_until_equal", wait_until_equal)
+        second.append(ironkv("migrate", "-p", node.port, "--finish"))
+        wait_until_equal(followers)
+
+    with Server(parent=tmp_path) as node, source.connect() as client:
+        client.call("SET", "a", "x")
+        assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
+        assert ironkv("backup", "-p", node.port, tmp_path / "backup").status == 0
+
+        monkeypatch.setattr(migration_steps, "_wait_until_equal", with_second_switch)
+        first = ironkv("migrate", "-p", node.port, "--finish")
+        with pytest.raises(ErrorReply, match="NOREPLICAS"):
+            client.call("SET", "lost", 1)
+        assert (first.status, second[0].status) == (0, 1)
+        assert "another `ironkv migrate`" in second[0].err
+
+    restored = ironkv("restore", tmp_path / "backup", "--cluster", "new", "--into", f"n={tmp_path / 'new'}")
+    keyspace = state_of(tmp_path / "new")
+    assert (keyspace.migration, keyspace.database(0).find(b"a")) == (None, b"x")
+    assert "does not follow" in restored.err
+
+
+@pytest.mark.smoke
+def test_abort_is_refused_during_a_switch_and_reports_a_fence(
+    source: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_until_equal = migration_steps._wait_until_equal
+    aborts: list[Ran] = []
+
+    def with_abort(followers: Any) -> None:
+        wait_until_equal(followers)
+        aborts.append(ironkv("migrate", "-p", node.port, "--abort"))
+
+    with Server(parent=tmp_path) as node, source.connect() as client, node.connect() as ours:
+        client.call("SET", "a", "x")
+        assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
+        monkeypatch.setattr(migration_steps, "_wait_until_equal", with_abort)
+        assert ironkv("migrate", "-p", node.port, "--finish").status == 0
+        assert ours.call("GET", "a") == b"x"
+        assert "another `ironkv migrate`" in aborts[0].err
+
+        ours.call("FLUSHALL")
+        assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
+        assert "--release-source" in ironkv("migrate", "-p", node.port, "--abort").out
+
+
+def test_writes_after_an_early_end_of_the_pause_arrive(
+    source: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check_unchanged = migration_steps._check_unchanged
+    releases: list[Ran] = []
+    address = f"127.0.0.1:{source.port}"
+
+    def with_unpause(pairs: Any) -> None:
+        check_unchanged(pairs)
+        releases.append(ironkv("migrate", "--release-source", address))
+        client.call("CLIENT", "UNPAUSE")
+        client.call("EVAL", "for i = 1, 20000 do redis.call('SET', i, 1) end", 0)
+
+    with Server(parent=tmp_path) as node, source.connect() as client, node.connect() as ours:
+        assert ironkv("migrate", "-p", node.port, address).status == 0
+        monkeypatch.setattr(migration_steps, "_check_unchanged", with_unpause)
+        assert ironkv("migrate", "-p", node.port, "--finish").status == 0
+        assert ours.call("DBSIZE") == 20_000
+        assert "another `ironkv migrate`" in releases[0].err
+
+
+@pytest.mark.nightly
+def test_no_file_is_made_of_a_part_of_the_keys(source: SourceServer, tmp_path: Path) -> None:
+    with Server(parent=tmp_path) as node, source.connect() as client, node.connect() as ours:
+        client.pipeline([["SET", number, 1] for number in range(1_000)])
+        client.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+        ours.call("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", PASSWORD)
+        with pytest.raises(ErrorReply, match="LOADING"):
+            ours.call("SYNC")
+        node.stop()
+        assert "does not have all keys" in ironkv("export", node.data_dir, tmp_path / "dump.rdb").err
+
+
+def test_failed_switch_leaves_the_fence_of_an_earlier_one(source: SourceServer) -> None:
+    with source.connect() as client:
+        source_fence.SourceFence(client).refuse()
+        with pytest.raises(TimeoutError), source_fence.raised([source_fence.SourceFence(client)]):
+            raise TimeoutError
+        with pytest.raises(ErrorReply, match="NOREPLICAS"):
+            client.call("SET", "lost", 1)
+
+
+# -- other clients, at the worst moment
+
+LIBRARY = "#!lua name=mine\nredis.register_function('mine', function() return 1 end)"
+
+
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(parent=tmp_path_factory.mktemp("switch")) as running:
+        yield running
+
+
+@pytest.fixture
+def ours(shared_node: Server) -> Iterator[Client]:
+    with shared_node.connect() as client:
+        for line in ("IRONKV FOLLOW NO ONE DISCARD", "FLUSHALL", "FUNCTION FLUSH"):
+            client.call(*line.split())
+        yield client
+
+
+@pytest.fixture
+def theirs(source: SourceServer) -> Iterator[Client]:
+    with source.connect() as client:
+        client.call("SET", "old", 1)
+        yield client
+
+
+def migrate(ours: Client, *words: str) -> Ran:
+    return ironkv("migrate", "-p", ours.socket.getpeername()[1], *words)
+
+
+def switch(ours: Client, theirs: Client, mode: str) -> Ran:
+    """Run a whole migration, and return the result of its last step."""
+    address = f"127.0.0.1:{theirs.socket.getpeername()[1]}"
+    if mode == "replica":
+        assert migrate(ours, address).status == 0
+    return migrate(ours, "--mode", mode, "--finish", address)
+
+
+def before_first(
+    monkeypatch: pytest.MonkeyPatch, wanted: Callable[[list[str]], bool], action: Callable[[], object]
+) -> None:
+    """Run `action` once, just before the tool sends the first command to the cluster that is `wanted`."""
+    pipeline = ClusterClient.pipeline
+
+    def interrupted(client: ClusterClient, commands: Any, **options: Any) -> Any:
+        first = commands[0] if commands else [""]
+        if wanted([each.decode("latin-1") if isinstance(each, bytes) else each for each in first]):
+            monkeypatch.setattr(ClusterClient, "pipeline", pipeline)
+            action()
+        return pipeline(client, commands, **options)
+
+    monkeypatch.setattr(ClusterClient, "pipeline", interrupted)
+
+
+def ends_migration(words: list[str]) -> bool:
+    return words in (["IRONKV", "FOLLOW", "NO", "ONE"], ["DEL", scan_source.MARK.decode()])
+
+
+def after_pause(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object], *, is_last: bool) -> None:
+    """Run `action` at the end of the block of `raised`, or at the end of its last `catch_up`."""
+
+    @contextlib.contextmanager
+    def interrupted(fences: Any, catch_up: Callable[[], None]) -> Iterator[None]:
+        def last_step() -> None:
+            catch_up()
+            if is_last:
+                action()
+
+        with source_fence.raised(fences, last_step):
+            yield
+            if not is_last:
+                action()
+
+    monkeypatch.setattr(migration_steps, "raised", interrupted)
+    monkeypatch.setattr(scan_source, "raised", interrupted)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+@pytest.mark.parametrize("moment", ["early", "late", "too late"])
+def test_source_that_can_only_be_paused_loses_no_write_silently(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str, moment: str
+) -> None:
+    def unpause_and_write() -> None:
+        assert theirs.pipeline([["CLIENT", "UNPAUSE"], ["SET", "new", 1]]) == ["OK", "OK"]
+
+    theirs.call("CONFIG", "SET", "notify-keyspace-events", "KA")
+    theirs.call("ACL", "SETUSER", "default", "-config")
+    if moment == "too late":
+        before_first(monkeypatch, ends_migration, unpause_and_write)
+    else:
+        after_pause(monkeypatch, unpause_and_write, is_last=moment == "late")
+    ran = switch(ours, theirs, mode)
+    if moment == "early":
+        assert (ran.status, ours.call("GET", "new")) == (0, b"1")
+        theirs.set_timeout(0.05)
+        with pytest.raises(TimeoutError):
+            theirs.call("SET", "lost", 1)
+    elif moment == "late":
+        assert (ran.status, theirs.call("SET", "more", 1)) == (1, "OK")
+        assert "Try again" in ran.err
+    else:
+        assert ran.status == 1
+        assert "may lack the last writes" in ran.err
+
+
+def test_scan_copies_changes_without_events_after_an_early_end_of_the_pause(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs.pipeline([["XADD", "s", 1, "f", "v"], ["XGROUP", "CREATE", "s", "g", 0]])
+    theirs.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")
+    writes: list[Any] = [["CLIENT", "UNPAUSE"], ["XACK", "s", "g", 1], ["FUNCTION", "LOAD", LIBRARY]]
+    after_pause(monkeypatch, lambda: theirs.pipeline(writes), is_last=False)
+    assert switch(ours, theirs, "scan").status == 0
+    assert ours.pipeline([["XPENDING", "s", "g", "-", "+", 1], ["FCALL", "mine", 0]]) == [[], 1]
+
+
+def test_scan_notices_a_flush_behind_a_reset_of_the_statistics(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writes: list[Any] = [["FLUSHALL"], ["CONFIG", "RESETSTAT"], ["SET", "new", 1]]
+    monkeypatch.setattr(scan_source, "RETRY_S", 0)
+    before_first(monkeypatch, lambda words: words[0] == "SCAN", lambda: theirs.pipeline(writes))
+    ran = switch(ours, theirs, "scan")
+    assert (ran.status, ours.call("KEYS", "*")) == (0, [b"new"])
+    assert "CONFIG RESETSTAT" in ran.out
+
+
+@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"])
+def test_scan_notices_a_flush_but_no_swap_if_the_source_hides_its_statistics(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    monkeypatch.setattr(scan_source, "RETRY_S", 0)
+    monkeypatch.setattr(scan_source, "_command_calls", lambda source: {})
+    before_first(
+        monkeypatch,
+        lambda words: words[:2] == ["FUNCTION", "RESTORE"],
+        partial(theirs.call, *command.split()),
+    )
+    ran = switch(ours, theirs, "scan")
+    assert (ran.status, ours.call("KEYS", "*")) == (0, [b"old"] if "SWAPDB" in command else [])
+    assert "nobody may send SWAPDB" in ran.out
+
+
+@pytest.mark.smoke
+def test_scan_ends_although_the_source_publishes_misses(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs.call("CONFIG", "SET", "notify-keyspace-events", "KAm")
+    before_first(monkeypatch, lambda words: words[0] == "SCAN", lambda: theirs.call("DEL", "old"))
+    assert (switch(ours, theirs, "scan").status, ours.call("DBSIZE")) == (0, 0)
+
+
+@pytest.mark.smoke
+def test_scan_keeps_the_functions_of_the_cluster_and_an_abort_deletes_those_of_the_source(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail() -> None:
+        raise OSError("interrupted")
+
+    ours.call("FUNCTION", "LOAD", LIBRARY)
+    assert "it has function libraries" in switch(ours, theirs, "scan").err
+    assert ours.pipeline([["FCALL", "mine", 0], ["DBSIZE"], ["FUNCTION", "FLUSH"]]) == [1, 0, "OK"]
+
+    theirs.call("FUNCTION", "LOAD", LIBRARY)
+    after_pause(monkeypatch, fail, is_last=True)
+    for _ in range(2):  # the second run finds the library that the first has copied
+        assert "interrupted" in switch(ours, theirs, "scan").err
+    assert migrate(ours, "--abort").status == 0
+    assert ours.call("FUNCTION", "LIST") == []
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+def test_abort_without_the_password_of_the_source_is_refused_during_a_switch(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str
+) -> None:
+    aborts: list[Ran] = []
+
+    def abort() -> None:
+        monkeypatch.delenv("IRONKV_SOURCE_PASSWORD")
+        aborts.append(migrate(ours, "--abort"))
+
+    before_first(monkeypatch, ends_migration, abort)
+    assert (switch(ours, theirs, mode).status, ours.call("GET", "old")) == (0, b"1")
+    assert "is working on the node" in aborts[0].err
+
+
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+@pytest.mark.parametrize("lacks", ["client|setname", "client|list"])
+def test_abort_that_can_lock_neither_nodes_nor_source_is_refused_during_a_switch(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str, lacks: str
+) -> None:
+    aborts: list[Ran] = []
+
+    def abort() -> None:
+        monkeypatch.delenv("IRONKV_SOURCE_PASSWORD")
+        monkeypatch.setenv("IRONKV_PASSWORD", "any")
+        aborts.append(migrate(ours, "--user", "limited", "--abort"))
+        monkeypatch.delenv("IRONKV_PASSWORD")
+
+    ours.call("ACL", "SETUSER", "limited", "reset", "on", "nopass", "~*", "+@all", f"-{lacks}")
+    before_first(monkeypatch, ends_migration, abort)
+    assert (switch(ours, theirs, mode).status, ours.call("GET", "old")) == (0, b"1")
+    assert "needs +client|setname +client|list" in aborts[0].err
+
+
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+def test_switch_waits_for_the_indexes(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str
+) -> None:
+    """No source with indexes is at hand, so the first figures of the node are replaced."""
+    backlog = [{"search_indexes_building": "1"}, {"search_dirty_keys": "50000"}]
+
+    def behind(reply: Any) -> dict[str, str]:
+        fields = info(reply)
+        if backlog and backlog[0].keys() <= fields.keys():
+            theirs.call("INCR", "old")  # the source still serves its clients
+            return fields | backlog.pop(0)
+        return fields
+
+    monkeypatch.setattr(index_copy, "info", behind)
+    ran = switch(ours, theirs, mode)
+    assert (ran.status, ours.call("GET", "old")) == (0, b"3")
+    assert "1 search index to build" in ran.out
