@@ -55,7 +55,7 @@ RETRY_CODES: Final = (
 STOP_NOTICE: Final = b">1\r\n$7\r\nstopped\r\n"
 """Message from a node to a proxy: no request on this connection that has no reply yet has run, or will run.
 
-See `features.shards.stopped_links` and `server.client.Client.hold`.
+See `modules.shards.node.stopped_links` and `server.client.Client.hold`.
 """
 BUNDLE_PART: Final = struct.Struct("<QH")
 """One part in the head of a bundle: the id of its client, and the number of its requests."""

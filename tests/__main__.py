@@ -60,7 +60,7 @@ NIGHT = {
     "change feeds under kills": (sys.executable, "-m", "tests.modules.feeds"),
     "a large migration from Redis": (sys.executable, "-m", "tests.modules.migration"),
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.modules.archive"),
-    "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
+    "shards that grow and shrink under kills": (sys.executable, "-m", "tests.modules.shards.campaign"),
     "shards beside a Redis Cluster": (sys.executable, "-m", "tests.redis_cluster"),
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
     "an upgrade, and an hour with every feature": (sys.executable, "-m", "tests.long_run"),

@@ -128,7 +128,7 @@ PURE = (
     "refusals",
     "resp",
     "state.machine.entry_codec",
-    "state.machine.shards",
+    "modules.shards.machine",
     "state.rdb",
     "storage.snapshots.capture",
 )

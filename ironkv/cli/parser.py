@@ -54,7 +54,7 @@ _OF_THE_CORE: Final = (
     Subcommand(
         Heading.MANAGE,
         "shards",
-        "ironkv.cli.online.shards",
+        "ironkv.modules.shards.cli.shards",
         "Show, add or remove shards, or move slots between them",
     ),
     Subcommand(Heading.MANAGE, "snapshot", "ironkv.cli.online.snapshot", "Take a snapshot now"),

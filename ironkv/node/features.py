@@ -63,13 +63,6 @@ from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.features.sessions.sessions import SessionManager
-from ironkv.features.shards.access_report import AccessReport
-from ironkv.features.shards.gate import SlotGate
-from ironkv.features.shards.growth_check import GrowthCheck
-from ironkv.features.shards.growth_gate import GrowthGate
-from ironkv.features.shards.shards import Neighbours, Shards
-from ironkv.features.shards.status import ShardStatus
-from ironkv.features.shards.unjoined import Unjoined
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
@@ -79,6 +72,13 @@ from ironkv.modules.feeds.node.reports import ChangeFeedReports
 from ironkv.modules.migration.node.importer import RedisImporter
 from ironkv.modules.migration.node.read_gate import MigrationReadGate
 from ironkv.modules.migration.node.sentinel_connections import FromSentinel, SentinelConnections
+from ironkv.modules.shards.node.access_report import AccessReport
+from ironkv.modules.shards.node.gate import SlotGate
+from ironkv.modules.shards.node.growth_check import GrowthCheck
+from ironkv.modules.shards.node.growth_gate import GrowthGate
+from ironkv.modules.shards.node.shards import Neighbours, Shards
+from ironkv.modules.shards.node.status import ShardStatus
+from ironkv.modules.shards.node.unjoined import Unjoined
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage

@@ -1,7 +1,7 @@
 """Known shards: the newest map that the proxy has, and a `ProxyShard` for each shard in it.
 
 A cluster without shards is the case of one shard, the first, and no map. The map is only a hint. A shard
-checks each request itself, and stops the link if the proxy was wrong (`features.shards.gate`). So an old map
+checks each request itself, and stops the link if the proxy was wrong (`modules.shards.node.gate`). So an old map
 costs time, and never lets a request run in the wrong place.
 
 Each answer to a poll brings the node's map if that is newer, so no node in particular must be up.
@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from ironkv.message_pack import Mismatch, unpacker_of
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap
 from ironkv.proxy.leader_tracker import MapReport
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
 from ironkv.proxy.router import RoutingTable
 from ironkv.proxy.shard import ProxyShard
 from ironkv.state.slots import SLOTS
-from ironkv.state.tables.shard_map import Shard, ShardMap
 
 log = logging.getLogger(__name__)
 

@@ -44,7 +44,7 @@ class KnownLeader:
 
 
 class MapReport(NamedTuple):
-    """What a node says about shards (`features.sessions.map_report`)."""
+    """What a node says about shards (`modules.shards.node.map_report`)."""
 
     cluster: int
     """Id of the node's own cluster, which is one shard."""

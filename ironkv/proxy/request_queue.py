@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
+from ironkv.modules.shards.state.shard_map import Move
 from ironkv.proxy.backend import Backend
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.router import RoutingTable
 from ironkv.proxy.shard import ProxyShard
 from ironkv.state.commands.table import Args
-from ironkv.state.tables.shard_map import Move
 
 
 class RoutingChoice(NamedTuple):

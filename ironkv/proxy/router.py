@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, TypeAlias
 
+from ironkv.modules.shards.state.shard_map import Move
 from ironkv.proxy import replies
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.requests import PLAIN, READS, WRITES, Handling, command_of, handling_of
@@ -29,7 +30,6 @@ from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.routing import Reach, always_has_one_slot, classify
 from ironkv.state.commands.table import TABLE, Args, Command
 from ironkv.state.slots import BRACE, slot_of
-from ironkv.state.tables.shard_map import Move
 
 FLUSH_DURING_MOVES: Final = b"-TRYAGAIN slots are moving: wait for the moves, or cancel them\r\n"
 _WITH_ONE_KEY: Final = frozenset(name for name in READS | WRITES if always_has_one_slot(TABLE[name]))

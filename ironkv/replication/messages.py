@@ -46,7 +46,7 @@ docs/internals/forwarding.md shows the messages of one request.
     between any two nodes (`presence`, `features.cluster.topology`)
         PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
         TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
-    between any two nodes (`features.shards.growth_check`)
+    between any two nodes (`modules.shards.node.growth_check`)
         REQUEST_COUNTS  round, bytes  All rows that the sender has of the check before growing.
     from the leader; `index` is its applied index, and only present for a RUN with a record
         PART     remote, serial, bytes, index   Part of large replies.

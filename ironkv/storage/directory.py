@@ -11,7 +11,7 @@ DIR/origins    JSON: the points from which the cluster was restored (`storage.or
 DIR/skips      the entries and items that `ironkv skip` has removed (`storage.skips`); optional
 DIR/last-backup  empty; its time is that of the last backup from this node; optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional
-DIR/stopped    JSON: why a node of a shard has stopped serving (`features.shards.histories`); optional
+DIR/stopped    JSON: why a node of a shard has stopped serving (`modules.shards.node.histories`); optional
 DIR/snapshots/ LMDB environment of the snapshots
 """
 

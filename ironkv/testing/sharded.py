@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-from ironkv.admin.client import shards
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.cluster import TIMEOUT, Sections, wait_for
 from ironkv.admin.local.nodes import Node
+from ironkv.modules.shards import client as shards
 from ironkv.state.slots import SLOTS
 from ironkv.testing.cluster import Cluster
 from ironkv.testing.proxy import Proxy

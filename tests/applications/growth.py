@@ -17,10 +17,10 @@ from itertools import cycle, islice
 from random import Random
 from typing import Final, NamedTuple
 
-from ironkv.admin.client import shards
 from ironkv.admin.client.connection import Client, ErrorReply
+from ironkv.modules.shards import client as shards
+from ironkv.modules.shards.state.shard_map import format_slots, slots_in
 from ironkv.state.slots import SLOTS
-from ironkv.state.tables.shard_map import format_slots, slots_in
 from ironkv.testing import Cluster, Node, Sections, wait_for
 from tests import fork_server
 from tests.applications import campaign, catalog

@@ -14,7 +14,7 @@ from unittest.mock import ANY
 from ironkv.admin.client.connection import Argument, Client
 from ironkv.state.slots import SLOTS, slot_of
 from tests.applications.campaign import PATIENCE_S
-from tests.shards.router import tag_of
+from tests.modules.shards.campaign.router import tag_of
 
 COUNTED_SLOTS: Final = range(100, SLOTS, 256)
 """Slots of the counters. They are so close together that nearly every move takes one along."""

@@ -22,7 +22,7 @@ BUILDERS = {
     "node/features.py": "Features",
     "server/server.py": "Server",
     "replication/group.py": "Group",
-    "features/shards/shards.py": "ShardNode",
+    "modules/shards/node/shards.py": "ShardNode",
 }
 """Classes whose constructors build the parts."""
 PARTS_OF_A_FEATURE = {"self.server", "self.group", "self.keyspace", "self.settings"}

@@ -16,13 +16,13 @@ from typing import Any, Final
 import trustme
 
 from bench import history
-from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import node_file
 from ironkv.admin.local.nodes import LEADER
 from ironkv.admin.local.processes import Process
 from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
+from ironkv.modules.shards import client as shards
 from ironkv.testing import Node, NodeSet, free_ports, wait_for
 from ironkv.testing.workspace import Workspace
 from tests.chaos.network import Network

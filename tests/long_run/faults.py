@@ -16,8 +16,8 @@ from typing import Final
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
+from ironkv.modules.shards.state.shard_map import format_slots, slots_in
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.shard_map import format_slots, slots_in
 from ironkv.testing import Node, NodeSet, wait_for
 from tests.long_run.clients import LIMIT_S
 from tests.long_run.deployment import Deployment

@@ -25,7 +25,7 @@ CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
 LONG_READS: Final = ("tests/server/test_long_reads.py", WHOLE)
 STATE: Final = ("tests/state/machine/test_state_machine.py", WHOLE, "tests/storage/snapshots/test_capture.py")
 ROUTING: Final = ("tests/proxy/test_shards.py", SHARDS)
-LARGE_VALUES: Final = ("tests/features/shards/test_large_values.py",)
+LARGE_VALUES: Final = ("tests/modules/shards/node/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
 SNAPSHOTS: Final = ("tests/storage/snapshots/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
@@ -37,7 +37,7 @@ TRANSFER: Final = (
 MEMBERS: Final = (WHOLE,)
 COMPARISON: Final = ("tests/replication/test_comparison.py",)
 ORDERS: Final = ("tests/replication/test_membership.py",)
-HISTORIES: Final = ("tests/features/shards/test_histories.py", SHARDS)
+HISTORIES: Final = ("tests/modules/shards/node/test_histories.py", SHARDS)
 RESTORES: Final = ("tests/modules/archive/test_histories.py",)
 LINEAGES: Final = ("tests/modules/archive/test_restored_clusters.py",)
 COPIES: Final = ("tests/modules/archive/test_copies.py",)
@@ -55,10 +55,10 @@ ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
-ACCESS: Final = ("tests/features/shards/test_access.py",)
-DISABLING: Final = ("tests/features/shards/test_disabling.py", SHARDS)
-GROWTH_CHECK: Final = ("tests/features/shards/test_growth_check.py",)
-DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
+ACCESS: Final = ("tests/modules/shards/node/test_access.py",)
+DISABLING: Final = ("tests/modules/shards/node/test_disabling.py", SHARDS)
+GROWTH_CHECK: Final = ("tests/modules/shards/node/test_growth_check.py",)
+DISTRIBUTION: Final = ("tests/modules/shards/node/test_distribution.py",)
 SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/modules/search/node/test_queries.py", WHOLE)
 ENGINE: Final = ("tests/modules/search/state/test_against_scan.py",)
@@ -1305,7 +1305,7 @@ PLANTS: Final = (
     ),
     Plant(
         "routing: a shard refuses one request of a group, and runs the next",
-        "features/shards/stopped_links.py",
+        "modules/shards/node/stopped_links.py",
         "if isinstance(verdict, NotAvailable) and",
         "if False and",
         ROUTING,
@@ -2171,28 +2171,28 @@ PLANTS: Final = (
     ),
     Plant(
         "V6: the first shard ignores a map that it never had",
-        "features/shards/histories.py",
+        "modules/shards/node/histories.py",
         "self.examine(ShownMap(envelope.shard, heartbeat.version, heartbeat.map_digest))",
         "pass",
         HISTORIES,
     ),
     Plant(
         "V6: the first shard compares only the versions of maps",
-        "state/tables/sharding.py",
+        "modules/shards/state/sharding.py",
         "return digests[start : start + MAP_DIGEST_BYTES] == digest",
         "return True",
         HISTORIES,
     ),
     Plant(
         "V6: a shard gives up slots that it has not frozen",
-        "state/tables/sharding.py",
+        "modules/shards/state/sharding.py",
         "        return changed\n",
         "        return 0\n",
         HISTORIES,
     ),
     Plant(
         "V6: a node stops although it only lags",
-        "features/shards/histories.py",
+        "modules/shards/node/histories.py",
         "self._group.confirm(confirmed)",
         "confirmed(True)",
         HISTORIES,
@@ -2206,14 +2206,14 @@ PLANTS: Final = (
     ),
     Plant(
         "V6: a restart ends the stop",
-        "features/shards/histories.py",
+        "modules/shards/node/histories.py",
         "self._record = self._load()",
         "self._record = None",
         HISTORIES,
     ),
     Plant(
         "V6: other shards accept the history before a rejoin",
-        "features/shards/directory.py",
+        "modules/shards/node/directory.py",
         "history is not None and envelope.place < history.place",
         "False",
         HISTORIES,
@@ -2284,7 +2284,7 @@ PLANTS: Final = (
     # -- shards: the traps of docs/decisions/0036-shards.md
     Plant(
         "shards, M1: the target serves as soon as it has all keys",
-        "state/tables/sharding.py",
+        "modules/shards/state/sharding.py",
         "        return 0 if self.own is None else bits_of(self.own.slots)\n",
         "        arrived = self._moving_bits if self.imported and self.imported.is_complete else 0\n"
         "        return 0 if self.own is None else bits_of(self.own.slots) | arrived\n",
@@ -2292,7 +2292,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, lost disks: an empty cluster at a shard's addresses answers",
-        "features/shards/unjoined.py",
+        "modules/shards/node/unjoined.py",
         "            clients.close_gate(self)\n",
         "",
         (SHARDS,),
@@ -2355,36 +2355,42 @@ PLANTS: Final = (
     ),
     Plant(
         "V2: each change sends all users and libraries",
-        "features/shards/distribution.py",
+        "modules/shards/node/distribution.py",
         "            self._wanted[envelope.shard] = envelope.node, holdings\n",
         "            self._wanted[envelope.shard] = envelope.node, None\n",
         (SHARDS, *DISTRIBUTION),
     ),
     Plant(
         "V2: the shared state is encoded again for each shard",
-        "features/shards/distribution.py",
+        "modules/shards/node/distribution.py",
         "            if self._image is None or self._image[0] != holdings:\n",
         "            if True:\n",
         DISTRIBUTION,
     ),
     Plant(
         "V2: the shared state is sent and taken without the memory for it",
-        "features/shards/distribution.py",
+        "modules/shards/node/distribution.py",
         "        if not self._admission.machine_holds(cost_of_size(size)):\n",
         "        if False:\n",
         DISTRIBUTION,
     ),
     Plant(
         "V3: the first shard runs the commands of any node without restrictions",
-        "features/shards/shared.py",
+        "modules/shards/node/shared.py",
         "self._is_member(envelope) and request.users == self._own.shared.users_digest",
         "True",
         (SHARDS, *ACCESS),
-        (("features/shards/shared.py", "        if client.acts_for is not None:\n", "        if False:\n"),),
+        (
+            (
+                "modules/shards/node/shared.py",
+                "        if client.acts_for is not None:\n",
+                "        if False:\n",
+            ),
+        ),
     ),
     Plant(
         "V3: a connection outlives a deletion that its shard has skipped",
-        "features/shards/contact.py",
+        "modules/shards/node/contact.py",
         "if now < self._doubt_until_ms or self._has_gap(now):",
         "if False:",
         ACCESS,
@@ -2419,14 +2425,14 @@ PLANTS: Final = (
     ),
     Plant(
         "V3: a node with old users changes the shared state",
-        "features/shards/shared.py",
+        "modules/shards/node/shared.py",
         " and request.users == self._own.shared.users_digest",
         "",
         ACCESS,
     ),
     Plant(
         "V3: the first shard does not check the user's permissions",
-        "features/shards/shared.py",
+        "modules/shards/node/shared.py",
         "        if client.acts_for is not None:\n",
         "        if False:\n",
         ACCESS,
@@ -2454,7 +2460,7 @@ PLANTS: Final = (
     ),
     Plant(
         "V3: every kind of message is accepted from every shard",
-        "features/shards/directory.py",
+        "modules/shards/node/directory.py",
         "        match SENDERS.get(type(envelope.body), AcceptedSender.IN_MAP):\n",
         "        match AcceptedSender.ANY_SHARD:\n",
         ACCESS,
@@ -2489,7 +2495,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M2: the new map is sent before it is committed",
-        "features/shards/coordinator.py",
+        "modules/shards/node/coordinator.py",
         "            self._own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n",
         "            self._own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n"
         "            self._directory.to_leader(finished.by_name[move.target], MapNews(finished))\n",
@@ -2497,28 +2503,28 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M3: a new leader of the source begins a complete import again",
-        "state/machine/shards/effects.py",
+        "modules/shards/machine/effects.py",
         "if state is not None and state.is_complete:",
         "if False:",
         (SHARDS,),
-        also=(("features/shards/importer.py", "imported.is_complete or (part.attempt", "(part.attempt"),),
+        also=(("modules/shards/node/importer.py", "imported.is_complete or (part.attempt", "(part.attempt"),),
     ),
     Plant(
         "shards, M4: the slots are frozen only when few changes are left",
-        "features/shards/export.py",
+        "modules/shards/node/export.py",
         "if backlog.copied_again > max(backlog.copied, CATCH_UP_MIN):",
         "if False:",
         (SHARDS,),
     ),
     Plant(
         "shards, M5: the sweep after a cancelled move deletes what the next one brings",
-        "state/tables/sharding.py",
+        "modules/shards/state/sharding.py",
         " & ~arriving)",
         ")",
         (SHARDS,),
         also=(
             (
-                "state/machine/shards/effects.py",
+                "modules/shards/machine/effects.py",
                 "if state.parts or not has_keys(",
                 "if True or not has_keys(",
             ),
@@ -2526,14 +2532,14 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M5: an import begins among leftover keys",
-        "state/machine/shards/effects.py",
+        "modules/shards/machine/effects.py",
         "if state.parts or not has_keys(",
         "if True or not has_keys(",
         (SHARDS,),
     ),
     Plant(
         "shards, M6: the pause holds for all slots",
-        "features/shards/gate.py",
+        "modules/shards/node/gate.py",
         "            key = args[1]\n",
         "            key = args[1]\n"
         "            if self._held is not None:\n"
@@ -2542,7 +2548,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M6: the pause ends after a fixed time",
-        "features/shards/gate.py",
+        "modules/shards/node/gate.py",
         "            self._refuses = True\n",
         "            self._refuses, self.open = True, self._sharding.owned\n",
         (SHARDS,),
@@ -2556,7 +2562,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M8: MOVED names the cluster port",
-        "features/shards/gate.py",
+        "modules/shards/node/gate.py",
         "{leader.port}",
         "{leader.cluster_port}",
         (SHARDS,),
@@ -2580,25 +2586,25 @@ PLANTS: Final = (
         "features/cluster/peers.py",
         "return self.term + self.map_version",
         "return self.term",
-        ("tests/features/shards/test_signals.py",),
+        ("tests/modules/shards/node/test_signals.py",),
     ),
     Plant(
         "shards, M9: ownership is not checked when an entry is applied",
-        "state/machine/shards/slot_fence.py",
+        "modules/shards/machine/slot_fence.py",
         "    served = sharding.served\n",
         "    return True\n",
         (SHARDS,),
     ),
     Plant(
         "shards, M10: only the leader knows of the freeze",
-        "state/machine/shards/effects.py",
+        "modules/shards/machine/effects.py",
         "is_frozen=True)",
         "is_frozen=not keyspace.for_others)",
         (SHARDS,),
     ),
     Plant(
         "shards, M11: a shard with slots is merged into the first one",
-        "state/tables/shard_map.py",
+        "modules/shards/state/shard_map.py",
         "        if shard.slots:\n",
         "        if shard.slots and not self.moves:\n"
         "            first, *others = (each for each in self.shards if each is not shard)\n"
@@ -2632,91 +2638,91 @@ PLANTS: Final = (
     # -- the way back from shards, and the check before growing
     Plant(
         "disabling: a late step of sharding stops every node",
-        "state/machine/shards/effects.py",
+        "modules/shards/machine/effects.py",
         "if keyspace.tables.former_sharding is not None:",
         "if False:",
         DISABLING,
     ),
     Plant(
         "disabling: the slot gate stays",
-        "features/shards/shards.py",
+        "modules/shards/node/shards.py",
         "        self._clients.open_gate(self.gate)\n",
         "",
         DISABLING,
     ),
     Plant(
         "disabling: the next map begins at version 1",
-        "state/tables/former_sharding.py",
+        "modules/shards/state/former_sharding.py",
         "last.map.version + 1, last.map.last_move)",
         "1, 0)",
         DISABLING,
     ),
     Plant(
         "disabling: the next map has another id",
-        "features/shards/shards.py",
+        "modules/shards/node/shards.py",
         "args[3] = former.sharding.token",
         "pass",
         DISABLING,
     ),
     Plant(
         "disabling: a restored copy takes the same id",
-        "features/shards/shards.py",
+        "modules/shards/node/shards.py",
         " and former.cluster_id == self._cluster_id:",
         ":",
         DISABLING,
     ),
     Plant(
         "disabling: other shards are still in the map",
-        "state/commands/cluster/shards.py",
+        "modules/shards/commands/shards.py",
         "if len(sharding.map.shards) > 1:",
         "if False:",
         DISABLING,
     ),
     Plant(
         "disabling: an empty cluster waits to become a shard",
-        "features/shards/unjoined.py",
+        "modules/shards/node/unjoined.py",
         " or keyspace.tables.former_sharding is not None:",
         ":",
         DISABLING,
     ),
     Plant(
         "disabling: a demoted user's waiting request runs unchecked",
-        "features/shards/shards.py",
+        "modules/shards/node/shards.py",
         "return run_without_shards(here, client, command, args)",
         "return here(client, command, args)",
         DISABLING,
     ),
     Plant(
         "growth check: only the leader has its counts",
-        "features/shards/growth_check.py",
+        "modules/shards/node/growth_check.py",
         "if self._counts.merge(rows):",
         "if False:",
         GROWTH_CHECK,
     ),
     Plant(
         "growth check: a stop of all nodes empties the report",
-        "features/shards/growth_check.py",
+        "modules/shards/node/growth_check.py",
         "        self._counts.merge(saved.rows)\n",
         "",
         GROWTH_CHECK,
     ),
     Plant(
         "growth check: a late node erases the counts of the others",
-        "features/shards/growth_check.py",
+        "modules/shards/node/growth_check.py",
         "first_round = former.sharding.map.version * ROUNDS_PER_MAP",
         "first_round = self._counts.round + 1",
         GROWTH_CHECK,
     ),
     Plant(
         "growth check: every administrator sees the keys of all users",
-        "features/shards/growth_check.py",
+        "modules/shards/node/growth_check.py",
         "if shows_keys else []",
         "",
         GROWTH_CHECK,
     ),
     Plant(
         "growth check: a transaction is not bound to its watched key",
-        "features/shards/growth_gate.py",
+        "modules/shards/node/growth_gate.py",
         "    bound_slot = next(map(slot_of, watched), None)\n",
         "    bound_slot = None\n",
         GROWTH_CHECK,
@@ -2731,28 +2737,28 @@ PLANTS: Final = (
     # -- large values on the move
     Plant(
         "V1: a large value moves as one part",
-        "state/machine/shards/parts.py",
+        "modules/shards/machine/parts.py",
         'if pieces.is_large(found.get(some[0], b"")):',
         "if False:",
         LARGE_VALUES,
     ),
     Plant(
         "V1: a value that changes is copied on from where it was",
-        "state/machine/shards/parts.py",
+        "modules/shards/machine/parts.py",
         "            self._large = None  # its further",
         "            del changed[self._large[0]]  # its further",
         (*LARGE_VALUES, SHARDS),
     ),
     Plant(
         "V1: a lack of memory at the source is no obstacle of the move",
-        "features/shards/export.py",
+        "modules/shards/node/export.py",
         '            self._fail(transfer, "the source lacks the memory to copy a value")\n',
         "            pass\n",
         LARGE_VALUES,
     ),
     Plant(
         "V1: the source sends a part of a higher feature level than the target has",
-        "features/shards/export.py",
+        "modules/shards/node/export.py",
         "if level > transfer.target_level:",
         "if False:",
         LARGE_VALUES,
@@ -2766,14 +2772,14 @@ PLANTS: Final = (
     ),
     Plant(
         "V8: a waiting move keeps its keys at the target",
-        "features/shards/importer.py",
+        "modules/shards/node/importer.py",
         "if is_full and has_keys(",
         "if False and has_keys(",
         LARGE_VALUES,
     ),
     Plant(
         "V8: slots stay frozen while the target has no room",
-        "features/shards/coordinator.py",
+        "modules/shards/node/coordinator.py",
         "            self._restart(move)\n",
         "            pass\n",
         LARGE_VALUES,
@@ -2889,21 +2895,21 @@ PLANTS: Final = (
     ),
     Plant(
         "V8: the plan takes all keys for equally large",
-        "cli/online/shard_requirements.py",
+        "modules/shards/cli/shard_requirements.py",
         "        data = min((_counted(node)",
         "        sizes = keys_by_slot\n        data = min((_counted(node)",
-        ("tests/cli/test_shard_plan.py",),
+        ("tests/modules/shards/cli/test_shard_plan.py",),
     ),
     Plant(
         "shards, M13: moved keys lose their deadlines",
-        "state/machine/shards/parts.py",
+        "modules/shards/machine/parts.py",
         "db.set_deadline(key, deadline_ms)",
         "pass",
         (SHARDS,),
     ),
     Plant(
         "shards, M13: the target's time stays behind that of the freeze",
-        "state/machine/shards/effects.py",
+        "modules/shards/machine/effects.py",
         "        keyspace.advance(part.frozen_at_ms)\n",
         "",
         (SHARDS,),

@@ -9,8 +9,8 @@ from functools import partial
 from random import Random
 
 from ironkv import __version__
-from ironkv.admin.client import shards
 from ironkv.admin.client.connection import Client
+from ironkv.modules.shards import client as shards
 from ironkv.state.tables import feature_level
 from tests.chaos.network import Network
 from tests.long_run.clients import LIMIT_S, Endpoint, start_thread

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.features.shards.virtual import Shard, Shards
+from tests.modules.shards.node.virtual import Shard, Shards
 from tests.node.virtual import VirtualNode
 from tests.proxy.sockets import End
 from tests.proxy.virtual import FIRST_PORT, VirtualProxy

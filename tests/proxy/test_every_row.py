@@ -11,8 +11,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, every
-from tests.features.shards.conftest import shards  # noqa: F401
-from tests.features.shards.virtual import Shards
+from tests.modules.shards.node.conftest import shards  # noqa: F401
+from tests.modules.shards.node.virtual import Shards
 from tests.proxy.sharded import RoutingProxy
 from tests.rows import data
 from tests.rows.requests import KEY_NAMES, Requests

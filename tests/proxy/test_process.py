@@ -17,9 +17,9 @@ import pytest
 import redis
 
 from ironkv import exit_status
-from ironkv.admin.client import shards
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.cli.__main__ import main
+from ironkv.modules.shards import client as shards
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
 from tests.server.test_tls import Authority, node
 

@@ -16,8 +16,8 @@ from ironkv.features.scripts.scripts import WantsDebugger
 from ironkv.refusals import Consequence, consequence_of, is_relied_on, may_wait
 from ironkv.server.client import Client as NodeClient
 from ironkv.state.commands.table import Args, Command, RejectedName, every, find
-from tests.features.shards.conftest import shards  # noqa: F401
-from tests.features.shards.virtual import Shards
+from tests.modules.shards.node.conftest import shards  # noqa: F401
+from tests.modules.shards.node.virtual import Shards
 from tests.node.exceptions import Planted
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.proxy.sharded import RoutingProxy

@@ -9,16 +9,16 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.attachment import FIRST_ID
-from ironkv.features.shards.messages import Envelope, MapNews, PartOffer
+from ironkv.modules.shards.machine.effects import SharedUpdate
+from ironkv.modules.shards.node.messages import Envelope, MapNews, PartOffer
 from ironkv.proxy.router import route
 from ironkv.repetition import NOT_REPEATED
 from ironkv.server.client import Client
 from ironkv.state.commands.table import Args, Command
-from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.slots import slot_of
-from tests.features.shards.conftest import shards  # noqa: F401
-from tests.features.shards.test_disabling import disable
-from tests.features.shards.virtual import Shard, Shards
+from tests.modules.shards.node.conftest import shards  # noqa: F401
+from tests.modules.shards.node.test_disabling import disable
+from tests.modules.shards.node.virtual import Shard, Shards
 from tests.proxy.sharded import RoutingProxy
 from tests.proxy.test_restoring import make_busy
 from tests.proxy.virtual import Application

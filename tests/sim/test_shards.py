@@ -30,7 +30,7 @@ def test_each_drawn_constant_exists() -> None:
         assert knobs.holders(path)
 
 
-@pytest.mark.nightly  # each fault has a test of its own in tests/features/shards
+@pytest.mark.nightly  # each fault has a test of its own in tests/modules/shards/node
 def test_seeds_that_failed_before() -> None:
     simulate("--failed")
 

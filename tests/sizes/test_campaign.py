@@ -11,7 +11,7 @@ from tests.sizes import campaign
 from tests.sizes.keys import KINDS, MB
 
 
-@pytest.mark.nightly  # tests/features/shards/test_large_values.py has the moves in virtual time
+@pytest.mark.nightly  # tests/modules/shards/node/test_large_values.py has the moves in virtual time
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_key_goes_through_all_stages(tmp_path: Path) -> None:
     figures = campaign.run(KINDS["long-elements"], 4 * MB, tmp_path)

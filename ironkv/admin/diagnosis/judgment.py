@@ -13,7 +13,6 @@ from ironkv.admin.diagnosis import (
     node_checks,
     proxy_checks,
     setting_checks,
-    shard_checks,
 )
 from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
@@ -21,6 +20,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.modules.feeds import checks as change_feed_checks
 from ironkv.modules.migration import checks as migration_checks
 from ironkv.modules.registry import provided
+from ironkv.modules.shards import checks as shard_checks
 
 log = logging.getLogger(__name__)
 

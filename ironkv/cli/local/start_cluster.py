@@ -188,7 +188,9 @@ def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
     """Form the shards of a new directory, once all their nodes run."""
     is_new = directory.sharded_mark.exists() and not directory.formed_mark.exists()
     if is_new and all(node.process() is not None for node in cluster.nodes):
-        from ironkv.cli.local import sharding  # late, because it needs more than the standard library
+        from ironkv.modules.shards.cli import (
+            sharding,  # late, because it needs more than the standard library
+        )
 
         sharding.form(directory, cluster)
 

@@ -22,13 +22,13 @@ import lmdb
 
 from ironkv.cli.output import Report
 from ironkv.errors import Fault, IronKVError
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.commands.scripting.function_libraries import function_load
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.directory import locked, release, write_identity
 from ironkv.storage.journal import Journal
 from ironkv.storage.origins import Ancestry, Origin, shown_id, write_origins

@@ -16,10 +16,12 @@ from typing import Any
 from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline import key_listing, shard_listing
+from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.output import as_json, out, quoted, shown, styled, table
+from ironkv.modules.shards.cli import shard_listing
+from ironkv.modules.shards.machine.effects import SHARD
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.commands.admin.slowlog import without_secrets
@@ -27,7 +29,6 @@ from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine import entry_codec
-from ironkv.state.machine.shards.effects import SHARD
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.registry import TABLES
 

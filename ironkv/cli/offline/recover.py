@@ -7,10 +7,10 @@ from pathlib import Path
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline import one_shard
 from ironkv.cli.offline.create import build, must_be_empty, of_history
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import as_json, line
+from ironkv.modules.shards.cli import one_shard
 from ironkv.raft.configuration import Configuration
 
 EPILOG = """\

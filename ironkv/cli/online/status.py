@@ -15,7 +15,6 @@ from rich.table import Table
 from rich.text import Text
 
 from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.shards import ONLY_SHARD, ShardInfo, count
 from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, worst, worst_first
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
 from ironkv.admin.diagnosis.node_checks import refused_scripts
@@ -25,6 +24,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.modules.migration.cli import migrate
+from ironkv.modules.shards.client import ONLY_SHARD, ShardInfo, count
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",

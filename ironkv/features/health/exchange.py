@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.features.admin.info import SECTIONS, Info
 from ironkv.features.cluster.status import raft_status
-from ironkv.features.shards.messages import FactsReply, FactsRequest
+from ironkv.modules.shards.node.messages import FactsReply, FactsRequest
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.server.feature import Feature
@@ -27,8 +27,8 @@ from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.features.admin.config import ConfigCommands
-    from ironkv.features.shards.shards import ShardNode, Shards
-    from ironkv.features.shards.status import ShardStatus
+    from ironkv.modules.shards.node.shards import ShardNode, Shards
+    from ironkv.modules.shards.node.status import ShardStatus
 
 ANSWER_S: Final = 2.0
 """Seconds for which a node waits for the answers. A scrape takes this long while another node hangs."""

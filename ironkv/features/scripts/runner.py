@@ -23,6 +23,7 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead, ScriptReads
+from ironkv.modules.shards.machine import slot_fence
 from ironkv.replication.events import Event
 from ironkv.resp.replies import Reply, size_of
 from ironkv.server import budget
@@ -49,7 +50,6 @@ from ironkv.state.commands.transactions import Unlogged, aborted, execute
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.state.machine.items import Later, Outcome, Prepared, Transaction
-from ironkv.state.machine.shards import slot_fence
 from ironkv.state.tables import encoding_limits
 from ironkv.system import clock
 from ironkv.system.threads import interrupt_thread, take_interruption

@@ -16,7 +16,6 @@ from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, Reply
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.attachment import Attached
 from ironkv.features.health.proxies import ProxyReports
-from ironkv.features.sessions.map_report import map_report
 from ironkv.features.sessions.sessions import SessionManager
 from ironkv.repetition import BUNDLE_PART
 from ironkv.resp.replies import OK, Reply, encode

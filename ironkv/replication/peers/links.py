@@ -86,7 +86,7 @@ class LinkView(NamedTuple):
 
 
 class OtherShards(Protocol):
-    """What the links need of a node whose cluster is a shard (`features.shards.directory`)."""
+    """What the links need of a node whose cluster is a shard (`modules.shards.node.directory`)."""
 
     def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
         """Handle a message, after calling `check_sender` with the id and the host that it names.

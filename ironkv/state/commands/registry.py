@@ -10,6 +10,7 @@ from typing import Final
 from ironkv.modules.feeds.commands import change_feeds  # noqa: F401
 from ironkv.modules.migration.commands import follow  # noqa: F401
 from ironkv.modules.registry import provided
+from ironkv.modules.shards.commands import shards  # noqa: F401
 from ironkv.state.commands import (  # noqa: F401
     blocking,
     command_info,
@@ -26,7 +27,6 @@ from ironkv.state.commands.admin import (
     modules,  # noqa: F401
     shared_config,  # noqa: F401
 )
-from ironkv.state.commands.cluster import shards  # noqa: F401
 from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
 from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401
 from ironkv.state.commands.lists import list_elements, lists  # noqa: F401

@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import Args, Command, ShardRefusal
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.sharding import Sharding
 
 ONE_DATABASE: Final = "ERR SELECT is not allowed in cluster mode"
 CROSS_SLOT: Final = CommandError("CROSSSLOT Keys in request don't hash to the same slot")

@@ -17,6 +17,8 @@ from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
 from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
+from ironkv.modules.shards.state.shard_map import ALL_SLOTS, bits_of, ranges_of
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.expiry import BUCKET_MS
 from ironkv.state.keyspace.accesses import Accesses
 from ironkv.state.keyspace.counters import KeyspaceCounters
@@ -25,8 +27,6 @@ from ironkv.state.keyspace.garbage import Garbage
 from ironkv.state.keyspace.observers import Cause, DerivedData, Observers, Replacement
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.registry import TABLES, Tables
-from ironkv.state.tables.shard_map import ALL_SLOTS, bits_of, ranges_of
-from ironkv.state.tables.sharding import Sharding
 from ironkv.state.tables.table import Table
 from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX
 from ironkv.state.types.values import Value

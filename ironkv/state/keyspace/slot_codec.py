@@ -26,10 +26,10 @@ from typing import Any, Final
 from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
 from ironkv.modules.registry import UnknownData
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.registry import Tables
-from ironkv.state.tables.sharding import Sharding
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.packing import IMMUTABLE, PackedValue, from_encoded
 from ironkv.state.types.value_types import TYPES_BY_STORED_NAME, VALUE_TYPES, stored_name, type_of

@@ -18,13 +18,13 @@ from typing import Any, Final, cast
 from ironkv.errors import LOCAL_FAILURES, CommandError, Fault
 from ironkv.modules.feeds.machine.change_recorder import ChangeRecorder
 from ironkv.modules.migration.commands.follow import read_only
+from ironkv.modules.shards.machine import effects, slot_fence  # noqa: F401  (`effects` adds its handler)
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
 from ironkv.state.commands.scripting.effects import EffectsFailed
 from ironkv.state.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.items import Item
-from ironkv.state.machine.shards import effects, slot_fence  # noqa: F401  (`effects` adds its handler)
 from ironkv.state.tables import encoding_limits
 
 log = logging.getLogger(__name__)

@@ -20,16 +20,16 @@ from typing import Any, Final, TypeVar
 from ironkv.modules.feeds.state.change_feeds import ChangeFeedsTable
 from ironkv.modules.migration.state.migration import MigrationTable
 from ironkv.modules.registry import UnknownData, provided
+from ironkv.modules.shards.state.former_sharding import FormerShardingTable
+from ironkv.modules.shards.state.sharding import ShardingTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
-from ironkv.state.tables.former_sharding import FormerShardingTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
 from ironkv.state.tables.libraries import LibrariesTable
 from ironkv.state.tables.master_name import MasterNameTable
 from ironkv.state.tables.refused_scripts import RefusedScriptsTable
 from ironkv.state.tables.scripts import ScriptsTable
 from ironkv.state.tables.sessions import SessionsTable
-from ironkv.state.tables.sharding import ShardingTable
 from ironkv.state.tables.table import Table, TableFields
 from ironkv.state.tables.users import UsersTable
 from ironkv.state.tables.views import Recording, SlotOwnership, Upstream

@@ -16,10 +16,10 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.local.nodes import NodeFileSettings
 from ironkv.testing import Cluster, Node, Server, ShardedCluster, wait_for
-from tests.cli.test_shard_directories import state_of as state_in
 from tests.modules.archive.helpers import at_owner, ironkv, mark_of, restore, state_of
 from tests.modules.archive.test_absent_nodes import wait_until_uploaded
 from tests.modules.archive.test_shards import restore as restore_shards
+from tests.modules.shards.cli.test_shard_directories import state_of as state_in
 from tests.server.test_tls import Authority
 
 pytestmark = [pytest.mark.system, pytest.mark.skipif(sys.platform != "linux", reason="it looks at /proc")]

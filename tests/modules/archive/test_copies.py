@@ -19,8 +19,8 @@ from ironkv.modules.archive.store.objects import Archive
 from ironkv.modules.archive.store.source import Source, WrongCluster
 from ironkv.modules.archive.store.uploader import Uploader
 from ironkv.storage import archive_evidence
-from tests.cli.test_shard_directories import state_of
 from tests.modules.archive.helpers import catch_up, ironkv, restore
+from tests.modules.shards.cli.test_shard_directories import state_of
 from tests.node.virtual import Cluster, Maker, clusters
 
 pytestmark = pytest.mark.system

@@ -11,9 +11,9 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for
-from tests.cli.test_shard_directories import state_of
 from tests.modules.archive.helpers import at_owner, ironkv
 from tests.modules.archive.test_shards import restore
+from tests.modules.shards.cli.test_shard_directories import state_of
 
 OF_FIRST, OF_SECOND = "b", "a"
 """Keys in the slots of each of two shards."""

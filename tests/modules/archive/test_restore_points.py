@@ -10,8 +10,8 @@ from random import Random
 from msgspec.structs import replace
 
 from ironkv.modules.archive.store.restore_points import LogExcerpt, ShardState, choose
-from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, bits_of
-from ironkv.state.tables.sharding import ImportState, Sharding
+from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Shard, ShardMap, bits_of
+from ironkv.modules.shards.state.sharding import ImportState, Sharding
 from tests.profiles import scaled
 
 NAMES = "abc"

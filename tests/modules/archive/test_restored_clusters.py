@@ -14,7 +14,6 @@ from ironkv.modules.archive.store import maintenance
 from ironkv.modules.archive.store.bucket import Bucket
 from ironkv.modules.archive.store.maintenance import RetentionPolicy
 from ironkv.testing import Cluster, Server
-from tests.cli.test_shard_directories import state_of as state_in
 from tests.modules.archive.helpers import (
     at_owner,
     catch_up,
@@ -27,6 +26,7 @@ from tests.modules.archive.helpers import (
 )
 from tests.modules.archive.test_absent_nodes import wait_until_uploaded
 from tests.modules.archive.test_histories import now_ms
+from tests.modules.shards.cli.test_shard_directories import state_of as state_in
 
 pytestmark = pytest.mark.system
 

@@ -15,8 +15,8 @@ from ironkv.modules.migration.cli import import_target
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for
-from tests.cli.test_shard_directories import state_of
 from tests.modules.archive.helpers import Ran, at_owner, ironkv, mark_of, start_uploader
+from tests.modules.shards.cli.test_shard_directories import state_of
 from tests.write_load import Pattern, WriteLoad
 
 KEYS = 1_000

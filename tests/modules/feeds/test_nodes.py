@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from ironkv.state.slots import slot_of
-from tests.features.shards.conftest import first, second, shards
-from tests.features.shards.virtual import Shard, Shards
+from tests.modules.shards.node.conftest import first, second, shards
+from tests.modules.shards.node.virtual import Shard, Shards
 from tests.node.conftest import cluster, make_cluster
 from tests.node.virtual import Client, Cluster
 

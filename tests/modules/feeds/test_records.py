@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.errors import CommandError
 from ironkv.modules.feeds.machine import change_recorder
+from ironkv.modules.shards.cli.one_shard import keep_slots
 from ironkv.resp.replies import OK
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import find

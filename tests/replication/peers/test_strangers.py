@@ -23,16 +23,16 @@ from ironkv.cli.online.connection_options import tls_context
 from ironkv.config.settings import MemberSettings, Settings
 from ironkv.errors import Fault
 from ironkv.modules.archive.store.source import NodeError, Source
+from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.node.join import join
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.process import _SocketNetwork
 from ironkv.replication.peers import wire
-from ironkv.replication.peers.shard_links import ShardLinks
 from ironkv.system import tls
 from ironkv.testing import Server, free_ports
+from tests.modules.shards.node.test_shard_links import Inbox
 from tests.replication.peers.test_links import End, until
-from tests.replication.peers.test_shard_links import Inbox
 from tests.server.test_tls import Authority
 
 pytestmark = pytest.mark.system

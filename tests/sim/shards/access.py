@@ -5,12 +5,12 @@ from __future__ import annotations
 from itertools import count, product
 from typing import TYPE_CHECKING, Final
 
-from ironkv.features.shards import distribution
-from ironkv.features.shards.messages import Body
 from ironkv.message_pack import unpack
+from ironkv.modules.shards.machine.effects import SharedUpdate
+from ironkv.modules.shards.node import distribution
+from ironkv.modules.shards.node.messages import Body
 from ironkv.state.commands.acl.rules import hashed
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.tables import size_limits
 from tests.sim.checks import must
 from tests.sim.shards.machine import Machine, Task

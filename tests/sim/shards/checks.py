@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ironkv.modules.shards.machine.shared_state import SharedState
+from ironkv.modules.shards.state.shard_map import ShardMap, bits_of
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
-from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.slots import SLOTS, slot_of
-from ironkv.state.tables.shard_map import ShardMap, bits_of
-from ironkv.state.tables.sharding import Sharding
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.packing import PackedValue

@@ -18,7 +18,7 @@ from typing import Any, Final
 from unittest import mock
 
 from ironkv.config.settings import Settings, validate
-from ironkv.features.shards.messages import Body, MapNews, SharedRequest, decode_envelope
+from ironkv.modules.shards.node.messages import Body, MapNews, SharedRequest, decode_envelope
 from ironkv.replication.peers.links import Address
 from ironkv.replication.peers.wire import WireError
 from tests.node.exceptions import Unexpected
@@ -41,23 +41,23 @@ from tests.sim.whole.script_time import ScriptTime
 from tests.sim.whole.world import Memory, World
 
 OF_SHARDS: Final[Table] = {
-    "state.tables.shard_map.MOVE_SLOTS": (1, 2),
-    "state.machine.shards.parts.PART_KEYS": (2, 4, 8),
-    "state.machine.shards.parts.PART_BYTES": (150, 600),
+    "modules.shards.state.shard_map.MOVE_SLOTS": (1, 2),
+    "modules.shards.machine.parts.PART_KEYS": (2, 4, 8),
+    "modules.shards.machine.parts.PART_BYTES": (150, 600),
     "modules.json.state.document.CHUNK_BYTES": (30, 150),
-    "state.machine.shards.pieces.PIECE_BYTES": (100, 200, 600),
-    "state.machine.shards.pieces.BATCH_ELEMENTS": (1, 3),
-    "features.shards.export.LARGE_RETRIES": (0, 1),
-    "features.shards.export.RETRY_MS": (5.0, 50.0),
-    "features.shards.importer.DISCARD_MS": (3.0, 30.0),
-    "features.shards.importer.SWEEP_ELEMENTS": (1, 10),
-    "features.shards.export.LEFT_KEYS": (0, 2),
-    "features.shards.export.CATCH_UP_MIN": (0, 5),
-    "features.shards.export.RESEND_MS": (3.0, 30.0),
-    "features.shards.export.RESEND_MAX_MS": (50.0, 200.0),
-    "features.shards.export.SKEW_MAX_MS": (30, 300),
-    "features.shards.importer.SWEEP_KEYS": (2, 8),
-    "features.shards.gate.HOLD_MS": (0.0, 30.0),
+    "modules.shards.machine.pieces.PIECE_BYTES": (100, 200, 600),
+    "modules.shards.machine.pieces.BATCH_ELEMENTS": (1, 3),
+    "modules.shards.node.export.LARGE_RETRIES": (0, 1),
+    "modules.shards.node.export.RETRY_MS": (5.0, 50.0),
+    "modules.shards.node.importer.DISCARD_MS": (3.0, 30.0),
+    "modules.shards.node.importer.SWEEP_ELEMENTS": (1, 10),
+    "modules.shards.node.export.LEFT_KEYS": (0, 2),
+    "modules.shards.node.export.CATCH_UP_MIN": (0, 5),
+    "modules.shards.node.export.RESEND_MS": (3.0, 30.0),
+    "modules.shards.node.export.RESEND_MAX_MS": (50.0, 200.0),
+    "modules.shards.node.export.SKEW_MAX_MS": (30, 300),
+    "modules.shards.node.importer.SWEEP_KEYS": (2, 8),
+    "modules.shards.node.gate.HOLD_MS": (0.0, 30.0),
     "server.client.CLOSE_STOPPED_S": (0.0, 0.05),
     "proxy.link_keeper.USERS_SPREAD_S": (0.0, 0.1, 1.0),
     "proxy.shared_links.MEMBERS_MIN": (1,),
@@ -66,24 +66,24 @@ OF_SHARDS: Final[Table] = {
     "proxy.client_socket.OUTPUT_MAX": (1, 100),
     "proxy.known_shards.ASK_AGAIN_S": (0.0, 0.1),
     "proxy.leader_tracker.POLL_EVERY_S": (0.02,),
-    "features.shards.directory.FANOUT": (1, 3),
-    "features.shards.directory.HEARTBEAT_MS": (100.0, 200.0),
-    "features.shards.directory.URGENT_MS": (10.0, 40.0),
-    "features.shards.directory.SILENT_ROUNDS": (2, 5),
-    "features.shards.histories.REPEAT_MS": (20.0, 100.0),
-    "features.shards.shared.SPREAD_MS": (0.0, 50.0),
-    "features.shards.shared.ANSWER_MS": (100.0, 500.0),
-    "features.shards.shared.CATCH_UP_MS": (0.0, 80.0),
-    "features.shards.shared.RETRY_MS": (5.0, 30.0),
-    "features.shards.distribution.PIECE_BYTES": (1, 2_000),
-    "features.shards.distribution.RESEND_MS": (20.0, 100.0),
-    "features.shards.distribution.BYTES_PER_MS": (5, 100),
-    "features.shards.distribution.BURST_MS": (0.0,),
+    "modules.shards.node.directory.FANOUT": (1, 3),
+    "modules.shards.node.directory.HEARTBEAT_MS": (100.0, 200.0),
+    "modules.shards.node.directory.URGENT_MS": (10.0, 40.0),
+    "modules.shards.node.directory.SILENT_ROUNDS": (2, 5),
+    "modules.shards.node.histories.REPEAT_MS": (20.0, 100.0),
+    "modules.shards.node.shared.SPREAD_MS": (0.0, 50.0),
+    "modules.shards.node.shared.ANSWER_MS": (100.0, 500.0),
+    "modules.shards.node.shared.CATCH_UP_MS": (0.0, 80.0),
+    "modules.shards.node.shared.RETRY_MS": (5.0, 30.0),
+    "modules.shards.node.distribution.PIECE_BYTES": (1, 2_000),
+    "modules.shards.node.distribution.RESEND_MS": (20.0, 100.0),
+    "modules.shards.node.distribution.BYTES_PER_MS": (5, 100),
+    "modules.shards.node.distribution.BURST_MS": (0.0,),
     "state.tables.size_limits.USERS_BYTES": (1_500, 3_000),
     "state.tables.size_limits.LIBRARIES_BYTES": (2_000, 8_000),
-    "features.shards.replica_reads.BUSY_STREAK": (0, 3),
-    "features.shards.monitor.STRAY_MS": (50.0,),
-    "features.shards.unjoined.LOOK_S": (0.0,),
+    "modules.shards.node.replica_reads.BUSY_STREAK": (0, 3),
+    "modules.shards.node.monitor.STRAY_MS": (50.0,),
+    "modules.shards.node.unjoined.LOOK_S": (0.0,),
 }
 """Thresholds of shards. A seed replaces most of them, and a few of those that `OF_NODES` selects."""
 OF_NODES: Final = (
@@ -126,7 +126,7 @@ class Thresholds(Knobs):
             "storage.snapshots.policy.MARK_BYTES": 1,
             "replication.group.STORAGE_INTERVAL_S": 0.03,
         }
-        self.constants["features.shards.export.RETRY_MAX_MS"] = 1_000.0  # a run does not last a minute
+        self.constants["modules.shards.node.export.RETRY_MAX_MS"] = 1_000.0  # a run does not last a minute
         self.settings = {}
         self.encodings = {}
         self.sizes = {}
@@ -193,15 +193,16 @@ class Cluster:
         self.evicts = chance.random() < 0.5
         policy = chance.choice(("volatile-lru", "volatile-ttl")) if self.evicts else "noeviction"
         self.limits: dict[str, Any] = {"maxmemory": MAXMEMORY, "maxmemory_policy": policy}
-        piece_bytes = int(self.knobs.constants.get("state.machine.shards.pieces.PIECE_BYTES", 200))
+        piece_bytes = int(self.knobs.constants.get("modules.shards.machine.pieces.PIECE_BYTES", 200))
         self.large_bytes = int(piece_bytes * chance.choice((0.9, 1.5, 4)))
         """Approximate size of a large value, and of a long element."""
         self.delay_ms = chance.choice((0.2, 1.0, 2.0))
         self.disk_ms = chance.choice((0.2, 1.0))
-        skew_max_ms = float(self.knobs.constants.get("features.shards.export.SKEW_MAX_MS", 2_000))
+        skew_max_ms = float(self.knobs.constants.get("modules.shards.node.export.SKEW_MAX_MS", 2_000))
         self._skew_ms = 0.6 * skew_max_ms * chance.choice((0, 1, 1))
         is_tiny = all(
-            f"features.shards.export.{name}" in self.knobs.constants for name in ("LEFT_KEYS", "CATCH_UP_MIN")
+            f"modules.shards.node.export.{name}" in self.knobs.constants
+            for name in ("LEFT_KEYS", "CATCH_UP_MIN")
         )
         self._ends_with_flood = is_tiny and chance.random() < 0.2
         self.unreliability = 0.0
@@ -346,7 +347,7 @@ class Cluster:
             self.knobs.applied(),
             self.script_time.applied(),
             self.faults.applied(),
-            mock.patch("ironkv.features.shards.directory.ShardLinks", return_value=links),
+            mock.patch("ironkv.modules.shards.node.directory.ShardLinks", return_value=links),
             mock.patch("ironkv.system.clock.may_stop", return_value=False),
         ):
             try:

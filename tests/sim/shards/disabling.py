@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.features.shards.gate import SlotGate
-from ironkv.state.machine.shards.effects import SetMembers
-from ironkv.state.tables.shard_map import format_ranges
+from ironkv.modules.shards.machine.effects import SetMembers
+from ironkv.modules.shards.node.gate import SlotGate
+from ironkv.modules.shards.state.shard_map import format_ranges
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.checks import REST_MS

@@ -8,11 +8,11 @@ from itertools import product
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from ironkv.features.shards.export import SKEW_MAX_MS
-from ironkv.features.shards.own_log import OwnLog
-from ironkv.state.machine.shards.effects import Finish, Freeze, Part, PartWithPiece, ShardStep, Sweep
-from ironkv.state.machine.shards.parts import Backlog, Copies
-from ironkv.state.tables.shard_map import Move, slots_in
+from ironkv.modules.shards.machine.effects import Finish, Freeze, Part, PartWithPiece, ShardStep, Sweep
+from ironkv.modules.shards.machine.parts import Backlog, Copies
+from ironkv.modules.shards.node.export import SKEW_MAX_MS
+from ironkv.modules.shards.node.own_log import OwnLog
+from ironkv.modules.shards.state.shard_map import Move, slots_in
 from tests.node.exceptions import Planted, PlantedMemoryError
 from tests.sim.checks import must
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task
@@ -57,7 +57,7 @@ class Faults:
         self._move: Move | None = None
         """Move that has taken the last step."""
         # A drawn limit is smaller than the lead from which a clock slows down.
-        has_real_limit = "features.shards.export.SKEW_MAX_MS" not in cluster.knobs.constants
+        has_real_limit = "modules.shards.node.export.SKEW_MAX_MS" not in cluster.knobs.constants
         self._runs_ahead = has_real_limit and cluster.knobs.chance("clock ahead").random() < 0.3
 
     def aim(self) -> None:

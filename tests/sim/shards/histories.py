@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from ironkv.cli.offline.create import build, founders, of_history
-from ironkv.cli.offline.one_shard import enter_history
+from ironkv.modules.shards.cli.one_shard import enter_history
+from ironkv.modules.shards.state.shard_map import ShardMap, bits_of
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.observers import Observers
-from ironkv.state.tables.shard_map import ShardMap, bits_of
-from ironkv.state.tables.sharding import Sharding
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.checks import REST_MS

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.features.shards import export
-from ironkv.features.shards.messages import Body, PartOffer
-from ironkv.state.machine.shards.effects import Part
-from ironkv.state.tables.shard_map import format_ranges
+from ironkv.modules.shards.machine.effects import Part
+from ironkv.modules.shards.node import export
+from ironkv.modules.shards.node.messages import Body, PartOffer
+from ironkv.modules.shards.state.shard_map import format_ranges
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.clients import MOVING_SLOTS, tag_of

@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ironkv.features.shards.messages import Body
 from ironkv.message_pack import pack_fast
+from ironkv.modules.shards.node.messages import Body
+from ironkv.modules.shards.state.shard_map import ShardMap, slots_in
 from ironkv.state.slots import SLOTS
-from ironkv.state.tables.shard_map import ShardMap, slots_in
 from tests.sim.shards.cluster import Cluster
 from tests.sim.shards.machine import Machine, Task
 from tests.sim.whole.cluster import log_level, place

@@ -6,9 +6,9 @@ from inspect import isdatadescriptor
 
 import pytest
 
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.tables.shard_map import Shard, ShardMap
-from ironkv.state.tables.sharding import Sharding
 from tests.node.conftest import make_cluster  # noqa: F401
 from tests.node.virtual import Maker
 from tests.sim.mirror import Mirror

@@ -15,11 +15,13 @@ import pytest
 from ironkv.errors import CommandError
 from ironkv.message_pack import pack
 from ironkv.modules.migration.state.migration import Migration
+from ironkv.modules.shards.machine.shared_state import SharedState
+from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Shard, ShardMap
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
-from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.libraries import Libraries, Library
@@ -27,8 +29,6 @@ from ironkv.state.tables.refused_scripts import RefusedScripts
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.scripts import ScriptCache
 from ironkv.state.tables.sessions import Sessions
-from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap
-from ironkv.state.tables.sharding import Sharding
 from ironkv.state.tables.table import Table, TableFields
 from ironkv.state.tables.users import User
 from tests.sim.mirror import Mirror

@@ -17,11 +17,11 @@ import pytest
 from ironkv.cli.offline import key_listing
 from ironkv.errors import CommandError
 from ironkv.modules.migration.cli import export_rdb, import_target
+from ironkv.modules.shards.machine import parts, pieces
 from ironkv.node.http import key_browser, replies
 from ironkv.resp.replies import OK, Status
 from ironkv.state.commands.table import CATEGORIES, find
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.machine.shards import parts, pieces
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.extent import extent
 from ironkv.state.rdb.formats import modules, numbers

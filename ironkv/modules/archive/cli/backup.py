@@ -21,19 +21,19 @@ from ironkv import exit_status
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import ErrorReply
-from ironkv.admin.client.shards import ONLY_SHARD, ShardInfo, status_of
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import Destination, must_exist
-from ironkv.cli.online import shard_changes
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.output import Report, counted, line, size
 from ironkv.modules.archive.cli import backups
 from ironkv.modules.archive.store import backup_file, restore_points
 from ironkv.modules.archive.store.encryption import Keys, encrypting
+from ironkv.modules.shards.cli import shard_changes
+from ironkv.modules.shards.client import ONLY_SHARD, ShardInfo, status_of
+from ironkv.modules.shards.state.shard_map import format_slots
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.tables.shard_map import format_slots
-from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.snapshots.store import Manifest
 

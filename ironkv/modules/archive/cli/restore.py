@@ -18,7 +18,6 @@ from pathlib import Path
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline import one_shard
 from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
@@ -37,6 +36,7 @@ from ironkv.modules.archive.cli.restore_steps import (
 )
 from ironkv.modules.archive.store.catalog import UNLIMITED
 from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
+from ironkv.modules.shards.cli import one_shard
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.store import Manifest
 

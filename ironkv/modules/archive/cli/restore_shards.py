@@ -23,7 +23,6 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.cli.output import Report, counted, line
 from ironkv.modules.archive.cli import backups
 from ironkv.modules.archive.cli.restore_steps import (
@@ -42,13 +41,21 @@ from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, OutOfReach,
 from ironkv.modules.archive.store.encryption import Keys
 from ironkv.modules.archive.store.histories import History
 from ironkv.modules.archive.store.objects import Archive
+from ironkv.modules.shards.cli.one_shard import keep_slots
+from ironkv.modules.shards.machine import parts
+from ironkv.modules.shards.machine.shared_state import SharedState
+from ironkv.modules.shards.state.shard_map import (
+    Shard,
+    ShardMap,
+    ShardMember,
+    format_ranges,
+    format_slots,
+    ranges_of,
+)
+from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
 from ironkv.state.commands.cluster.raft import NAME
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.machine.shards import parts
-from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.shard_map import Shard, ShardMap, ShardMember, format_ranges, format_slots, ranges_of
-from ironkv.state.tables.sharding import ShardHistory, Sharding
 
 Addresses: TypeAlias = dict[str, tuple[str, int, int]]
 """Host, client port and cluster port by SHARD/ID."""

@@ -33,10 +33,10 @@ from ironkv.modules.archive.store.backup_file import Header, Reader, sharding_of
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Snapshot
 from ironkv.modules.archive.store.objects import Archive, stamp_of
 from ironkv.modules.migration.state.migration import Phase
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.raft.messages import Entry
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.origins import Ancestry, shown_id
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 

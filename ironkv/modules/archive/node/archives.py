@@ -9,9 +9,9 @@ import msgspec
 
 from ironkv.config import archive_url
 from ironkv.errors import CommandError, SyntaxFault
-from ironkv.features.shards.unjoined import Unjoined
 from ironkv.modules.archive.node.evidence import EvidenceKeeper
 from ironkv.modules.archive.node.marks import MARKS_MAX, ArchiveMarks
+from ironkv.modules.shards.node.unjoined import Unjoined
 from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client

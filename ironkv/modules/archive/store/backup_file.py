@@ -24,9 +24,9 @@ from isal.isal_zlib import crc32
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.errors import Fault
 from ironkv.message_pack import UnpackError, pack, unpack
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import GROUPS, sharding_in
-from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import (
     EXTRAS,

@@ -16,8 +16,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ironkv.state.tables.shard_map import ALL_SLOTS, Move, ShardMap, bits_of
-from ironkv.state.tables.sharding import Sharding
+from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Move, ShardMap, bits_of
+from ironkv.modules.shards.state.sharding import Sharding
 
 
 class ShardState(NamedTuple):

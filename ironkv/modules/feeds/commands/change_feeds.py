@@ -20,6 +20,8 @@ from ironkv.modules.feeds.state.change_feeds import (
     FeedRule,
     is_within_slot,
 )
+from ironkv.modules.shards.state.shard_map import bits_of
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.resp.keyspace_events import SIDE_EVENTS
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
@@ -30,8 +32,6 @@ from ironkv.state.commands.slot_checks import refuse_with_shards
 from ironkv.state.commands.streams.stream_ids import id_text, stream_at
 from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.tables.shard_map import bits_of
-from ironkv.state.tables.sharding import Sharding
 from ironkv.state.types.stream_blocks import ID_MAX, id_of
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import CLASS_OF

@@ -25,7 +25,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, info, maps
@@ -46,7 +45,8 @@ from ironkv.modules.migration.cli.source_fence import (
 )
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.modules.migration.state.migration import format_address, parse_address
-from ironkv.state.tables.shard_map import Ranges, format_ranges
+from ironkv.modules.shards import client as shards
+from ironkv.modules.shards.state.shard_map import Ranges, format_ranges
 
 LOOK_EVERY_S: Final = 1.0
 """Interval in which the slots of the source are compared, and every second time the progress is shown."""

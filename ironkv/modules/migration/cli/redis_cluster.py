@@ -12,8 +12,7 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.state.migration import format_address
-from ironkv.state.rdb import payload
-from ironkv.state.tables.shard_map import (
+from ironkv.modules.shards.state.shard_map import (
     ALL_SLOTS,
     Ranges,
     bits_of,
@@ -22,6 +21,7 @@ from ironkv.state.tables.shard_map import (
     parse_ranges,
     ranges_of,
 )
+from ironkv.state.rdb import payload
 
 _OPEN_SLOT: Final = re.compile(r"\[(\d+)-[<>]-")
 _ENDED: Final = ("completed", "canceled", "cancelled", "success", "failed")

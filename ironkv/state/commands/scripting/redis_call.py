@@ -20,6 +20,7 @@ from ironkv.interruption import runs_reads
 from ironkv.message_pack import FIRST_BYTES, pack_into
 from ironkv.modules.feeds.commands.estimates import costs_on_draft
 from ironkv.modules.migration.state.migration import READ_ONLY
+from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 from ironkv.state.commands.acl.permissions import Permissions
 from ironkv.state.commands.arguments import database_index, integer
@@ -45,7 +46,6 @@ from ironkv.state.commands.slot_checks import (
 from ironkv.state.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.sharding import Sharding
 from ironkv.system import clock
 
 EFFECTS_BYTES: Final = 128 << 20

@@ -14,9 +14,9 @@ from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.modules.migration.cli import index_copy, migration_steps, scan_source, source_fence
 from ironkv.testing import Server
-from tests.cli.test_shard_directories import state_of
 from tests.modules.archive.helpers import Ran, ironkv
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.modules.shards.cli.test_shard_directories import state_of
 
 pytestmark = pytest.mark.system
 

@@ -1,0 +1,145 @@
+"""One shard alone in `ironkv restore` and `ironkv recover`: when its old state may run again.
+
+An old state may own slots that have moved away, and would accept writes for them. It would also learn that it
+owns the slots that have arrived since, and serve them without their keys. So it may return to its cluster
+only with exactly the slots that the cluster expects of it. The first shard never may: its map would go back.
+
+A shard that returns begins a new history. The first shard records it before the directories are written, and
+from then on the cluster refuses all earlier ones (docs/decisions/0042-histories.md).
+"""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.cli.failure import Refused
+from ironkv.cli.offline.create import new_history_id
+from ironkv.cli.online import connection_options
+from ironkv.message_pack import unpacker_of
+from ironkv.modules.feeds.state.change_feeds import ChangeFeeds
+from ironkv.modules.shards.client import current_status, first_leader, wait_until_known
+from ironkv.modules.shards.commands.shards import decode_map
+from ironkv.modules.shards.state.shard_map import (
+    ALL_SLOTS,
+    ShardMap,
+    bits_of,
+    format_slots,
+    ranges_of,
+    slots_in,
+)
+from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
+from ironkv.state.keyspace.keyspace import Keyspace
+
+ALL_TOGETHER = "restore all shards together (docs/guides/backup.md#with-shards)"
+_decode_histories: Final = unpacker_of(tuple[ShardHistory, ...])
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    choices = parser.add_argument_group("one shard of a sharded cluster").add_mutually_exclusive_group()
+    choices.add_argument(
+        "--rejoin", action="store_true",
+        help="replace a lost shard of the running cluster that the connection options name",
+    )  # fmt: skip
+    choices.add_argument(
+        "--unsharded", action="store_true", help="make a cluster without shards from the shard's own keys"
+    )
+    connection_options.add_options(parser, with_dir=False)
+
+
+def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
+    """Raise Refused unless the options say what becomes of a shard, and only of a shard."""
+    if sharding is None:
+        if options.rejoin or options.unsharded:
+            raise Refused("this is not a shard: omit --rejoin and --unsharded")
+    elif not (options.rejoin or options.unsharded):
+        raise Refused(
+            f"this is only the shard {sharding.name} of a sharded cluster: {ALL_TOGETHER}, replace it in the "
+            "running cluster with --rejoin, or take its keys alone with --unsharded"
+        )
+
+
+def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
+    """Change a shard's state as the options say, but not the running cluster. Raises Refused, OSError."""
+    sharding = keyspace.sharding
+    check(sharding, options)
+    if sharding is None:
+        return
+    keep_slots(keyspace, sharding.owned_bits)
+    if options.unsharded:
+        keyspace.sharding = None
+        return
+    if sharding.is_first and options.cluster != sharding.name:
+        raise Refused(
+            f"this is the first shard, {sharding.name}, and not {options.cluster}. Give the backup file of "
+            f"{options.cluster}, or its own URL from `ironkv archive list`. If the first shard is lost, "
+            f"{ALL_TOGETHER}"
+        )
+    if sharding.is_first:
+        raise Refused(f"{sharding.name} is the first shard, whose map must never go back: {ALL_TOGETHER}")
+    if options.cluster != sharding.name:
+        raise Refused(f"a shard rejoins under its own name: use --cluster {sharding.name}")
+    with first_leader(connection_options.access_from(options)) as first:
+        if (status := current_status(first)) is None:
+            raise Refused(
+                "the connection options name a cluster without shards: name a node of another shard"
+            )
+        packed = first.call("SHARDS", "MAP")
+    assert isinstance(packed, bytes)
+    if (running := status.named(sharding.name)) is not None and running.up:
+        raise Refused(f"{sharding.name} still has a leader: stop all of its nodes, and wait a few seconds")
+    keyspace.sharding = rejoined(sharding, decode_map(packed))
+
+
+def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
+    """Let the first shard record a new history for a state that `adapt` has accepted. Raises as that does."""
+    if (old := keyspace.sharding) is None:
+        return
+    access = connection_options.access_from(options)
+    with first_leader(access) as first:
+        try:
+            reply = first.call("SHARDS", "REJOIN", old.name, old.token, new_history_id())
+        except ErrorReply as error:
+            raise Refused(f"{first.name} refuses the new history: {error}") from None
+        enter_history(keyspace, reply)
+        if (status := current_status(first)) is not None:
+            wait_until_known(status, access)
+
+
+def enter_history(keyspace: Keyspace, reply: Any) -> None:
+    """Give a state the map and the histories from the reply to SHARDS REJOIN. Raises Refused."""
+    assert keyspace.sharding is not None
+    packed_map, packed_histories = reply
+    new = rejoined(keyspace.sharding, decode_map(packed_map))
+    keyspace.sharding = replace(new, histories=_decode_histories(packed_histories))
+
+
+def rejoined(old: Sharding, current: ShardMap) -> Sharding:
+    """Return an old state with the map of the running cluster. Raises Refused if its slots have changed.
+
+    No move of a shard ends while it is down, so the result stays true until the shard runs.
+    """
+    new = Sharding(old.name, old.token, current, shared_index=old.shared_index)
+    if current.id != old.map.id or new.own is None:
+        raise Refused(f"the running cluster does not have this shard {old.name}")
+    if moves := [str(move.id) for move in current.moves if old.name in (move.source, move.target)]:
+        raise Refused(f"moves from or to {old.name} are under way: cancel them first ({', '.join(moves)})")
+    changes = (new.owned_bits & ~old.owned_bits, "gained"), (old.owned_bits & ~new.owned_bits, "lost")
+    if found := [f"{verb} the slots {format_slots(slots)}" for slots, verb in changes if slots]:
+        raise Refused(f"{old.name} has {' and '.join(found)} since: use a newer state, or {ALL_TOGETHER}")
+    return new
+
+
+def keep_slots(keyspace: Keyspace, slots: int) -> None:
+    """Delete the keys of all other slots, their change feeds, and their fragments (`shards.pieces`)."""
+    # Nobody could drop such a rule later, because CHANGEFEED DROP goes to the owner of the slot.
+    feeds = keyspace.tables.change_feeds
+    keyspace.tables.change_feeds = ChangeFeeds(feed for feed in feeds if slots >> feed.rule.slot & 1)
+    keyspace.applying = True  # as in an entry: expired keys need no tick
+    for slot in slots_in(ranges_of(bits_of(ALL_SLOTS) & ~slots)):
+        for db in keyspace.used():
+            db.remove_all([*db.values[slot]])
+    keyspace.applying = False

@@ -1,0 +1,87 @@
+"""Shards of a local cluster: forms them at the first start, starts a further one, retires one, or all.
+
+The nodes of all shards have their files in one directory, and `cluster.name` says which belong together.
+Only a sharded cluster imports this module, which needs more than the standard library.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection
+
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
+from ironkv.cli.failure import Refused
+from ironkv.cli.local import lifecycle
+from ironkv.cli.local.directory import ClusterDirectory, shard_name
+from ironkv.modules.shards import client as shards
+from ironkv.modules.shards.cli import shard_changes, shard_plan
+from ironkv.modules.shards.state.shard_map import format_slots
+
+
+def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
+    """Make the running clusters of a new directory shards with even slots. It may be repeated."""
+    print("· dividing the slots", flush=True)
+    ours, *others = directory.shards(cluster).values()
+    with ours.follow_leader() as first:
+        shard_changes.check_not_lost(first, (node.access for node in cluster.nodes))
+        status = shards.found(first)
+        for shard in others:
+            with shard.follow_leader() as new:
+                shards.join(first, new)
+
+        def settled() -> shards.ShardingStatus | None:
+            now = shards.current_status(first)
+            return now if now is not None and now.is_settled else None
+
+        try:
+            transfers = shard_plan.even(shard_plan.owners(wait_for(settled, "the shards have joined")))
+            for each in transfers:
+                first.call("SHARDS", "MOVE", each.target, format_slots(each.slots))
+            status = wait_for(settled, "the shards have their slots")
+        except NeverHappened as error:
+            raise Refused(f"{error}: see `{directory.command('logs')}`") from None
+        shards.wait_until_known(status, first.access)
+    directory.formed_mark.touch()
+
+
+def next_name(directory: ClusterDirectory, in_map: Collection[str]) -> str:
+    """Return the name of a further shard: that of nodes which are not added yet, or else a new one."""
+    present = [node.settings.cluster_name for node in directory.open().nodes]
+    names = itertools.chain(present, map(shard_name, itertools.count(len(in_map) + 1)))
+    return next(name for name in names if name not in in_map)
+
+
+def started(directory: ClusterDirectory, name: str) -> ClusterClient:
+    """Start the nodes of a further shard, which are created if they do not exist. Raises Refused."""
+    with directory.locked():
+        if name not in (node.settings.cluster_name for node in directory.open().nodes):
+            directory.add_shard(name)
+        cluster = directory.open()
+        shard = directory.shards(cluster)[name]
+        try:
+            lifecycle.start(directory, cluster, shard.nodes)
+        except RuntimeError as error:  # a node ended at once
+            raise Refused(str(error)) from None
+    return shard.follow_leader()
+
+
+def retire(directory: ClusterDirectory, name: str) -> bool:
+    """Stop the nodes of a removed shard, and move their files to config/removed. False if it is not here."""
+    with directory.locked():
+        shard = directory.shards(directory.open()).get(name)
+        if shard is None:
+            return False
+        lifecycle.stop(shard.nodes, lifecycle.GRACE_S)
+        directory.removed.mkdir(exist_ok=True)
+        for node in shard.nodes:
+            node.settings.config.rename(directory.removed / node.settings.config.name)
+    return True
+
+
+def dissolve(directory: ClusterDirectory) -> None:
+    """Make a directory that of a cluster without shards, unless it still has the nodes of other clusters."""
+    with directory.locked():
+        if len(directory.shards(directory.open())) == 1:
+            directory.sharded_mark.unlink(missing_ok=True)
+            directory.formed_mark.unlink(missing_ok=True)

@@ -1,0 +1,258 @@
+"""SHARDS: the writes that turn a cluster into a shard and back, and that change the map.
+
+`ironkv shards` sends them. Each of these writes is the last item of its entry. So all other writes of an
+entry see the same map, and `modules.shards.machine.slot_fence` needs to check the entry only once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.modules.feeds.state.change_feeds import is_within_slot
+from ironkv.modules.shards.state.former_sharding import FormerSharding
+from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
+from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
+from ironkv.resp.quoting import c_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.cluster.raft import NAME
+from ironkv.state.commands.containers import container
+from ironkv.state.commands.local import declare
+from ironkv.state.commands.table import Args, Handler, Route, command
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.tables.registry import TABLES
+
+NOT_SHARDED: Final = "ERR this cluster has no shards"
+TOKEN_BYTES: Final = range(16, 65)
+decode_map: Final = unpacker_of(ShardMap)
+
+container(
+    "SHARDS",
+    """
+STATUS
+    Return the shards, their slots and leaders, and the moves under way.
+MAP
+    Return the map in the form that JOIN takes.
+SIZES <slots>
+    Return the estimated bytes of the keys in each of at most 512 slots.
+ACCESS
+    Return the settings and users that decide about access to this node. Shards must have the same.
+CHECK
+    Return the requests that shards would have refused or split. This needs cluster.sharded.
+RESET-CHECK
+    Forget these requests on all nodes, and count anew.
+INIT <name> <token>
+    Make this cluster the first shard, which owns all slots.
+JOIN <name> <token> <map>
+    Make this empty cluster a shard without slots. ADD must follow at the first shard.
+ADD <name> <token>
+    Add a shard that has joined.
+REMOVE <name>
+    Remove a shard that has no slots.
+REJOIN <name> <token> <id>
+    Begin a new history of a shard, and refuse its earlier ones. `ironkv restore --rejoin` sends this.
+MOVE <name> <slots> [<name> <slots> ...]
+    Move slots, such as 0-99,200, to these shards.
+CANCEL [<id> ...]
+    Cancel these moves, or all.
+DISABLE <cluster-id>
+    Make the only shard a cluster without shards. The id is raft_cluster_id of INFO.
+""",
+)
+declare("SHARDS|STATUS", 2, "noscript stale +harmless")
+declare("SHARDS|MAP", 2, "admin noscript stale")
+declare("SHARDS|SIZES", 3, "admin noscript no_multi stale")
+declare("SHARDS|ACCESS", 2, "admin noscript stale")
+declare("SHARDS|CHECK", 2, "admin noscript no_multi stale")
+declare("SHARDS|RESET-CHECK", 2, "admin noscript no_multi stale +audited")
+
+
+def _write(name: str, arity: int, traits: str = "+audits_arguments") -> Callable[[Handler], Handler]:
+    """Return the decorator that declares a subcommand of SHARDS as a write."""
+    flags = f"admin noscript no_multi +ends_entry +audited {traits}"
+    return command(f"SHARDS|{name}", arity, Route.WRITE, flags)
+
+
+def _name(word: bytes) -> str:
+    if not re.fullmatch(NAME, word):
+        raise CommandError("ERR the name of a shard is its cluster.name")
+    return word.decode()
+
+
+def _token(word: bytes) -> bytes:
+    if len(word) not in TOKEN_BYTES:
+        raise CommandError(f"ERR a token has {TOKEN_BYTES[0]} to {TOKEN_BYTES[-1]} random bytes")
+    return word
+
+
+def _check_unsharded(keyspace: Keyspace) -> None:
+    """Raise CommandError unless a cluster can become a shard."""
+    if keyspace.sharding is not None:
+        raise CommandError(f"ERR this cluster is the shard {keyspace.sharding.name} already")
+    for table in TABLES:
+        if obstacle := table.obstacle_to_sharding(table.of(keyspace)):
+            raise CommandError(f"ERR {obstacle}")
+    for feed in keyspace.tables.change_feeds:
+        if feed.rule.database or not is_within_slot(feed.rule.stream, feed.rule.prefixes):
+            raise CommandError(
+                f"ERR the change feed '{c_text(feed.rule.stream)}' is not within one slot of database 0: "
+                "end it with CHANGEFEED DROP"
+            )
+    for database in keyspace.used():
+        if database.index and any(database.values):
+            raise CommandError(
+                f"ERR shards have only database 0, and database {database.index} has keys: "
+                "move these keys to database 0, or delete them"
+            )
+
+
+def _first_shard(keyspace: Keyspace) -> Sharding:
+    """Return the sharding state if this is the first shard. Raises CommandError otherwise."""
+    sharding = keyspace.sharding
+    if sharding is None:
+        raise CommandError(NOT_SHARDED)
+    if not sharding.is_first:
+        raise CommandError(f"ERR only the first shard, {sharding.map.shards[0].name}, changes the map")
+    return sharding
+
+
+def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
+    """Record a map if it is newer than the present one. Every change of the map passes through here.
+
+    The map is ignored if it takes a slot that this shard has not frozen, or gives one that this shard has not
+    imported. That happens only after a log was set back, and the sweep would then delete what may be the only
+    copy of some keys.
+    """
+    before = keyspace.sharding
+    assert before is not None
+    after = before.with_map(newer)
+    if after is not before:
+        if before.unexplained_slots(newer):
+            return
+        if before.is_first:
+            after = after.with_past_map(before.map)
+    keyspace.sharding = after
+
+
+def _become_shard(keyspace: Keyspace, sharding: Sharding) -> None:
+    keyspace.sharding = sharding
+    keyspace.tables.former_sharding = None
+
+
+@_write("INIT", 4, "+founds_shard")
+def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
+    """Make this cluster the first shard: SHARDS INIT name token."""
+    name = _name(args[2])
+    token = _token(args[3])
+    _check_unsharded(db.keyspace)
+    founded = Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),)))
+    former = db.keyspace.tables.former_sharding
+    _become_shard(db.keyspace, founded if former is None else former.continued(founded))
+    return OK
+
+
+@_write("JOIN", 5, "+founds_shard")
+def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
+    """Make this empty cluster a shard without slots: SHARDS JOIN name token map."""
+    name = _name(args[2])
+    token = _token(args[3])
+    _check_unsharded(db.keyspace)
+    try:
+        known = decode_map(args[4])
+    except (ValueError, Mismatch):
+        raise CommandError("ERR the map must be a reply to SHARDS MAP") from None
+    if not (known.shards and known.shards[0].members):
+        raise CommandError("TRYAGAIN the map does not name the members of the first shard yet")
+    if name in known.by_name or token == known.id:
+        raise CommandError(f"ERR another shard is named {name}: choose a different cluster.name")
+    if next(db.keyspace.database(0).keys(), None) is not None:
+        raise CommandError("ERR only a cluster without keys can become a further shard")
+    if db.keyspace.tables.change_feeds.by_stream:
+        raise CommandError("ERR only a cluster without change feeds can become a further shard")
+    _become_shard(db.keyspace, Sharding(name, token, known))
+    return OK
+
+
+@_write("ADD", 4)
+def shards_add(db: Database, args: Args, now_ms: int) -> Reply:
+    """Add a shard that has joined: SHARDS ADD name token."""
+    sharding = _first_shard(db.keyspace)
+    record_map(db.keyspace, sharding.map.added(_name(args[2]), _token(args[3])))
+    return OK
+
+
+@_write("REMOVE", 3)
+def shards_remove(db: Database, args: Args, now_ms: int) -> Reply:
+    """Remove a shard that has no slots: SHARDS REMOVE name."""
+    sharding = _first_shard(db.keyspace)
+    record_map(db.keyspace, sharding.map.removed(_name(args[2])))
+    return OK
+
+
+@_write("REJOIN", 5)
+def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
+    """Begin a new history of a shard: SHARDS REJOIN name token id.
+
+    Return the encoded map and histories, which the tool writes into the shard's new data directories. A
+    second call with the same id changes nothing, so the tool can safely retry.
+    """
+    keyspace = db.keyspace
+    sharding = _first_shard(keyspace)
+    token = _token(args[3])
+    if (history_id := integer(args[4])) <= 0:
+        raise CommandError("ERR the id of a history must be a positive integer")
+    newer = sharding.map.rejoined(_name(args[2]), token)
+    known = sharding.history_of(token)
+    if known is None or known.id != history_id:
+        history = ShardHistory(token, history_id, newer.version, now_ms)
+        keyspace.sharding = sharding.with_histories((history,))
+        record_map(keyspace, newer)
+        sharding = _first_shard(keyspace)
+    return [pack_fast(sharding.map), pack_fast(sharding.histories)]
+
+
+@_write("MOVE", -4)
+def shards_move(db: Database, args: Args, now_ms: int) -> Reply:
+    """Plan moves and return their ids: SHARDS MOVE name slots [name slots ...]. An error plans none."""
+    sharding = _first_shard(db.keyspace)
+    if len(args) % 2:
+        raise SyntaxFault
+    pairs = zip(args[2::2], args[3::2], strict=True)
+    planned = sharding.map.planned(
+        [(_name(name), parse_ranges(text.decode("latin-1"))) for name, text in pairs]
+    )
+    record_map(db.keyspace, planned)
+    return list(range(sharding.map.last_move + 1, planned.last_move + 1))
+
+
+@_write("CANCEL", -2)
+def shards_cancel(db: Database, args: Args, now_ms: int) -> Reply:
+    """Cancel moves that have not finished, and return their number: SHARDS CANCEL [id [id ...]]."""
+    sharding = _first_shard(db.keyspace)
+    cancelled = sharding.map.cancelled([*map(integer, args[2:])])
+    record_map(db.keyspace, cancelled)
+    return len(sharding.map.moves) - len(cancelled.moves)
+
+
+@_write("DISABLE", 3)
+def shards_disable(db: Database, args: Args, now_ms: int) -> Reply:
+    """Make the only shard a cluster without shards: SHARDS DISABLE cluster-id.
+
+    A second call changes nothing, so the tool can safely retry. The leader has checked the id, which the
+    state does not know.
+    """
+    keyspace = db.keyspace
+    if keyspace.tables.former_sharding is not None:
+        return OK
+    sharding = _first_shard(keyspace)
+    # With one shard there is no move, and this shard has all keys of all slots. A shard that was removed may
+    # still run, and may never have heard of that. But it froze each slot before it lost that slot.
+    if len(sharding.map.shards) > 1:
+        raise CommandError("ERR this cluster has several shards: remove all but the first one")
+    keyspace.tables.former_sharding = FormerSharding(sharding, args[2])
+    keyspace.sharding = None
+    return OK

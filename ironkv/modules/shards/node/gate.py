@@ -1,0 +1,234 @@
+"""Slot gate: lets a request pass only if this shard serves its keys, as Redis Cluster does.
+
+A request for another shard's slot gets MOVED. A request for a slot that is changing its owner waits, because
+nobody knows yet where to redirect it. The wait normally lasts milliseconds, and clients see no error.
+
+A proxy gets neither MOVED nor TRYAGAIN. The gate stops its link instead (`stopped_links`).
+
+The gate checks a request on arrival, and the slot may be frozen before the request runs. So safety does not
+rest on the gate, but on `modules.shards.machine.slot_fence` and `state.commands.slot_checks`.
+
+https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#redirection-and-resharding
+"""
+
+from __future__ import annotations
+
+from binascii import crc_hqx
+from functools import partial
+from typing import Final
+
+from ironkv.errors import CommandError, NotAvailable, ReplyError
+from ironkv.features.attachment import Attached, is_routed
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.modules.shards.node.directory import Directory
+from ironkv.modules.shards.node.stopped_links import stop_if_routed, stop_link
+from ironkv.modules.shards.state.shard_map import Move, bits_of, table_of
+from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.server.client import Client
+from ironkv.server.clients import Clients
+from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.keys.scan import ROUTED_SCAN, slot_of_cursor
+from ironkv.state.commands.named_keys import keys_of
+from ironkv.state.commands.slot_checks import (
+    CROSS_SLOT,
+    NO_OWNER,
+    NOT_IN_TRANSACTION,
+    ONE_DATABASE,
+    SLOT_IS_MOVING,
+)
+from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
+from ironkv.state.slots import BRACE, SLOTS, slot_of
+
+HOLD_MS: Final = 3_000.0
+"""Maximum time for which requests wait for the end of a hand-over.
+
+After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
+"""
+OTHER_MAP: Final = NotAvailable("TRYAGAIN this shard has another version of the map than the proxy")
+
+
+class SlotGate(Gate):
+    """The gate that every client of a shard passes."""
+
+    def __init__(self, clients: Clients, directory: Directory) -> None:
+        self._clients = clients
+        self._directory = directory
+        self._sharding: Sharding
+        self.open = b""
+        """One byte for each slot: 1 if requests for the slot may pass."""
+        self._held: Move | None = None
+        """The move whose slots are being handed over. Requests for these slots wait."""
+        self._held_ms = 0.0
+        """Steady time at which `_held` last changed."""
+        self._refuses = False
+        """Whether the hand-over has lasted longer than `HOLD_MS`."""
+        self._stopped: NotAvailable | None = None
+        """The error for all clients once this node has stopped serving (see `histories`)."""
+
+    def stop(self, reason: str) -> None:
+        """Refuse all further requests that use the data or the map."""
+        self._stopped = NotAvailable(f"CLUSTERDOWN this node has stopped serving: {reason}")
+        self.open = bytes(SLOTS)
+        self._held = None
+        self._clients.release(self)
+
+    def renew(self, sharding: Sharding, freezing: Move | None) -> None:
+        """Recompute the open slots from a new state. `freezing` is `Export.freezing`.
+
+        When a hand-over ends, the waiting requests pass the gate again, and either run or get MOVED.
+        """
+        if self._stopped is not None:
+            return
+        held = None
+        if sharding.is_undecided or (freezing is not None and freezing == sharding.move):
+            held = sharding.move
+        self._sharding = sharding
+        self.open = sharding.served
+        if held is not None:
+            self.open = table_of(sharding.owned_bits & ~bits_of(held.slots))
+        if held != self._held:
+            self._held = held
+            self._refuses = False
+            self._held_ms = self._clients.group.scheduler.steady_ms()
+            self._clients.release(self)
+
+    @property
+    def held_s(self) -> float:
+        """Seconds for which the current hand-over has lasted; 0 if there is none."""
+        if self._held is None:
+            return 0.0
+        return (self._clients.group.scheduler.steady_ms() - self._held_ms) / 1000
+
+    @property
+    def _awaits_slots(self) -> bool:
+        """Whether slots have arrived, and the decision about their owner is expected any moment.
+
+        Other nodes may already show this shard as the owner, while its SCAN still leaves the slots out. A
+        client that scans must not see the new map together with the old epoch (`ShardView.epoch`).
+        """
+        return self._held is not None and self._held.target == self._sharding.name and not self._refuses
+
+    def poll(self) -> None:
+        """Answer the waiting requests with TRYAGAIN if the hand-over takes too long."""
+        if self._held and not self._refuses and 1000 * self.held_s >= HOLD_MS:
+            self._refuses = True
+            self._clients.release(self)
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        if command.has_one_key:
+            # Nearly every request takes this path. So the slot of a key without a hash tag is computed here,
+            # which saves the call of `slot_of`.
+            key = args[1]
+            if self.open[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF] and not client.db_index:
+                return command
+        if self._stopped is not None:
+            return self._verdict_when_stopped(self._stopped, command, args)
+        if client.db_index and command.route is not LOCAL:
+            # SELECT is refused in redirect mode, but this node may have been started without that mode.
+            return CommandError(ONE_DATABASE)
+        if command.for_all_shards:
+            return command if client.state(TransactionQueue) is None else NOT_IN_TRANSACTION
+        if command.shows_epoch and self._awaits_slots:
+            return None
+        if command.changes_subscriptions and not command.subscribes:
+            return command  # a subscription ends on the node that has it, whatever its slot
+        if command.on_every_shard and command.route is not LOCAL and is_routed(client):
+            return stop_if_routed(client, self._verdict_without_keys(client, command, args))
+        if command.name == "EXEC":
+            return self._verdict_of_exec(client, command)
+        slots = {*map(slot_of, keys_of(command, args))}
+        may_span = command.splits and is_routed(client) and client.state(TransactionQueue) is None
+        return stop_if_routed(client, self._verdict(command, slots, may_span=may_span))
+
+    def _verdict_of_exec(self, client: Client, command: Command) -> Verdict:
+        queue = client.state(TransactionQueue)
+        if queue is None or queue.flaw:
+            return command
+        # Each command was checked when it was queued. But together they may name several slots, and their
+        # slot may have moved since.
+        verdict = self._verdict(command, {slot_of(key) for each in queue.commands for key in keys_of(*each)})
+        if isinstance(verdict, NotAvailable) and is_routed(client):
+            return stop_link
+        if isinstance(verdict, ReplyError):
+            return partial(self._discard, verdict)
+        return verdict
+
+    def _verdict_when_stopped(self, error: NotAvailable, command: Command, args: Args) -> Verdict:
+        if command.name == "EXEC":
+            return partial(self._discard, error)
+        if command.is_poll:
+            return partial(_end_poll, error)
+        if command.opens_subscription_link:  # the messages of its shard are published elsewhere now
+            return error
+        if needs_slots(command, args) or command.for_all_shards or command.route is WRITE:
+            return error
+        return command
+
+    def _verdict(
+        self, command: Command, slots: set[int], *, may_span: bool = False
+    ) -> Command | ReplyError | None:
+        """Return the command if it may run on these slots, an error to refuse it, or None to let it wait."""
+        if len(slots) > 1 and not may_span:
+            return CROSS_SLOT
+        slot = next((each for each in slots if not self.open[each]), None)
+        if slot is None:
+            return command
+        if self._held is not None and any(first <= slot <= last for first, last in self._held.slots):
+            return SLOT_IS_MOVING if self._refuses else None
+        leader = self._directory.leader(self._sharding.map.owners[slot])
+        if leader is None:
+            return NO_OWNER
+        return NotAvailable(f"MOVED {slot} {leader.host}:{leader.port}")
+
+    def _discard(self, error: ReplyError, client: Client, command: Command, args: Args) -> bool:
+        """Discard a transaction, and answer its EXEC with `error`. This is a `Step`.
+
+        An ordinary refusal of EXEC would be reported as EXECABORT, and clients would not follow the redirect.
+        """
+        self._clients.failed(client, command, error.wire)
+        command.usage.rejected += 1
+        client.reply(error)
+        return True
+
+    # -- the links of proxies
+
+    def _verdict_without_keys(
+        self, client: Client, command: Command, args: Args
+    ) -> Command | ReplyError | None:
+        """Decide about a proxy's SCAN, or about a request such as KEYS that the proxy sends to all shards.
+
+        The replies of all shards cover each slot once only if all have run the request with the same map. So
+        the map must be that of the proxy, and must not be about to change the slots of this shard.
+        """
+        if client.state(TransactionQueue) is not None:
+            return NOT_IN_TRANSACTION
+        if command.name == "SCAN":
+            return self._verdict(ROUTED_SCAN, {slot_of_cursor(args[1])})
+        attached = client.state(Attached)
+        assert attached is not None
+        if attached.map_label != self._sharding.map.label:
+            return OTHER_MAP
+        if self._held is not None:
+            return SLOT_IS_MOVING if self._refuses else None
+        return command
+
+
+def _end_poll(error: NotAvailable, client: Client, command: Command, args: Args) -> bool:
+    """Refuse the poll of a proxy, and close its connection. This is a `Step`.
+
+    The proxy must take a stopped node for lost, or it would never look for the nodes that have replaced it.
+    After a mere error, it would keep the node's last answer.
+    """
+    client.refuse(command, args, error)
+    client.close_after_replies()
+    return True
+
+
+def needs_slots(command: Command, args: Args) -> bool:
+    """Return whether a node that serves no slot must refuse a request."""
+    if command.needs_slots or keys_of(command, args):
+        return True
+    # DBSIZE stays allowed, because the tools send it to wait until a node has a current state.
+    # `ironkv shards add` lists the change feeds of a cluster before that cluster has any slots.
+    is_for_tools = command.name == "DBSIZE" or command.name == "CHANGEFEED|LIST"
+    return not (command.route is LOCAL or "admin" in command.flags or is_for_tools)

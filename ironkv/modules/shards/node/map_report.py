@@ -1,0 +1,44 @@
+"""Map report: what a node tells a proxy about shards, in each reply to IRONKV LEADER."""
+
+from __future__ import annotations
+
+from ironkv.message_pack import pack_fast
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap, ShardMember, fingerprint
+from ironkv.replication.address_book import AddressBook
+from ironkv.replication.group import Group
+from ironkv.resp.replies import Reply
+
+
+def map_report(group: Group, known_label: bytes, *, is_tls: bool) -> Reply:
+    """Return [applied index, fingerprint of this shard, encoded map, 0 in a shard other than the first].
+
+    The fingerprint is empty in a cluster without shards, and the index is 0 while the node does not serve.
+    The map is empty unless it is news to a proxy that has the map with `known_label` (`ShardMap.label`).
+    """
+    applied = group.machine.applied if group.is_serving else 0
+    sharding = group.keyspace.sharding
+    if sharding is None:
+        return [applied, b"", b"", 1]
+    encoded = b""
+    if _is_news(sharding.map, known_label):
+        encoded = pack_fast(_public_map(sharding.map, group.address_book, is_tls))
+    return [applied, fingerprint(sharding.token), encoded, int(sharding.is_first)]
+
+
+def _is_news(shard_map: ShardMap, known_label: bytes) -> bool:
+    known_id, _, version = known_label.partition(b":")
+    if known_id != fingerprint(shard_map.id) or not version.isdigit() or len(version) > 19:
+        return True
+    return int(version) < shard_map.version
+
+
+def _public_map(shard_map: ShardMap, book: AddressBook, is_tls: bool) -> ShardMap:
+    """Return the map with fingerprints for tokens, only the ports for clients, and only the first move."""
+    shards = []
+    for shard in shard_map.shards:
+        members = tuple(
+            ShardMember(each.id, each.host, book.ports_at(each.host, each.port).of_kind(is_tls), "", 0)
+            for each in shard.members
+        )
+        shards.append(Shard(shard.name, fingerprint(shard.token), shard.slots, members))
+    return ShardMap(fingerprint(shard_map.id), tuple(shards), shard_map.moves[:1], shard_map.version)

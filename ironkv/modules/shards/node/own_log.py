@@ -1,0 +1,140 @@
+"""Own log: this node's view of its own shard, and the way in which its leader logs a step."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable
+
+from ironkv.errors import NoRoom, ReplyError
+from ironkv.modules.shards.machine.effects import ShardStep, effect_of
+from ironkv.modules.shards.machine.shared_state import SharedState
+from ironkv.modules.shards.state.shard_map import ShardMember
+from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import Group
+from ironkv.resp.replies import Reply
+from ironkv.server.admission import Admission, Need
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.machine.items import Effects
+
+
+class OwnLog(ReplyReceiver):
+    """The state and the log of this node's shard, as all parts of the feature use them.
+
+    `poll` is the function that lets every part take its next step. `wake` schedules a call of it.
+    """
+
+    def __init__(self, group: Group, admission: Admission, poll: Callable[[], None]) -> None:
+        super().__init__()
+        self.group = group
+        self._admission = admission
+        self._poll = poll
+        self._is_awake = False
+        self.in_flight: deque[Hashable] = deque()
+        """Names of the steps that are submitted but not applied yet, oldest first."""
+        self._shared = SharedState.of(group.keyspace)
+        assert group.keyspace.sharding is not None
+        self._last = group.keyspace.sharding
+        self.is_closed = False
+        """Whether the cluster has ceased to be this shard. No part may take a further step then."""
+        group.events.role_changed.subscribe(self.wake)
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.group.events.role_changed.unsubscribe(self.wake)
+
+    @property
+    def sharding(self) -> Sharding:
+        """The state of this shard. Timers that outlive the shard get the last state that was read."""
+        self._last = self.group.keyspace.sharding or self._last
+        return self._last
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node leads and has applied the entries of all earlier leaders.
+
+        Winning the election is not enough. Until it has caught up, a new leader may not know of a freeze or a
+        part that its predecessor has committed.
+        """
+        group = self.group
+        if self.is_closed:
+            return False
+        return group.leading and group.is_serving and group.driver.applied_term == group.driver.core.term
+
+    def members(self) -> tuple[ShardMember, ...]:
+        """Return the members of this shard, as this node knows them."""
+        book = self.group.address_book
+        return tuple(
+            ShardMember(name, *book.clients[name], where.host, where.cluster_port)
+            for name, where in sorted(book.addresses.items())
+        )
+
+    def member(self) -> ShardMember:
+        """Return this node as a member.
+
+        After its removal from the shard, the addresses come from its settings.
+        """
+        settings = self.group.settings
+        host = settings.server.host
+        alone = ShardMember(settings.node.id, host, settings.server.port, host, settings.cluster.port)
+        return next((each for each in self.members() if each.id == alone.id), alone)
+
+    @property
+    def shared(self) -> SharedState:
+        """The users, functions and encoding limits.
+
+        The object caches its digests, so it is kept until a change.
+        """
+        if not self._shared.is_of(self.group.keyspace):
+            self._shared = SharedState.of(self.group.keyspace)
+        return self._shared
+
+    def shared_digest(self) -> bytes:
+        """Return the digest of the users, functions and encoding limits."""
+        return self.shared.digest
+
+    def submit(
+        self,
+        name: Hashable,
+        step: ShardStep,
+        cost: Cost | None = None,
+        *,
+        need: Need = Need.ROOM,
+        size_max: int | None = None,
+    ) -> NoRoom | None:
+        """Log a step as an entry of its own. Return the error if admission refuses it, else None.
+
+        The parts ask for the same step at every poll until the state shows its effect. `name` identifies the
+        step, so that it is not logged again while it is in flight. The call also does nothing if this node
+        does not lead, or is handing over the leadership. The remaining arguments are those of
+        `Admission.submit`.
+        """
+        group = self.group
+        if not self.leads or group.driver.transferring or name in self.in_flight:
+            return None
+        # The slot fence checks all writes of an entry against the state at the entry's start. A write that
+        # shared an entry with a freeze would get past it. So close the batch before and after the step.
+        group.proposals.close_batch()
+        refusal = self._admission.submit(self, Effects([effect_of(step)]), cost, need=need, size_max=size_max)
+        if refusal is None:
+            self.in_flight.append(name)
+            group.proposals.close_batch()
+        return refusal
+
+    def deliver(self, replies: list[Reply]) -> None:
+        self.pending -= len(replies)
+        for reply in replies:
+            self.in_flight.popleft()
+            # After a failure, leave the next try to the timer. Polling at once could become a busy loop.
+            if not isinstance(reply, ReplyError):
+                self.wake()
+
+    def wake(self) -> None:
+        """Schedule a poll. It does not run at once, because the caller may be in the middle of an entry."""
+        if not self._is_awake:
+            self._is_awake = True
+            self.group.scheduler.call_soon(self._awake)
+
+    def _awake(self) -> None:
+        self._is_awake = False
+        self.group.scheduler.contain(self._poll)

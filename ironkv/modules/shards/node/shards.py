@@ -1,0 +1,339 @@
+"""Shards: the feature that runs the other parts for as long as the cluster is a shard, and polls them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ironkv.errors import CommandError
+from ironkv.features.attachment import is_routed
+from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
+from ironkv.modules.shards.node.contact import Contact
+from ironkv.modules.shards.node.coordinator import Coordinator
+from ironkv.modules.shards.node.directory import Directory
+from ironkv.modules.shards.node.distribution import Distribution
+from ironkv.modules.shards.node.export import Export
+from ironkv.modules.shards.node.gate import SlotGate
+from ironkv.modules.shards.node.histories import HistoryCheck
+from ironkv.modules.shards.node.importer import Importer
+from ironkv.modules.shards.node.messages import Envelope, PublishedMessages
+from ironkv.modules.shards.node.monitor import ShardMonitor
+from ironkv.modules.shards.node.own_log import OwnLog
+from ironkv.modules.shards.node.replica_reads import ReplicaReads
+from ironkv.modules.shards.node.shard_links import ShardLinks
+from ironkv.modules.shards.node.shared import FirstShardCommands, SharedCommands, run_without_shards
+from ironkv.modules.shards.node.unjoined import Unjoined
+from ironkv.modules.shards.state.shard_map import format_ranges
+from ironkv.replication.events import Event
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.server.states import Step
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
+
+if TYPE_CHECKING:
+    from ironkv.features.acl.stale_logins import StaleLogins
+    from ironkv.features.admin.config import ConfigCommands
+    from ironkv.features.blocking.blocking import Blocking
+    from ironkv.features.pubsub.pubsub import PubSub
+    from ironkv.features.tracking.tracking import Tracking
+    from ironkv.features.transactions.transactions import Transactions
+    from ironkv.state.commands.acl.users import Accounts
+
+log = logging.getLogger(__name__)
+
+
+class Neighbours(NamedTuple):
+    """The other features that are affected when slots move or users change."""
+
+    transactions: Transactions
+    blocking: Blocking
+    tracking: Tracking
+    pubsub: PubSub
+    config: ConfigCommands
+    accounts: Accounts
+    stale_logins: StaleLogins
+
+
+class Shards(Feature, Observer):
+    """The entry point of the feature.
+
+    It exists on every node. It creates a `ShardNode` when the cluster becomes a shard, and closes that after
+    SHARDS DISABLE. What cannot be unregistered is registered here, and passed on to the current `ShardNode`.
+    """
+
+    def __init__(self, server: Server, neighbours: Neighbours) -> None:
+        super().__init__(server)
+        self._neighbours = neighbours
+        self.node: ShardNode | None = None
+        """None while the cluster has no shards."""
+        self.began: Event[[ShardNode]] = Event()
+        """This node has begun to run as a node of a shard."""
+        self._links: list[ShardLinks] = []
+        """Links of each `ShardNode` so far. Those of a closed one end when they have been idle."""
+        self.unjoined = Unjoined(server.clients)
+        neighbours.config.submit.provide(self._submit_settings)
+        server.writes.beyond_group.provide(self._wait_for_other_shards)
+        neighbours.stale_logins.add_doubt(lambda: self.node is not None and self.node.contact.is_late())
+        self.keyspace.observers.add(self, tables=[Tables.sharding])
+        self.group.events.serving_changed.subscribe(self._follow)
+        self.route(self._run_founding, lambda command: command.founds_shard)
+        self.route(self._run_disabling, lambda command: command.name == "SHARDS|DISABLE")
+        self.wrap(self._run_shared, lambda command: command.for_all_shards)
+
+    def table_changed(self, table: Table[Any]) -> None:
+        self._follow()
+
+    def _follow(self) -> None:
+        sharding = self.keyspace.sharding
+        # A snapshot may take a follower past SHARDS DISABLE, and on into another sharded cluster.
+        if self.node is not None and (sharding is None or sharding.token != self.node.token):
+            self.node.close()
+            self.node = None
+        if sharding is not None and not self.group.loading:
+            node = self.node or self._begin()
+            node.follow()
+            self.unjoined.follow()
+
+    def _begin(self) -> ShardNode:
+        if not self._links:  # a cluster that has never been a shard needs no timers
+            self.group.cron.every(0.0, self._poll)
+            self.group.cron.every(1.0, self._report)
+        node = self.node = ShardNode(self.server, self._neighbours)
+        self._links.append(node.directory.links)
+        self.began(node)
+        return node
+
+    def _poll(self) -> None:
+        if self.node is not None:
+            self.node.poll()
+
+    def _report(self) -> None:
+        if self.node is not None:
+            self.node.report()
+
+    def _submit_settings(self, client: Client, args: Args) -> ReplyFuture:
+        if self.node is None:
+            return self.server.writes.submit_everywhere(client, args)
+        return self.node.shared.submit(client, args)
+
+    def _wait_for_other_shards(self, args: Args, future: ReplyFuture) -> ReplyFuture:
+        if self.node is None or not find(args).changes_users:
+            return future
+        return self.node.first_shard_commands.after_spreading(future)
+
+    def _run_shared(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+        if self.node is None:
+            return run_without_shards(here, client, command, args)
+        if client.in_session and is_routed(client) and self.node.own.sharding.is_first:
+            return self.node.first_shard_commands.run_recorded(here, client, command, args)
+        return self.node.shared.run(here, client, command, args)
+
+    def _run_founding(self, client: Client, command: Command, args: Args) -> bool:
+        """Run SHARDS INIT or JOIN, if the settings and the clients of this node allow shards."""
+        if (obstacle := self._obstacle(args[2])) is not None:
+            client.refuse(command, args, CommandError(f"ERR {obstacle}"))
+            return True
+        if not self._has_current_state(client):
+            return False
+        former = self.keyspace.tables.former_sharding
+        if command.name == "SHARDS|INIT" and former is not None and former.cluster_id == self._cluster_id:
+            # The token is the id of the map, by which an archive finds the shards of this log. So the log
+            # keeps its first token. Only the leader can tell this log from a restored copy of its state.
+            args[3] = former.sharding.token
+        return self.server.writes.run(client, command, args)
+
+    def _run_disabling(self, client: Client, command: Command, args: Args) -> bool:
+        """Run SHARDS DISABLE if it names this cluster."""
+        if not self._has_current_state(client):
+            return False
+        if self.group.leading and args[2] != self._cluster_id:
+            client.refuse(command, args, CommandError("ERR this is not the raft_cluster_id of this cluster"))
+            return True
+        return self.server.writes.run(client, command, args)
+
+    def _has_current_state(self, client: Client) -> bool:
+        """Return False if a leader must first apply earlier entries. The request then runs again."""
+        if not self.group.leading:
+            return True
+        return not client.pending and self.server.reads.is_exact_for(client)
+
+    @property
+    def _cluster_id(self) -> bytes:
+        return b"%x" % self.group.machine.membership[1].cluster_id
+
+    def _obstacle(self, name: bytes) -> str | None:
+        settings = self.settings
+        if not settings.cluster.enabled:
+            return "a shard is a cluster: set cluster.enabled"
+        if not settings.redirects:
+            return (
+                "shards need clients of Redis Cluster: set server.on_follower_write = redirect on every node"
+            )
+        if settings.tls.cluster and not self.group.links.secret:
+            return "shards know each other by a common secret: set cluster.secret_file on every node"
+        if name != settings.cluster.name.encode():
+            return f"the name of this shard must be its cluster.name, {settings.cluster.name}"
+        return None
+
+    async def close(self) -> None:
+        """Close the connections to other shards."""
+        for links in self._links:
+            await links.close()
+
+
+class ShardNode:
+    """All parts that a node runs while its cluster is a shard."""
+
+    def __init__(self, server: Server, neighbours: Neighbours) -> None:
+        self._group = server.group
+        self._clients = server.clients
+        self._neighbours = neighbours
+        self.own = own = OwnLog(server.group, server.admission, self.poll)
+        self.token = own.sharding.token
+        self.directory = directory = Directory(own, server.presence)
+        self.gate = SlotGate(server.clients, directory)
+        self.history_check = HistoryCheck(own, directory, self._stop)
+        self.export = Export(own, directory, self._on_freezing)
+        self.shared = SharedCommands(server, own, directory, neighbours.accounts)
+        self.distribution = Distribution(own, directory, server.admission, neighbours.accounts)
+        self.first_shard_commands = FirstShardCommands(
+            server, own, directory, neighbours.accounts, self.distribution
+        )
+        self.monitor = ShardMonitor(own, directory)
+        self.replica_reads = ReplicaReads(server.group)
+        self._polls: list[Callable[[], None]] = [
+            self.gate.poll,
+            self.export.poll,
+            Importer(own, directory, server.admission).poll,
+            Coordinator(own, directory, self.history_check).poll,
+            directory.poll,
+            self.distribution.poll,
+            self.first_shard_commands.poll,
+            self.shared.poll,
+            self.monitor.poll,
+        ]
+        # The tables of slots as `_end_uses` last saw them, so that it can tell which slots were lost.
+        self._open = b"\1" * SLOTS
+        self._served = self._open
+        self._owned = self._open
+        self._published: list[tuple[bytes, bytes]] = []
+        self.contact = Contact(own, directory)
+        neighbours.pubsub.published.subscribe(self._publish)
+        directory.on(PublishedMessages, self._on_published)
+        server.clients.close_gate(self.gate)
+        self._group.links.accept_shards(directory)
+        if self.history_check.reason:
+            self._stop()
+        if not server.settings.redirects:
+            log.error("this node belongs to a shard, and needs server.on_follower_write = redirect")
+        elif not server.settings.cluster.sharded:
+            log.warning("this node belongs to a shard: set cluster.sharded = true before its next start")
+
+    def follow(self) -> None:
+        """React to a change of the sharding state.
+
+        The gate changes at once, so that no further request passes on the old state. The other parts wait for
+        the next poll, because this may be called in the middle of applying an entry.
+        """
+        self.gate.renew(self.own.sharding, self.export.freezing)
+        self.own.wake()
+
+    def close(self) -> None:
+        """End all parts, because the cluster has ceased to be this shard."""
+        log.info("this cluster is no longer a shard")
+        self.own.close()
+        self.directory.ignore_all()
+        self.export.close()
+        self.replica_reads.close()
+        self._neighbours.pubsub.published.unsubscribe(self._publish)
+        self._group.links.refuse_shards()
+        self._clients.open_gate(self.gate)
+        # These two answer clients, which must not happen in the middle of an entry.
+        self._group.scheduler.call_later(0, self.first_shard_commands.close)
+        self._group.scheduler.call_later(0, self.shared.close)
+
+    def _stop(self) -> None:
+        """Stop serving clients and other shards, and take no further step of a move."""
+        self.gate.stop(self.history_check.reason)
+        self.directory.ignore_all()
+        self._polls.clear()  # this also ends a round of `poll` that is under way
+        self._neighbours.tracking.invalidate_all()
+        # A proxy must not carry a subscriber over to another history, whose messages have other positions.
+        for client in self._clients.by_id.values():
+            if client.state(SubscriptionLinkState) is not None:
+                client.close_after_replies()
+        self.own.wake()
+
+    def _on_freezing(self) -> None:
+        self.follow()
+        self._end_uses()
+
+    def poll(self) -> None:
+        """Let each part take its next step."""
+        if self._group.is_serving and not self.own.is_closed:
+            self._end_uses()
+            for poll in self._polls:
+                poll()
+            self.history_check.poll()
+
+    def report(self) -> None:
+        """Log which shards have fallen silent."""
+        if self._group.is_serving and not self.history_check.reason:
+            self.monitor.report_silence()
+
+    def _end_uses(self) -> None:
+        """End what clients hold on slots that this shard has stopped serving.
+
+        Further writes to these keys happen at another shard, and this node will not see them. A WATCH would
+        miss a change, a blocked client would wait for ever, and a client-side cache would never be
+        invalidated.
+        """
+        is_open = self.gate.open
+        sharding = self.own.sharding
+        neighbours = self._neighbours
+        # This has to happen twice: when the gate closes, and again when the freeze is applied. Requests that
+        # passed the gate just before it closed may begin to block, or be cached, between the two.
+        has_frozen = _has_fewer(self._served, sharding.served)
+        if has_frozen or _has_fewer(self._open, is_open):
+            neighbours.transactions.watches.invalidate(lambda key: not is_open[slot_of(key)])
+            neighbours.blocking.send_back(lambda key: not is_open[slot_of(key)])
+        if has_frozen:
+            neighbours.tracking.invalidate_all()
+        self._open = is_open
+        self._served = sharding.served
+        if sharding.owned != self._owned:
+            self._owned = owned = sharding.owned
+            neighbours.pubsub.end_shard_channels(lambda channel: not owned[slot_of(channel)])
+            slots = format_ranges(sharding.own.slots) if sharding.own is not None else ""
+            log.info("shard %s owns %s", sharding.name, f"the slots {slots}" if slots else "no slots")
+
+    # -- PUBLISH
+
+    def _publish(self, channel: bytes, message: bytes) -> None:
+        """Send a message to the nodes of all other shards at the end of this loop turn."""
+        if self.history_check.reason:
+            return
+        if not self._published:
+            self._group.scheduler.call_soon(self._send_published)
+        self._published.append((channel, message))
+
+    def _send_published(self) -> None:
+        messages = self._published
+        self._published = []
+        self.directory.send(self.directory.other_nodes(), PublishedMessages(messages))
+
+    def _on_published(self, envelope: Envelope, published: PublishedMessages) -> None:
+        for channel, message in published.messages:
+            self._neighbours.pubsub.deliver(False, channel, message, None)
+
+
+def _has_fewer(before: bytes, now: bytes) -> bool:
+    """Return whether a slot is set in the table `before`, but not in `now`."""
+    return before != now and bool(int.from_bytes(before) & ~int.from_bytes(now))

@@ -1,0 +1,68 @@
+"""Unjoined: with `cluster.sharded`, an empty cluster serves no slot until it has become a shard.
+
+If all nodes of a shard lose their disks, they found a new, empty cluster at the same addresses. Clients still
+send the shard's keys there. Without this gate they would read nil for existing keys, and write to a cluster
+that no other shard knows. Only the setting survives the loss of the disks. A new node of Redis Cluster
+refuses keys in the same way.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from ironkv.modules.shards.node.gate import needs_slots
+from ironkv.modules.shards.node.stopped_links import stop_if_routed
+from ironkv.server.client import Client
+from ironkv.server.clients import Clients
+from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.slot_checks import NO_OWNER
+from ironkv.state.commands.table import Args, Command
+
+log = logging.getLogger(__name__)
+
+LOOK_S: Final = 1.0
+"""Interval at which a node behind this gate looks for keys."""
+
+
+class Unjoined(Gate):
+    """A gate for all clients, from the start of the node until its cluster is a shard or has a key.
+
+    The exception for keys lets an operator set `cluster.sharded` on a cluster that is in use, before making
+    it the first shard. After SHARDS DISABLE the gate stays open even without keys, because the state itself
+    then proves that the disks were not lost.
+    """
+
+    def __init__(self, clients: Clients) -> None:
+        self._clients = clients
+        self._group = clients.group
+        self._has_reported = False
+        if self._group.settings.cluster.sharded:
+            clients.close_gate(self)
+            self._group.cron.every(LOOK_S, self.follow)
+
+    @property
+    def refuses(self) -> bool:
+        """Whether this gate currently refuses requests for keys."""
+        keyspace = self._group.keyspace
+        if keyspace.sharding is not None or keyspace.tables.former_sharding is not None:
+            return False
+        return self in self._clients.gates and not any(map(len, keyspace.used()))
+
+    def follow(self) -> None:
+        """Remove the gate once it is no longer needed. Until then, let the leader log one warning."""
+        if not self.refuses:
+            self._clients.open_gate(self)
+        elif self._group.leading and self._group.driver.settled and not self._has_reported:
+            self._has_reported = True
+            log.warning(
+                "cluster.sharded is set, but this cluster is not a shard, so it serves no keys. If it is "
+                "new, run `ironkv shards add`. If it has lost its disks, restore it"
+            )
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        if command.shows_topology:  # another member may have sent a map. Without one, the handler refuses
+            return command
+        if needs_slots(command, args) and self.refuses:
+            return stop_if_routed(client, NO_OWNER)
+        return command

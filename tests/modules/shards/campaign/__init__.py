@@ -1,0 +1,1 @@
+"""Shards on real processes. `python -m tests.modules.shards.campaign` runs the long checks."""

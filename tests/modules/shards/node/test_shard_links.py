@@ -1,0 +1,95 @@
+"""Links between shards over real sockets, and the file descriptors that they take."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+import pytest
+
+from ironkv.modules.shards.node import shard_links
+from ironkv.modules.shards.node.shard_links import ShardLinks
+from ironkv.replication.peers import links
+from ironkv.testing import free_ports
+from tests.replication.peers.test_links import End, until
+
+
+class Inbox:
+    """Stands for the other shards. A message `id@host` names that node as its sender."""
+
+    def __init__(self, level: int = 0) -> None:
+        self.arrived: list[bytes] = []
+        self._level = level
+
+    def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
+        if check_sender is not None and b"@" in data:
+            check_sender(*data.decode().split("@"))
+        self.arrived.append(data)
+
+    def hosts(self) -> list[tuple[str, str]]:
+        return [("a", "a.example"), ("b", "127.0.0.1")]
+
+
+async def exchange() -> list[bytes]:
+    """Send a message to another shard, and return what has arrived there."""
+    one, other = (End("n", {"n": port}, cluster=f"s{port}") for port in free_ports(2))
+    one.links.shards = other.links.shards = inbox = Inbox()
+    arrived = inbox.arrived
+    await other.start()
+    to_shards = ShardLinks(one.links)
+    to_shards.send("n", ("127.0.0.1", other.port), b"hello")
+    await until(lambda: arrived or not to_shards._to, "the message arrives, or its connection ends")
+    await to_shards.close()
+    await other.links.close()
+    return arrived
+
+
+@pytest.mark.system
+def test_message_reaches_a_node_of_another_cluster_name() -> None:
+    assert asyncio.run(exchange()) == [b"hello"]
+
+
+@pytest.mark.system
+def test_no_shard_is_dialled_with_a_reserved_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shard_links, "unreserved", lambda: 0)
+    assert asyncio.run(exchange()) == []
+
+
+@pytest.mark.system
+def test_no_shard_is_accepted_with_a_reserved_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(links, "descriptor_ceiling", lambda leaves: 0)
+    assert asyncio.run(exchange()) == []
+
+
+@pytest.mark.system
+def test_connections_that_are_being_made_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def dialled() -> int:
+        ports = free_ports(6)
+        to_shards = ShardLinks(End("n", {"n": ports.pop()}).links)
+        for port in ports:
+            to_shards.send("n", ("127.0.0.1", port), b"hello")
+        count = len(to_shards._to)
+        await to_shards.close()
+        return count
+
+    monkeypatch.setattr(shard_links, "unreserved", lambda: 3)
+    assert asyncio.run(dialled()) == 3
+
+
+def test_limit_on_open_files_grows_with_the_other_shards(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    asked: list[int] = []
+
+    def raise_limit(wanted: int) -> int:
+        asked.append(wanted)
+        return min(wanted, 1_100)
+
+    monkeypatch.setattr(shard_links, "raise_open_files_limit", raise_limit)
+    to_shards = ShardLinks(End("n", {"n": 1}).links)
+    with caplog.at_level(logging.WARNING):
+        for nodes in (6, 297, 297):
+            to_shards.expect(nodes, 1_000)
+    assert asked == [1_012, 1_594]
+    assert caplog.text.count("ulimit -n") == 1

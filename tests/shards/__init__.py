@@ -1,1 +1,0 @@
-"""Shards on real processes. `python -m tests.shards` runs the long checks."""
