@@ -87,6 +87,7 @@ class Fault(IronKVError):
 LOCAL_FAILURES: Final = (MemoryError, RecursionError, ImportError)
 """Exceptions that depend on the node. Other replicas may succeed, so a node that meets one in apply stops."""
 
+SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
 LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")
 """Reply while the state is not loaded yet, or may differ from that of the other replicas."""
 NO_PROXY: Final = CommandError(

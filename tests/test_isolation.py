@@ -11,11 +11,12 @@ import pytest
 
 from ironkv.system import clock
 from tests import process_state
-from tests.test_layers import PACKAGE, modules, name_of, top_of, tree_of
+from tests.test_layers import PACKAGE, kind_of, modules, name_of, top_of, tree_of
 
 pytestmark = pytest.mark.lint
 
 OUTSIDE_OF_NODES = {"admin", "cli", "pytest_plugin", "testing"}
+TOOLS_OF_MODULES = {"cli", "client", "store"}
 """Programs that wait for real processes from outside. They keep the real clocks."""
 OTHER_CLOCKS = re.compile(
     r"time\.(time|monotonic|perf_counter|process_time|thread_time|clock_gettime|sleep|localtime)(_ns)?"
@@ -25,7 +26,7 @@ MAY_USE_OTHER_CLOCKS = {
     "system.clock": "it defines the system's clock",
     "node.join": "it waits for real sockets before the node exists",
     "features.scripts.crash_reporter": "it is a process of its own, which watches the node from outside",
-    "modules.migration.node.source": "its thread sleeps until the event loop has taken what the thread has read",
+    "modules.migration.node.source": "its thread sleeps until the event loop has taken what it has read",
     "features.admin.info": "INFO only shows the kernel's account of the processor time",
     "state.commands.admin.process_memory": "it asks `getrusage` for memory, not for time",
 }
@@ -37,7 +38,7 @@ LUA_WITH_A_CLOCK = {
 
 def modules_of_nodes() -> Iterator[tuple[str, Path]]:
     for path in modules():
-        if top_of(name_of(path)) not in OUTSIDE_OF_NODES:
+        if top_of(name_of(path)) not in OUTSIDE_OF_NODES and kind_of(name_of(path)) not in TOOLS_OF_MODULES:
             yield name_of(path).removeprefix("ironkv."), path
 
 

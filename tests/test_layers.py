@@ -16,12 +16,22 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.modules.registry import MODULES, omitted
+
 pytestmark = pytest.mark.lint
 
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "ironkv"
 
-STATE = {"state.expiry", "state.integers", "state.keyspace", "state.slots", "state.tables", "state.types"}
+STATE = {
+    "state.expiry",
+    "state.integers",
+    "state.keyspace",
+    "state.slot_ranges",
+    "state.slots",
+    "state.tables",
+    "state.types",
+}
 """The data of the replicated state, without the commands that change it."""
 
 MAY_IMPORT: dict[str, set[str]] = {
@@ -37,7 +47,9 @@ MAY_IMPORT: dict[str, set[str]] = {
     "resp": {"errors"},
     "raft": {"errors"},
     "config": {"errors", "exit_status", "resp", "system.cgroups", "system.redaction", "system.tls"},
+    "modules": {"errors"},
     "state.slots": set(),
+    "state.slot_ranges": {"errors", "state.slots"},
     "state.hash_keys": set(),
     "state.expiry": {"state.hash_keys"},
     "state.integers": set(),
@@ -49,11 +61,10 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "state.keyspace": {*STATE, "errors", "interruption", "message_pack"},
     "state.rdb": {*STATE, "errors"},
-    "modules.search.state": {*STATE, "errors", "interruption", "resp"},
     "state.lua": {"errors", "message_pack", "resp.doubles", "resp.replies"},
     "state.commands": {
         *STATE, "config.parameters", "errors", "histogram", "interruption", "message_pack", "resp",
-        "state.lua", "state.rdb", "modules.search.state", "system.clock",
+        "state.lua", "state.rdb", "system.clock",
     },
     "state.machine": {
         *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "resp", "state.commands",
@@ -77,7 +88,6 @@ MAY_IMPORT: dict[str, set[str]] = {
         "state", "system.clock", "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
-        "admin.client",  # only as a client of other servers: a migration's source and its Sentinels
         "config", "errors", "histogram", "interruption", "message_pack", "raft", "refusals", "repetition",
         "replication", "resp", "server", "state", "storage", "system", "version",
     },
@@ -86,19 +96,12 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
-    "admin.client": {"message_pack", "repetition", "state.tables", "system.tls"},
-    "modules.migration.client.source_indexes": {"admin.client", "errors", "resp", "state.commands", "state.tables"},
+    "admin.client": {"message_pack", "repetition", "state.slot_ranges", "system.tls"},
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
-    "modules.archive.store": {
-        *STATE, "__version__", "admin.client", "config.archive_url", "config.settings", "errors",
-        "exit_status", "message_pack", "raft.log", "raft.messages", "state.machine", "storage.flush",
-        "storage.archive_evidence", "storage.origins", "storage.skips", "storage.snapshots",
-        "system.log_format",
-    },
     "proxy": {
-        "errors", "message_pack", "refusals", "repetition", "resp", "state.commands", "state.slots",
-        "state.tables", "system", "version",
+        "errors", "message_pack", "refusals", "repetition", "resp", "state.commands",
+        "state.slot_ranges", "state.slots", "state.tables", "system", "version",
     },
     "cli": {
         "__main__", "admin", "config", "errors", "exit_status", "message_pack", "proxy", "raft.configuration",
@@ -107,6 +110,30 @@ MAY_IMPORT: dict[str, set[str]] = {
     "testing": {"admin.client", "admin.local", "state.slots"},
     "pytest_plugin": {"testing"},
 }  # fmt: skip
+
+_TOOLS = {*MAY_IMPORT["cli"], "__version__", "cli", "raft.log", "repetition"}
+KIND_MAY_IMPORT: dict[str, set[str]] = {
+    "": set(),
+    "state": {
+        *STATE, "errors", "interruption", "message_pack", "resp", "state.commands.reply_future",
+        "state.rdb.formats",
+    },
+    "commands": {*MAY_IMPORT["state.commands"], "state.commands", "state.machine.hooks"},
+    "machine": {*MAY_IMPORT["state.machine"], "state.machine"},
+    "checks": {*MAY_IMPORT["admin.diagnosis"], "admin.diagnosis"},
+    "client": {"admin.client", "errors", "message_pack", "resp", "state"},
+    "store": _TOOLS - {"cli", "proxy"},
+    "cli": _TOOLS,
+    "node": {*MAY_IMPORT["features"], "admin.client", "exit_status", "features", "node"},
+}  # fmt: skip
+"""What each kind of folder in a module may import from the core. It may import the kinds above it, too."""
+MAY_NAME_MODULE = {
+    "proxy": "modules.shards.state.shard_map",
+    "testing": "modules.shards.client",
+    "cli.local.start_cluster": "modules.shards.cli.sharding",
+}
+"""The only imports of a module from outside. No node runs any of these programs."""
+
 PACKAGES_MAX = 15
 """Maximum packages at the top."""
 
@@ -128,7 +155,6 @@ PURE = (
     "refusals",
     "resp",
     "state.machine.entry_codec",
-    "modules.shards.machine",
     "state.rdb",
     "storage.snapshots.capture",
 )
@@ -164,9 +190,22 @@ def name_of(path: Path) -> str:
 
 def part_of(name: str) -> str:
     """Return the smallest part with a rule to which a module belongs, or else its top-level package."""
+    if module := module_of(name):
+        return f"modules.{module}.{kind_of(name)}"
     within = name.removeprefix("ironkv.") + "."
     parts = [part for part in MAY_IMPORT if within.startswith(f"{part}.")]
     return max(parts, key=len, default=top_of(name))
+
+
+def module_of(name: str) -> str:
+    """Return the folder below `ironkv.modules` to which a name belongs; empty for one of the core."""
+    _, top, folder, *_ = f"{name}..".split(".")
+    return folder if top == "modules" and (PACKAGE / top / folder).is_dir() else ""
+
+
+def kind_of(name: str) -> str:
+    """Return the first folder or file within a module to which a name belongs, such as `state`."""
+    return f"{name}.".split(".")[3] if module_of(name) else ""
 
 
 def top_of(name: str) -> str:
@@ -175,6 +214,8 @@ def top_of(name: str) -> str:
 
 
 def is_pure(name: str) -> bool:
+    if kind_of(name) == "machine" or (kind_of(name) == "state" and module_of(name) != "search"):
+        return True  # search computes with numpy, which it imports in a thread
     return (name.removeprefix("ironkv.") + ".").startswith(tuple(f"{each}." for each in PURE))
 
 
@@ -223,13 +264,54 @@ def test_imports_point_one_way() -> None:
     wrong = []
     for path in modules():
         part = part_of(name_of(path))
-        allowed = tuple(f"ironkv.{each}." for each in (part, *MAY_IMPORT.get(part, ())))
+        rule = KIND_MAY_IMPORT[kind_of(name_of(path))] if module_of(name_of(path)) else MAY_IMPORT.get(part)
+        if rule is None:
+            continue
+        # The next two tests decide about imports of modules.
+        allowed = tuple(f"ironkv.{each}." for each in (part, "modules", *rule))
         wrong += [
             f"{name_of(path)} imports {name}, and may not"
             for name in imports(path)
-            if part in MAY_IMPORT and name.startswith("ironkv.") and not f"{name}.".startswith(allowed)
+            if name.startswith("ironkv.") and not f"{name}.".startswith(allowed)
         ]
     assert not wrong
+
+
+def test_the_core_names_no_module() -> None:
+    """Neither by an import, even for types, nor by a string that could be imported."""
+    wrong = []
+    for path in modules():
+        own = name_of(path).removeprefix("ironkv.")
+        if module_of(name_of(path)):
+            continue
+        allowed = tuple(
+            f"ironkv.{to}" for by, to in MAY_NAME_MODULE.items() if f"{own}.".startswith(f"{by}.")
+        )
+        named = imports(path, typing=True) + re.findall(
+            r"""["'](ironkv\.modules\.[\w.]+)""", path.read_text()
+        )
+        wrong += [f"{own} names {name}" for name in named if module_of(name) and not name.startswith(allowed)]
+    assert not wrong
+
+
+def test_modules_import_only_those_that_they_need() -> None:
+    kinds = [*KIND_MAY_IMPORT]
+    used: dict[str, set[str]] = {module.name: set() for module in MODULES}
+    for path in modules():
+        own = name_of(path)
+        for name in imports(path, typing=True) if module_of(own) else ():
+            if module_of(name):
+                used[module_of(own)].add(module_of(name))
+                assert kinds.index(kind_of(name)) <= kinds.index(kind_of(own)), f"{own} imports {name}"
+    needs: dict[str, set[str]] = {}
+    for module in MODULES:
+        assert set(module.needs) <= used[module.name], f"{module.name} does not use all that it needs"
+        needs[module.name] = {module.name}.union(*(needs[each] for each in module.needs))
+        assert used[module.name] <= needs[module.name], f"{module.name} must declare what it imports"
+
+
+def test_each_module_is_listed() -> None:
+    assert not omitted()
 
 
 def test_pure_parts_do_no_io_and_never_await() -> None:

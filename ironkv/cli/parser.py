@@ -51,39 +51,7 @@ _OF_THE_CORE: Final = (
         "ironkv.cli.online.members",
         "List, add or remove nodes, or transfer leadership",
     ),
-    Subcommand(
-        Heading.MANAGE,
-        "shards",
-        "ironkv.modules.shards.cli.shards",
-        "Show, add or remove shards, or move slots between them",
-    ),
     Subcommand(Heading.MANAGE, "snapshot", "ironkv.cli.online.snapshot", "Take a snapshot now"),
-    Subcommand(
-        Heading.MANAGE,
-        "watch",
-        "ironkv.modules.feeds.cli.watch",
-        "Print the changes of keys as they happen",
-        needs_word=True,
-    ),
-    Subcommand(
-        Heading.MOVE,
-        "import",
-        "ironkv.modules.migration.cli.import_rdb",
-        "Load an RDB or append-only file of Redis or Valkey",
-    ),
-    Subcommand(
-        Heading.MOVE,
-        "export",
-        "ironkv.modules.migration.cli.export_rdb",
-        "Write a stopped node's data as an RDB file",
-    ),
-    Subcommand(
-        Heading.MOVE,
-        "migrate",
-        "ironkv.modules.migration.cli.migrate",
-        "Take over the data of a running Redis server",
-        names_other_server=True,
-    ),
     Subcommand(
         Heading.REPAIR, "dump", "ironkv.cli.offline.dump", "Show the keys and the log in a data directory"
     ),

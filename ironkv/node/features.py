@@ -68,17 +68,6 @@ from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
-from ironkv.modules.feeds.node.reports import ChangeFeedReports
-from ironkv.modules.migration.node.importer import RedisImporter
-from ironkv.modules.migration.node.read_gate import MigrationReadGate
-from ironkv.modules.migration.node.sentinel_connections import FromSentinel, SentinelConnections
-from ironkv.modules.shards.node.access_report import AccessReport
-from ironkv.modules.shards.node.gate import SlotGate
-from ironkv.modules.shards.node.growth_check import GrowthCheck
-from ironkv.modules.shards.node.growth_gate import GrowthGate
-from ironkv.modules.shards.node.shards import Neighbours, Shards
-from ironkv.modules.shards.node.status import ShardStatus
-from ironkv.modules.shards.node.unjoined import Unjoined
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.lineage import Lineage
@@ -90,7 +79,6 @@ GATES: Final = (
     TriedByFormerLeader,  # counts this node's attempt
     OwedByFormerLeader,  # waits
     DividedGroup,  # TRYAGAIN
-    FromSentinel,  # answers INFO, and refuses all that changes something
     NotLoggedIn,  # with open discovery: answers SENTINEL
     Guard,  # NOAUTH, NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG
@@ -98,13 +86,9 @@ GATES: Final = (
     LoadingGate,  # LOADING
     BusyScript,  # waits, then BUSY
     AllPaused,  # waits
-    Unjoined,  # CLUSTERDOWN
-    SlotGate,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
-    MigrationReadGate,  # LOADING, MASTERDOWN
     PausedForLevel,  # waits
     AwaitingUsers,  # waits
     TransactionQueue,  # QUEUED
-    GrowthGate,  # counts what shards would refuse
     WritesPaused,  # waits
     PausedForTransfer,  # waits
     PausedForOldEntries,  # waits
@@ -120,7 +104,6 @@ WRAPPERS: Final = (
     Audit,  # first, because each of the others may answer a request without calling the step
     Forwarding,  # a LOCAL command that only the leader can answer goes there
     ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
-    Shards,  # a change of users, functions or encoding limits goes to the first shard
     SessionManager,  # a message that is part of a request group is logged
     ConfigCommands,  # CONFIG SET waits for changes of users
 )
@@ -128,7 +111,7 @@ WRAPPERS: Final = (
 
 
 class Features:
-    """All features. Each comes after those that it uses. Fields of INFO appear in this order."""
+    """All features of the core. Each comes after those that it uses. Fields of INFO appear in this order."""
 
     def __init__(self, server: Server, activity: ScriptActivity, stop: Callable[[], None]) -> None:
         """Build the features. `stop` makes the node stop in good order."""
@@ -163,9 +146,6 @@ class Features:
         self.session_commands = SessionCommands(server, self.sessions, self.proxies)
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
-        self.change_feeds = ChangeFeedReports(server)
-        self.migration = RedisImporter(server, scripts, pubsub)
-        self.sentinel_connections = SentinelConnections(server)
         self.connection = ConnectionCommands(server, authorizer)
         self.attachment = Attachment(server, authorizer, transactions, self.lineage)
         self.client_list = ClientList(server, authorizer.accounts)
@@ -178,24 +158,10 @@ class Features:
         self.shutdown = Shutdown(server, scripts, stop)
         self.roles = Roles(server)
         self.standby = Standby(server)
-        self.shards = Shards(
-            server,
-            Neighbours(
-                transactions,
-                self.blocking,
-                self.tracking,
-                pubsub,
-                self.config,
-                authorizer.accounts,
-                authorizer.stale_logins,
-            ),
-        )
-        self.growth_check = GrowthCheck(server, authorizer, scripts.runner, self.shards.unjoined)
-        self.access_report = AccessReport(server, authorizer.accounts)
-        self.shard_status = ShardStatus(server, self.shards)
         self.recent = RecentPast(server, self.comparison)
-        self.facts = FactsExchange(server, self.info, self.config, self.shards, self.shard_status)
-        self.cluster = ClusterCommands(server, Topology(server, authorizer.accounts, self.shard_status.views))
+        self.facts = FactsExchange(server, self.info, self.config)
+        self.topology = Topology(server, authorizer.accounts)
+        self.cluster = ClusterCommands(server, self.topology)
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)

@@ -160,8 +160,6 @@ class Node:
         self.certificates.close()
         for part in reversed(self.modules.all):
             await part.close()
-        self.features.migration.close()
-        await self.features.shards.close()
         await self.group.links.close()
         if self._ports.http is not None:
             self._ports.http.stop()

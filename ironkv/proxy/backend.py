@@ -23,7 +23,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from ironkv.errors import NotAvailable
+from ironkv.errors import SLOT_IS_MOVING, NotAvailable
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import RequestAttempts
 from ironkv.proxy.connection_state import ConnectionState
@@ -44,7 +44,6 @@ from ironkv.repetition import (
     STOP_NOTICE,
     is_exhausted,
 )
-from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10

@@ -1,8 +1,8 @@
 """Known shards: the newest map that the proxy has, and a `ProxyShard` for each shard in it.
 
 A cluster without shards is the case of one shard, the first, and no map. The map is only a hint. A shard
-checks each request itself, and stops the link if the proxy was wrong (`modules.shards.node.gate`). So an old map
-costs time, and never lets a request run in the wrong place.
+checks each request itself, and stops the link if the proxy was wrong (`modules.shards.node.gate`). So an old
+map costs time, and never lets a request run in the wrong place.
 
 Each answer to a poll brings the node's map if that is newer, so no node in particular must be up.
 """

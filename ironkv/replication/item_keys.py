@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from ironkv.errors import CommandError
-from ironkv.modules.feeds.state.change_feeds import ChangeFeeds
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication.batch import PREPARED, Batch
 from ironkv.state.commands.named_keys import named_keys
@@ -15,6 +14,7 @@ from ironkv.state.commands.table import ONE_KEY, TABLE, Args, command_named, fin
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import NeedsState, commands_of
+from ironkv.state.tables.views import Recording
 
 CHECKED_COMMANDS_MAX: Final = 2_000
 """Maximum number of commands that are searched. With more, the keys are assumed to have changed."""
@@ -37,10 +37,10 @@ def named_among(batches: Sequence[Batch], keys: set[bytes]) -> set[bytes]:
     return found
 
 
-def may_touch(batches: Sequence[Batch], keys: set[bytes], feeds: ChangeFeeds) -> bool:
+def may_touch(batches: Sequence[Batch], keys: set[bytes], recording: Recording | None) -> bool:
     """Return whether the batches may change one of these keys, in any database."""
-    if feeds.by_stream and feeds.last_ids(keys):
-        return True  # no command names the stream of a change feed, and even an empty entry may add to it
+    if recording is not None and recording.last_ids(keys):
+        return True  # no command names a recorded stream, and even an empty entry may add to it
     if sum(len(batch.items) for batch in batches) > CHECKED_COMMANDS_MAX:
         return True
     for batch in batches:
@@ -54,12 +54,12 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], feeds: ChangeFeeds) ->
     return False
 
 
-def may_have_touched(entries: Sequence[Entry], keys: set[bytes], feeds: ChangeFeeds) -> bool:
+def may_have_touched(entries: Sequence[Entry], keys: set[bytes], recording: Recording | None) -> bool:
     """Return whether entries of the log may have changed one of these keys, in any database.
 
-    `feeds` are those after the last entry. If an entry has dropped another one, it names that feed's stream.
+    `recording` is that after the last entry. An entry that has ended the recording of a stream names it.
     """
-    if feeds.last_ids(keys):
+    if recording is not None and recording.last_ids(keys):
         return any(entry.kind is BATCH for entry in entries)
     batches = (entry_codec.decode(entry.data)[1] for entry in entries if entry.kind is BATCH)
     commands = (args for items in batches for args in _logged_commands(items))

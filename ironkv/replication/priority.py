@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from ironkv.errors import NotAvailable
-from ironkv.modules.migration.state.migration import Phase
 from ironkv.replication import messages
 from ironkv.replication.group import Group
 from ironkv.replication.messages import Message
@@ -176,7 +175,7 @@ class Priority:
         """Return False while a transfer would undo an operator's choice, or make work begin again."""
         group = self._group
         core = self._group.driver.core
-        migration = self._group.keyspace.migration
+        upstream = self._group.keyspace.upstream
         return not (
             self._chosen == (self._me, core.term)
             or self._is_stopping
@@ -184,5 +183,5 @@ class Priority:
             or group.driver.transferring
             or group.abort_hold is not None
             or group.membership.is_busy
-            or (migration is not None and migration.phase is Phase.TRANSFER)
+            or (upstream is not None and upstream.is_transferring)
         )

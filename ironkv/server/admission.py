@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from itertools import chain
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from ironkv.errors import (
     MACHINE_IS_FULL,
@@ -30,10 +30,8 @@ from ironkv.errors import (
     ReplyError,
     internal_error,
 )
-from ironkv.modules.feeds.commands.change_feeds import parse_rule
-from ironkv.modules.feeds.commands.estimates import bound_of_records, needs_room
-from ironkv.modules.feeds.state.change_feeds import ChangeFeed, ChangeFeeds
 from ironkv.replication.batch import Batch, ReplyReceiver
+from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.server.cooldown import Cooldown
 from ironkv.server.extension_point import ExtensionPoint
@@ -41,6 +39,7 @@ from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Lim
 from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost, Sizes, cost_of_request, cost_of_state
 from ironkv.state.commands.costs.write_meter import WriteMeter, refusal_for_length
 from ironkv.state.commands.table import LONG_REQUEST, WRITE, Args, Command
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.items import Effects, cost_of_size
 
 ENTRY_WORK_NS: Final = 100_000_000
@@ -100,6 +99,24 @@ class MemoryGauge(Protocol):
 
     def make_room(self, size: int, spared: set[bytes]) -> int:
         """Evict about `size` bytes, but none of these keys, ahead of a run. Return the bytes, 0 if none."""
+
+
+class Surcharge(Protocol):
+    """Cost that a module adds to the writes of other commands, and that no trial would show.
+
+    For example, a change feed copies the value of each SET into a stream, but only when the entry is applied.
+    Without a surcharge, a pipeline of small writes could take every replica far beyond `maxmemory`. A module
+    calls `Admission.add_surcharge` only while it has such a cost, so that other clusters pay nothing.
+    """
+
+    def bound(self, command: Command, requests: Sequence[Args]) -> Cost:
+        """Return an upper bound for requests of one write, from their arguments alone."""
+
+    def on_draft(self, draft: Keyspace, effects: Sequence[Any]) -> Iterable[Cost]:
+        """Yield the cost of writes that have run on a draft, in small steps. Any thread may call this.
+
+        `effects` has the writes, and before them the indexes of their databases.
+        """
 
 
 class Undecided(Enum):
@@ -163,8 +180,18 @@ class Admission:
         """Whether there was a measurement since the last call of `forget`."""
         self._room = MemoryRoom(0, 0, 0, 0)
         """Room at the last measurement, without what the writes in flight were charged with."""
-        self._coming_rules: list[tuple[Batch, ChangeFeeds]] = []
-        """The rule of each CHANGEFEED CREATE that may be in flight, with its batch."""
+        self.surcharges: tuple[Surcharge, ...] = ()
+        self.entry_ended: Event[[Batch, Command, Args]] = Event()
+        """A command with the trait `ends_entry` has joined a batch. Later writes will meet its rules."""
+
+    def add_surcharge(self, surcharge: Surcharge) -> None:
+        """Begin to ask a surcharge about every write, unless it is asked already."""
+        if surcharge not in self.surcharges:
+            self.surcharges += (surcharge,)
+
+    def remove_surcharge(self, surcharge: Surcharge) -> None:
+        """Stop asking a surcharge. It may call this while it is being asked."""
+        self.surcharges = tuple(each for each in self.surcharges if each is not surcharge)
 
     def forget(self) -> None:
         """Make the next write measure the memory. A script in a thread keeps the room that it has."""
@@ -267,8 +294,8 @@ class Admission:
         if needs_trial:
             work += count * self._trial_ns
         cost = Cost(work, memory, 0, needs_trial)
-        if self._keyspace.tables.change_feeds.by_stream or self._coming_rules:
-            return cost + self._bound_of_records(command, requests)
+        for surcharge in self.surcharges:
+            cost += surcharge.bound(command, requests)
         return cost
 
     def _has_credit(self, cost: Cost) -> bool:
@@ -279,25 +306,9 @@ class Admission:
 
     def end_entry(self, owner: ReplyReceiver, command: Command, args: Args) -> None:
         """Close the batch that a command with the trait `ends_entry` has just joined."""
-        if command.name == "CHANGEFEED|CREATE":
-            assert owner.batch is not None
-            self._coming_rules.append((owner.batch, ChangeFeeds([ChangeFeed(parse_rule(args), 0)])))
+        assert owner.batch is not None
+        self.entry_ended(owner.batch, command, args)
         self._proposals.close_batch()
-
-    def _bound_of_records(self, command: Command, requests: Sequence[Args]) -> Cost:
-        """Return a bound for the records that change feeds make of requests of one write.
-
-        This includes the rules in flight. The state does not have such a rule yet, but it will record the
-        writes that are admitted now. One pipeline behind the CREATE could otherwise fill the stream.
-        """
-        total = bound_of_records(self._keyspace.tables.change_feeds, command, requests)
-        if self._coming_rules:
-            unresolved = self._proposals.unresolved()
-            self._coming_rules = [each for each in self._coming_rules if each[0] in unresolved]
-            for _, feeds in self._coming_rules:
-                total += bound_of_records(feeds, command, requests)
-        # No record keeps a delete from running, but their work still closes the batch.
-        return total if needs_room(command) else Cost(min(total.work, ENTRY_WORK_NS))
 
     def holds_copies(self, requests: Sequence[tuple[Command, Args]]) -> bool:
         """Return whether the machine has room for the copies that logging makes of writes that add no data.
@@ -350,16 +361,17 @@ class Admission:
         cost = FREE
         needs_trial = False
         reads = []
-        has_feeds = self._keyspace.tables.change_feeds.by_stream or self._coming_rules
         for command, args, index in commands:
             if command.route is WRITE:
                 cost += cost_of_request(command, args)
                 needs_trial = needs_trial or command.needs_trial(args)
-                if has_feeds:
-                    cost += self._bound_of_records(command, [args])
+                for surcharge in self.surcharges:
+                    cost += surcharge.bound(command, [args])
             elif len(args) >= command.estimated_from:
                 reads.append((command, args, index))
-        if cost.work > self.limits.write_ns:  # the bound for records may be far too high: a draft shows them
+        if (
+            cost.work > self.limits.write_ns
+        ):  # a surcharge's bound may be far too high: a draft shows the cost
             return self.refusal_for_length((command, args) for command, args, _ in commands)
         reading = self._cost_of_reads(reads) if reads else FREE
         if reading.scratch > HELD_FREE and not self.machine_holds(reading):

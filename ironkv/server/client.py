@@ -269,7 +269,7 @@ class Client(RequestSender):
         the cluster is a shard, and again after SHARDS DISABLE.
         """
         group = self.clients.group
-        return group.settings.redirects and (group.keyspace.sharding is not None or not self.is_proxied)
+        return group.settings.redirects and (group.keyspace.slot_ownership is not None or not self.is_proxied)
 
     @property
     def reads_at_follower(self) -> bool:

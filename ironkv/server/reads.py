@@ -320,8 +320,8 @@ class Reads:
     def _deferred(
         self, client: Client, command: Command, args: Args, index: int, keyspace: Keyspace
     ) -> Reply:
-        if keyspace.sharding is not None and (
-            refusal := refusal_of_request(keyspace.sharding, command, args)
+        if keyspace.slot_ownership is not None and (
+            refusal := refusal_of_request(keyspace.slot_ownership, command, args)
         ):
             return refusal  # the entries in front of it have taken its slot away
         try:

@@ -23,7 +23,6 @@ from itertools import islice
 from typing import Any, Final
 
 from ironkv.errors import CommandError, Fault, LimitExceeded, ReplyError, internal_error
-from ironkv.modules.feeds.commands.estimates import costs_on_draft
 from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.resp.replies import NULL_ARRAY, Reply
@@ -67,7 +66,7 @@ class _EntryIsFull(BaseException):
 class MeteredRequest(NeedsState):
     """Request that has a meter of its own on a draft, and begins again if the leader must first make room."""
 
-    __slots__ = ("_wasted_ns", "client", "feed_ids", "shortage")
+    __slots__ = ("_wasted_ns", "client", "recorded_ids", "shortage")
 
     def __init__(self, client: ReplyReceiver, original: Args | Transaction, wasted_ns: int = 0) -> None:
         self.client = client
@@ -75,8 +74,8 @@ class MeteredRequest(NeedsState):
         self.shortage: Shortage | None = None
         self._wasted_ns = wasted_ns
         """Nanoseconds of the attempts that have lacked room."""
-        self.feed_ids: list[int] | None = None
-        """Last ids of the change feeds whose streams a transaction has watched, at its first attempt."""
+        self.recorded_ids: list[int] | None = None
+        """Last ids of the recorded streams that a transaction has watched, at its first attempt."""
 
     @property
     def promised(self) -> int:
@@ -94,11 +93,11 @@ class MeteredRequest(NeedsState):
         watched = original.watched if isinstance(original, Transaction) else ()
         if watched:
             # The watch has ended. An eviction that makes room spares the watched keys, but its records still
-            # change the stream of a change feed.
-            ids = draft.tables.change_feeds.last_ids(watched)
-            if self.feed_ids not in (None, ids):
+            # change a recorded stream.
+            ids = [] if draft.recording is None else draft.recording.last_ids(watched)
+            if self.recorded_ids not in (None, ids):
                 return RefusedWrite(original, NULL_ARRAY)
-            self.feed_ids = ids
+            self.recorded_ids = ids
         if self.shortage is None:
             admission.before_run()
             return None
@@ -200,8 +199,8 @@ class Trials:
             if item.size > HELD_FREE:  # without memory for its buffer, the encoder of the entry crashes
                 meter.add(Cost(0, 0, 2 * item.size))
             self._apply(meter, draft, database, _writes([request]))
-            if draft.tables.change_feeds.by_stream:
-                for cost in costs_on_draft(draft, [database, *commands]):
+            for surcharge in self._admission.surcharges:
+                for cost in surcharge.on_draft(draft, [database, *commands]):
                     meter.add(cost)
         except LacksMemory as lack:
             item.lacks(lack.cost, meter.work)

@@ -115,7 +115,7 @@ class Writes:
         self.beyond_group = ExtensionPoint[Callable[[Args, ReplyFuture], ReplyFuture]](
             "Writes.beyond_group", lambda args, future: future
         )
-        """Lets the reply of `submit_everywhere` also wait for other groups. `modules.shards.node` provides it."""
+        """Lets the reply of `submit_everywhere` also wait for other groups. Shards provide it."""
 
     def run(self, client: Client, command: Command, args: Args, instead: Step | None = None) -> bool:
         """Run a WRITE command. This is a `Step`.

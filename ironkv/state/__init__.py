@@ -13,7 +13,8 @@ Reading order
     lua        the sandbox of EVAL and FCALL
     rdb        the file format of Redis, and DUMP payloads
 
-Four modules serve several of these parts: `slots` maps a key to its hash slot, `expiry` orders keys and
-fields by their deadlines, `integers` recognizes the strings that Redis stores as numbers, and `hash_keys`
-keeps clients from choosing collisions in a dict.
+Some files serve several of these parts: `slots` maps a key to its hash slot, `slot_ranges` has sets of slots,
+and `import_limit` says how full moved keys may make a shard. `expiry` orders keys and fields by their
+deadlines, `integers` recognizes the strings that Redis stores as numbers, and `hash_keys` keeps clients from
+choosing collisions in a dict.
 """

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.cluster import TIMEOUT, Sections, wait_for
 from ironkv.admin.local.nodes import Node
@@ -97,7 +98,7 @@ class ShardedCluster:
         """Return the proxy for all shards. The first call starts it, and may raise RuntimeError."""
         return self.first.proxy()
 
-    def status(self) -> shards.ShardingStatus:
+    def status(self) -> shard_status.ShardingStatus:
         """Return the status that the leader of the first shard has."""
         with self.first.follow_leader() as first:
             status = shards.current_status(first)
@@ -159,10 +160,10 @@ class ShardedCluster:
         return new.name
 
 
-def _knows(node: Node, newest: shards.ShardingStatus) -> bool:
+def _knows(node: Node, newest: shard_status.ShardingStatus) -> bool:
     try:
         with node.connect() as client:
-            status = shards.status_of(client)
+            status = shard_status.status_of(client)
     except (OSError, ErrorReply):
         return False
     return status is not None and status.version >= newest.version and all(each.up for each in status.shards)

@@ -17,9 +17,10 @@ from itertools import cycle, islice
 from random import Random
 from typing import Final, NamedTuple
 
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.modules.shards import client as shards
-from ironkv.modules.shards.state.shard_map import format_slots, slots_in
+from ironkv.state.slot_ranges import format_slots, slots_in
 from ironkv.state.slots import SLOTS
 from ironkv.testing import Cluster, Node, Sections, wait_for
 from tests import fork_server
@@ -152,7 +153,7 @@ class Growth:
         ran = ironkv("shards", *words, "--yes", "-p", self._first.wait_for_leader().port)
         assert ran.status == 0, ran.out + ran.err
 
-    def _status(self) -> shards.ShardingStatus:
+    def _status(self) -> shard_status.ShardingStatus:
         with self._first.follow_leader() as first:
             status = shards.current_status(first)
         assert status is not None
@@ -186,7 +187,7 @@ class Growth:
         killed_at = time.monotonic()
         victim.kill()
         with next(node for node in self._first.nodes if node is not victim).connect() as witness:
-            status = shards.status_of(witness)
+            status = shard_status.status_of(witness)
         # Three shards have one move at a time. The witness may not know yet that the first one has ended.
         moves = () if status is None else status.moves[:2]
         moving = frozenset(slot for move in moves for slot in slots_in(move.slots))

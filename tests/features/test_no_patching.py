@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import ironkv
+from ironkv.modules import NAMES
 
 pytestmark = pytest.mark.lint
 
@@ -23,6 +24,11 @@ BUILDERS = {
     "server/server.py": "Server",
     "replication/group.py": "Group",
     "modules/shards/node/shards.py": "ShardNode",
+    **{
+        f"modules/{name}/node/part.py": f"{name.title()}Part"
+        for name in NAMES
+        if (PACKAGE / "modules" / name / "node").is_dir()
+    },
 }
 """Classes whose constructors build the parts."""
 PARTS_OF_A_FEATURE = {"self.server", "self.group", "self.keyspace", "self.settings"}
@@ -80,7 +86,7 @@ def test_no_feature_assigns_an_attribute_of_a_part() -> None:
     classes = part_classes()
     found = [
         f"{path.relative_to(PACKAGE)}:{patch}"
-        for path in sorted((PACKAGE / "features").rglob("*.py"))
+        for path in sorted([*PACKAGE.glob("features/**/*.py"), *PACKAGE.glob("modules/*/node/*.py")])
         for patch in patches_in(path.read_text(), classes)
     ]
     assert not found, "\n".join(found)

@@ -16,6 +16,7 @@ from typing import Any, Final
 import trustme
 
 from bench import history
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import node_file
@@ -124,7 +125,7 @@ class Deployment:
         leader = self.first.wait_for_leader(LIMIT_S)
         return ironkv(*words, *tls, "-a", self._password, "-h", leader.host, "-p", leader.port)
 
-    def sharding_status(self) -> shards.ShardingStatus:
+    def sharding_status(self) -> shard_status.ShardingStatus:
         with self.first.follow_leader(LIMIT_S) as first:
             status = shards.current_status(first)
         assert status is not None

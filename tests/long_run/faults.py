@@ -16,7 +16,7 @@ from typing import Final
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
-from ironkv.modules.shards.state.shard_map import format_slots, slots_in
+from ironkv.state.slot_ranges import format_slots, slots_in
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, NodeSet, wait_for
 from tests.long_run.clients import LIMIT_S

@@ -259,7 +259,7 @@ class LongRun:
             with OfflineNode(restored / name) as copy, OfflineNode(shard.nodes[0].data_dir) as original:
                 keyspace = copy.state().keyspace
                 if self._options.shards:  # a restore gives the shards a new map, on purpose
-                    keyspace.sharding = original.state(live[name].index).keyspace.sharding
+                    keyspace.tables.sharding = original.state(live[name].index).keyspace.tables.sharding
             digest = digest_of_keyspace(keyspace)
             text = f"the restore of {name} at entry {live[name].index:,} has the digest {digest.hex()}"
             if digest == live[name].digest:

@@ -2113,7 +2113,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a JSON text is decoded before its size is checked",
-        "modules/json/state/size_limit.py",
+        "modules/json/commands/access.py",
         "    check_size(db, key, sum(map(len, texts)), is_sent=True)\n",
         "",
         JSON_LIMITS,
@@ -2555,7 +2555,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M7: the pause answers with an error that no client knows",
-        "state/commands/slot_checks.py",
+        "errors.py",
         '"TRYAGAIN the slot is',
         '"ERR the slot is',
         (SHARDS,),
@@ -2611,22 +2611,24 @@ PLANTS: Final = (
         "            first = replace(first, slots=ranges_of(bits_of(first.slots + shard.slots)))\n"
         "            return self._next((first, *others), ())\n"
         "        if shard.slots:\n",
-        ("tests/features/shards/test_moves.py", SHARDS),
+        ("tests/modules/shards/node/test_moves.py", SHARDS),
     ),
     Plant(
         "shards, M12: commands list and count arriving keys",
         "state/keyspace/database.py",
-        "else self.keyspace.sharding.owned\n",
+        "else self.keyspace.slot_ownership.owned\n",
         "else _ALL_OWNED\n",
         (SHARDS,),
     ),
     Plant(
         "shards, M12: arriving and frozen keys are evicted",
         "state/keyspace/database.py",
-        "else self.keyspace.sharding.served\n",
+        "else self.keyspace.slot_ownership.served\n",
         "else _ALL_OWNED\n",
         (SHARDS,),
-        also=(("state/commands/scripting/effects.py", " if keyspace.sharding.served[slot_of(key)]]", "]"),),
+        also=(
+            ("state/commands/scripting/effects.py", " if keyspace.slot_ownership.served[slot_of(key)]]", "]"),
+        ),
     ),
     Plant(
         "shards, M12: an eviction at the source is not copied",
@@ -2639,7 +2641,7 @@ PLANTS: Final = (
     Plant(
         "disabling: a late step of sharding stops every node",
         "modules/shards/machine/effects.py",
-        "if keyspace.tables.former_sharding is not None:",
+        "if FORMER_SHARDING.of(keyspace) is not None:",
         "if False:",
         DISABLING,
     ),
@@ -2681,7 +2683,7 @@ PLANTS: Final = (
     Plant(
         "disabling: an empty cluster waits to become a shard",
         "modules/shards/node/unjoined.py",
-        " or keyspace.tables.former_sharding is not None:",
+        " or FORMER_SHARDING.of(keyspace) is not None:",
         ":",
         DISABLING,
     ),
@@ -2829,13 +2831,13 @@ PLANTS: Final = (
     Plant(
         "feeds, trap 5: WATCH overlooks records in flight",
         "replication/item_keys.py",
-        "if feeds.by_stream and feeds.last_ids(keys):",
-        "if False:",
+        "if recording is not None and recording.last_ids(keys):\n        return True",
+        "if False:\n        return True",
         ("tests/modules/feeds/test_nodes.py",),
     ),
     Plant(
         "feeds, trap 9: writes behind a rule in flight are not charged",
-        "server/admission.py",
+        "modules/feeds/node/surcharge.py",
         'if command.name == "CHANGEFEED|CREATE":',
         "if False:",
         ("tests/modules/feeds/test_memory.py",),

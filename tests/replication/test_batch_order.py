@@ -135,7 +135,7 @@ def test_script_sees_the_random_choice_of_an_earlier_write(cluster: Cluster, lea
 def follow_a_source_without_keys(cluster: Cluster, leader: VirtualNode) -> None:
     """Begin a migration and end its transfer, during which scripts would be refused."""
     assert leader.client().ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
-    migration = leader.group.keyspace.migration
+    migration = leader.group.keyspace.tables.migration
     assert migration is not None
     transfer = [
         [SOURCE, int(EffectKind.BEGIN), migration.number, b"token"],

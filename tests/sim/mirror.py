@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from ironkv.message_pack import pack
-from ironkv.modules.shards.state.shard_map import bits_of
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.observers import EVERY_KEY, Observer, Replacement
 from ironkv.state.keyspace.slot_codec import encode_slot
+from ironkv.state.slot_ranges import bits_of
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.table import Table

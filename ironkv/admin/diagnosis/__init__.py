@@ -12,9 +12,6 @@ all show its findings (docs/decisions/0052-one-judgment.md). This package collec
     node_checks        what keeps a running node from serving
     setting_checks     settings that differ between nodes
     credential_checks  certificates and secrets
-    migration_checks   a migration from Redis
-    change_feed_checks consumer groups that miss records, and feeds that drop them
     proxy_checks       proxies
     host_checks        the nodes' machines
-    shard_checks       checks across shards
 """

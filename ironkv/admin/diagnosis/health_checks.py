@@ -10,7 +10,7 @@ from ironkv.admin.diagnosis.findings import Finding
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 
 if TYPE_CHECKING:
-    from ironkv.modules.shards.client import ShardingStatus
+    from ironkv.admin.client.shard_status import ShardingStatus
 
 
 @dataclass(frozen=True, slots=True)

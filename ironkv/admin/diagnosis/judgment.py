@@ -17,10 +17,7 @@ from ironkv.admin.diagnosis import (
 from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
-from ironkv.modules.feeds import checks as change_feed_checks
-from ironkv.modules.migration import checks as migration_checks
 from ironkv.modules.registry import provided
-from ironkv.modules.shards import checks as shard_checks
 
 log = logging.getLogger(__name__)
 
@@ -38,9 +35,6 @@ CHECKS: Final[list[HealthChecks]] = [
         across_shards=[setting_checks.judge_shards],
         of_whole_cluster=[proxy_checks.judge],
     ),
-    HealthChecks(of_loaded_nodes=[migration_checks.judge]),
-    HealthChecks(of_loaded_nodes=[change_feed_checks.judge]),
-    HealthChecks(across_shards=[shard_checks.judge]),
     *provided(lambda module: module.checks),
 ]
 

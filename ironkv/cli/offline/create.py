@@ -22,13 +22,13 @@ import lmdb
 
 from ironkv.cli.output import Report
 from ironkv.errors import Fault, IronKVError
-from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.commands.scripting.function_libraries import function_load
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.views import SlotOwnership
 from ironkv.storage.directory import locked, release, write_identity
 from ironkv.storage.journal import Journal
 from ironkv.storage.origins import Ancestry, Origin, shown_id, write_origins
@@ -66,14 +66,14 @@ def new_history_id() -> int:
     return 1 + secrets.randbits(62)
 
 
-def of_history(members: Configuration, sharding: Sharding | None) -> Configuration:
+def of_history(members: Configuration, ownership: SlotOwnership | None) -> Configuration:
     """Return the members with the name of the shard's history as their cluster id, if it has one.
 
     A shard keeps its name and often its addresses. Without an id from the start, its new nodes could elect an
     old one that has survived, whose log continues their backup.
     """
-    history = None if sharding is None else sharding.history_of(sharding.token)
-    return members if history is None or not members.voters else replace(members, cluster_id=history.id)
+    history_id = 0 if ownership is None else ownership.history_id
+    return replace(members, cluster_id=history_id) if history_id and members.voters else members
 
 
 def origins_after(source: Ancestry, manifest: Manifest) -> tuple[Origin, ...]:

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
@@ -19,14 +19,13 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.key_listing import Key
+from ironkv.cli.offline.state_listing import StateListing
 from ironkv.cli.output import as_json, out, quoted, shown, styled, table
-from ironkv.modules.shards.cli import shard_listing
-from ironkv.modules.shards.machine.effects import SHARD
+from ironkv.modules.registry import provided
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.commands.admin.slowlog import without_secrets
 from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
-from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
@@ -47,6 +46,9 @@ examples:
 
 The node must be stopped. The tool changes nothing. `?` marks entries that may not have been committed: only
 the running cluster knows. By default the state is that of the last entry known to be committed (see --at)."""
+
+_LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
+_NOT_FOR_OTHERS: Final = {b"NOOP", b"TICK", b"MEMBERS"}.union(*(each.own_names for each in _LISTINGS))
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -115,7 +117,7 @@ def _log(node: OfflineNode, options: argparse.Namespace) -> None:
                 }  # fmt: skip
                 print(json.dumps(record))
             elif options.format == "resp":
-                if words and words[0] not in (b"NOOP", b"TICK", b"MEMBERS", SHARD, b"SHARDS"):
+                if words and words[0] not in _NOT_FOR_OTHERS:
                     sys.stdout.buffer.write(encode([b"SELECT", b"%d" % (database or 0)]) + encode(words))
             elif writer is not None:
                 writer.writerow([entry.index, entry.term, stamp_ms, int(sure), database, *map(shown, words)])
@@ -128,7 +130,7 @@ def _log(node: OfflineNode, options: argparse.Namespace) -> None:
 def lines_of(entry: Entry) -> tuple[int, list[tuple[int | None, list[bytes]]]]:
     """Return (stamp_ms, [(database, command)]).
 
-    An entry without commands gives one pseudo-command: MEMBERS, NOOP, TICK, or SHARD for a step of sharding.
+    An entry without commands gives one pseudo-command: MEMBERS, NOOP, TICK, or one that a module names.
     """
     if entry.kind is EntryKind.CONFIG:
         return 0, [(None, [b"MEMBERS", entry.data])]
@@ -144,10 +146,8 @@ def commands_in(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]
     for item in items:
         if isinstance(item, int):
             database = item
-        elif item[0] == EFFECTS and len(item) == 2 and (step := shard_listing.step_in(item[1])):
-            yield None, step
-        elif item[0] == b"SHARDS" and item[1].upper() == b"JOIN":
-            yield database, [*item[:4], b"(map)"]
+        elif words := next(filter(None, (each.words_for(item) for each in _LISTINGS)), None):
+            yield None if item[0] == EFFECTS else database, words
         elif item[0] == EFFECTS and len(item) == 2:
             effects = list(as_redis_commands(item[1]))
             is_one = sum(type(each) is list for each in effects) == 1
@@ -377,8 +377,7 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
             "voted for": journal.voted_for or "none",
             "recovering": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
         },
-        **shard_listing.facts(machine.keyspace),
-        **_change_feeds(machine),
+        **{title: facts for each in _LISTINGS for title, facts in each.overview(machine.keyspace).items()},
         "journal": {
             "first entry": journal.first_index,
             "last entry": journal.last_index,
@@ -399,20 +398,6 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
         ],
         "state": _census(machine),
     }  # fmt: skip
-
-
-def _change_feeds(machine: StateMachine) -> dict[str, dict[str, str]]:
-    """Return the section `change feeds` of an overview; nothing without rules."""
-    section = {}
-    for feed in machine.keyspace.tables.change_feeds:
-        rule = feed.rule
-        words = [f"PREFIX {shown(prefix)}" for prefix in rule.prefixes]
-        words += f"MAXLEN {rule.maxlen}", f"VALUES {rule.value_bytes}"
-        if rule.events:
-            words += "EVENTS", *map(shown, rule.events)
-        last_id = id_text(feed.last_id).decode()
-        section[f"db{rule.database} {shown(rule.stream)}"] = f"{' '.join(words)}; last id {last_id}"
-    return {"change feeds": section} if section else {}
 
 
 def _census(machine: StateMachine) -> dict[str, Any]:

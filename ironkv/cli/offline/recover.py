@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import argparse
 from pathlib import Path
+from typing import Final, Protocol
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.create import build, must_be_empty, of_history
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import as_json, line
-from ironkv.modules.shards.cli import one_shard
+from ironkv.modules.registry import provided
 from ironkv.raft.configuration import Configuration
+from ironkv.state.keyspace.keyspace import Keyspace
 
 EPILOG = """\
 examples:
@@ -34,6 +36,22 @@ join it. Set `cluster.name`, leave only this node in `cluster.nodes`, and start 
 A shard keeps its name, and needs `--rejoin` with the address of a node of another shard."""
 
 
+class RecoveryStep(Protocol):
+    """What a module does when one node's state becomes that of a new cluster (`Module.recovery_steps`)."""
+
+    def add_options(self, parser: argparse.ArgumentParser) -> None:
+        """Add the module's options to those of `ironkv recover`."""
+
+    def adapt(self, keyspace: Keyspace, options: argparse.Namespace) -> None:
+        """Change the state in memory, before the operator confirms. Raises Refused."""
+
+    def begin_history(self, keyspace: Keyspace, options: argparse.Namespace) -> None:
+        """Do what cannot be undone, such as telling other nodes. The operator has confirmed."""
+
+
+_STEPS: Final[list[RecoveryStep]] = provided(lambda module: module.recovery_steps)
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Create a new cluster of one node from one directory of a cluster that has lost its majority."
@@ -53,7 +71,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--dry-run", action="store_true", help="show what would be done")
     arguments.add_json(parser)
     arguments.add_quiet(parser)
-    one_shard.add_options(parser)
+    for step in _STEPS:
+        step.add_options(parser)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -78,7 +97,8 @@ def run(options: argparse.Namespace) -> int:
             )
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
-        one_shard.adapt(machine.keyspace, options)
+        for step in _STEPS:
+            step.adapt(machine.keyspace, options)
         members = sorted(machine.membership[1].everybody - {name})
         facts = {
             "node": name, "cluster": options.cluster, "old cluster": old, "other nodes": members,
@@ -93,8 +113,9 @@ def run(options: argparse.Namespace) -> int:
             return 0
         if not (options.yes or _agreed(options.cluster)):
             raise Refused("not confirmed, so nothing was created (--yes skips the question)")
-        one_shard.begin_history(machine.keyspace, options)
-        alone = of_history(Configuration(frozenset({name})), machine.keyspace.sharding)
+        for step in _STEPS:
+            step.begin_history(machine.keyspace, options)
+        alone = of_history(Configuration(frozenset({name})), machine.keyspace.slot_ownership)
         with output.progress(options.quiet) as report:
             manifest = build(
                 machine, node.last_term, {name: into}, options.cluster, report, alone, source=node.ancestry()

@@ -8,13 +8,7 @@ report it. They get the list of members from one node, and then query all member
     status               a live table of the nodes
     doctor               the findings of `ironkv.admin.diagnosis`, and a measurement of a disk (`disk`)
     members              list, add, remove and promote members; transfer leadership
-    shards               show and change shards (`shard_changes`, `shard_check`, `shard_plan`,
-                         `shard_requirements`)
     snapshot             take snapshots now
-    watch                print the changes of keys, from a change feed
-    import_rdb           send the keys of a Redis file to the cluster (`import_target`, `index_copy`)
-    migrate              take over a running Redis (`migration_steps`, `scan_source`, `source_fence`,
-                         `source_replicas`, `migration_lock`, `redis_cluster`, `sentinel_source`)
 
 Whatever needs a leader uses `admin.client.cluster_client`. A cluster without shards counts as one shard.
 """

@@ -8,11 +8,11 @@ from typing import Final
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.admin.client.shard_status import ShardInfo, ShardingStatus, status_of
 from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.judgment import ClusterFacts
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus
 from ironkv.cli.online.node_queries import ANSWER_S, ask_node, read_status
-from ironkv.modules.shards.client import ShardInfo, ShardingStatus, status_of
 
 AT_ONCE: Final = 64
 """Maximum number of nodes that are queried at the same time."""

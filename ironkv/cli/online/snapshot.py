@@ -7,9 +7,9 @@ import time
 from dataclasses import replace
 
 from ironkv.admin.client.connection import Client, ErrorReply, maps
+from ironkv.admin.client.shard_status import status_of
 from ironkv.cli import arguments, output
 from ironkv.cli.online.connection_options import access_from, add_options
-from ironkv.modules.shards.client import status_of
 
 TIMEOUT_S = 600.0
 

@@ -15,16 +15,15 @@ from rich.table import Table
 from rich.text import Text
 
 from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.shard_status import ONLY_SHARD, ShardInfo, count
 from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, worst, worst_first
-from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
+from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, notes_of
 from ironkv.admin.diagnosis.node_checks import refused_scripts
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
 from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.cli import arguments, output
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.shard_queries import read_cluster
-from ironkv.modules.migration.cli import migrate
-from ironkv.modules.shards.client import ONLY_SHARD, ShardInfo, count
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",
@@ -79,14 +78,14 @@ class ClusterView:
         """Return the tables of the nodes and the proxies, and the lines below them."""
         slots = {each.name: f"{each.slot_count:,}" for each in self._in_map}
         rows = []
-        notes = []
+        notes: list[str] = []
         for name, nodes in self._facts.by_shard.items():
             leader = leader_of(nodes)
             own = [_cells(node, leader) for node in nodes] or [{}]
             own[0] |= {"shard": escape(name), "slots": slots.get(name, "none")}
             rows += own
-            if leader is not None and (migration := migrate.summary(leader.info)):
-                notes.append(_of_shard(name, migration))
+            if leader is not None:
+                notes += (_of_shard(name, note) for note in notes_of(leader))
         if self._shards is not None and (moves := self._shards.status.moves):
             moving = output.counted(sum(count(move.slots) for move in moves), "slot")
             notes.append(f"{moving} still to move: `ironkv shards status` shows the progress")

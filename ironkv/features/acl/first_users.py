@@ -82,7 +82,7 @@ class FirstUsers(Feature, Observer):
 
     def _decides(self) -> bool:
         """Return whether this node logs changes of users. Further shards take those of the first one."""
-        sharding = self.keyspace.sharding
+        sharding = self.keyspace.slot_ownership
         return self.group.leading and (sharding is None or sharding.is_first)
 
     def _is_due(self) -> bool:

@@ -102,7 +102,7 @@ class ConfigCommands(Feature):
             what = "encoding limits" if logged[1] == b"THRESHOLDS" else shared[0][0]
             raise CommandError(f"ERR CONFIG SET failed - {what} cannot be set in a transaction")
         find(logged).verify(logged, self.keyspace)
-        if self.keyspace.sharding is None and not self.group.leading:  # before a setting has changed
+        if self.keyspace.slot_ownership is None and not self.group.leading:  # before a setting has changed
             raise self.group.redirects.not_leader()
         self._change(changes)
         return self._propose(client, shared, logged)

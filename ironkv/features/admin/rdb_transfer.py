@@ -139,8 +139,8 @@ class RdbTransfer:
     def _take_snapshot(self) -> None:
         if self._ended:
             return
-        migration = self._group.keyspace.migration
-        if migration is not None and migration.lacks_keys:  # nothing in the file would show that
+        upstream = self._group.keyspace.upstream
+        if upstream is not None and upstream.lacks_keys:  # nothing in the file would show that
             self._refuse(CommandError(INCOMPLETE))
             return
         try:

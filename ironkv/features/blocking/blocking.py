@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
-from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
+from ironkv.errors import SLOT_IS_MOVING, CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.claims import Claims
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
@@ -37,7 +37,6 @@ from ironkv.state.commands.blocking import wait_ms, with_less_time
 from ironkv.state.commands.costs.model import FREE, UNKNOWN, Cost, Sizes
 from ironkv.state.commands.costs.stream_estimates import unread_bytes
 from ironkv.state.commands.reply_future import WouldBlock
-from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import READ, SHORT_REQUEST, WRITE, Args, Command, Filled, Key, command_named
 from ironkv.state.keyspace.keyspace import Database
@@ -95,7 +94,7 @@ class Blocking(Feature, Observer):
 
     def _begin(self, client: Client, command: Command, args: Args) -> bool:
         """Try an admitted command and suspend its client. Return False if it does not ask to wait."""
-        max_ms = wait_ms(command, args) if self.keyspace.migration is None else None
+        max_ms = wait_ms(command, args) if self.keyspace.upstream is None else None
         if max_ms is None:
             return False
         if is_abandoned(client, command, args):

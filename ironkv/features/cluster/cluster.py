@@ -15,7 +15,6 @@ from typing import Final
 from ironkv.errors import LOADING, CommandError, SyntaxFault
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, shard_id
 from ironkv.features.cluster.topology import Topology
-from ironkv.modules.shards.state.shard_map import bits_of, format_ranges
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
@@ -25,6 +24,7 @@ from ironkv.state.commands.containers import help_of
 from ironkv.state.commands.numkeys import number_between
 from ironkv.state.commands.slot_checks import NO_OWNER
 from ironkv.state.commands.table import Args
+from ironkv.state.slot_ranges import bits_of, format_ranges
 from ironkv.state.slots import SLOTS, slot_of
 
 LAST: Final = SLOTS - 1

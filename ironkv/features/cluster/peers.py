@@ -13,12 +13,12 @@ import hashlib
 from msgspec import Struct
 
 from ironkv.features.cluster.status import is_master, raft_status
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Ranges
 from ironkv.replication.address_book import ClientPorts
 from ironkv.replication.group import Group
 from ironkv.replication.presence import Health
 from ironkv.server.client import Client
 from ironkv.server.server import Server
+from ironkv.state.slot_ranges import ALL_SLOTS, Ranges
 
 
 class Peer(Struct, frozen=True, array_like=True):

@@ -47,7 +47,7 @@ class Roles(Feature):
                 yield f"slave{position}", _slave(member)
         else:
             yield from _as_follower(raft)
-        if self.keyspace.migration is not None or not is_master(self.group):
+        if self.keyspace.upstream is not None or not is_master(self.group):
             yield "slave_priority", 0  # no other program may promote a node
         state = "failover-in-progress" if is_transferring(self.group) else "no-failover"
         yield "master_failover_state", state

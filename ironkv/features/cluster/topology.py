@@ -14,12 +14,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ironkv.features.cluster.peers import Peer, ShardView, node_id
+from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.replication.presence import BEAT_S, Health
 from ironkv.server.client import Client
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.state.commands.acl.permissions import permissions_of
@@ -38,12 +39,15 @@ _decode_views: Final = unpacker_of(list[ShardView])
 
 
 class Topology(Feature):
-    """Source of the views of all shards. `own_views` returns those that this node has by itself."""
+    """Source of the views of all shards."""
 
-    def __init__(self, server: Server, accounts: Accounts, own_views: Callable[[], list[ShardView]]) -> None:
+    def __init__(self, server: Server, accounts: Accounts) -> None:
         super().__init__(server)
         self._accounts = accounts
-        self._own_views = own_views
+        self.own_views = ExtensionPoint[Callable[[], list[ShardView]]](
+            "Topology.own_views", lambda: [own_view(server)]
+        )
+        """Returns the views that this node has by itself. By default, its cluster is the only shard."""
         self._id = node_id(self.settings.cluster.name, self.settings.node.id)
         self._received: list[ShardView] | None = None
         """The views that a member has last sent, until this node has its own."""
@@ -59,12 +63,12 @@ class Topology(Feature):
     def views(self) -> list[ShardView]:
         """Return all shards."""
         if self._knows_by_itself:
-            return self._own_views()
+            return self.own_views.current()
         if self._received is not None:
             return [replace(view, peers=[*map(self._seen_from_here, view.peers)]) for view in self._received]
         if self.group.loading or self.group.machine.applied:  # a new cluster has never had a master
-            return [*map(_with_any_master, self._own_views())]
-        return self._own_views()
+            return [*map(_with_any_master, self.own_views.current())]
+        return self.own_views.current()
 
     @property
     def _knows_by_itself(self) -> bool:
@@ -116,7 +120,7 @@ class Topology(Feature):
 
     def _send(self, peer: str) -> None:
         if self._knows_by_itself and self.server.presence.health(peer) is Health.LOADING:
-            views = self._own_views()
+            views = self.own_views.current()
             if any(view.slots for view in views) and self._may_be_shown():
                 self.group.channel.send(peer, [messages.TOPOLOGY, pack_fast(views)])
 

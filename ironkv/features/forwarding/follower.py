@@ -137,7 +137,7 @@ class ReplicaForwarding(_SendsToLeader):
 
     def _run_config_set(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Forward a CONFIG SET that must be logged, unless the first shard gets it. This is a `Wrapper`."""
-        if self.group.leading or self.keyspace.sharding is not None or not sets_shared(args):
+        if self.group.leading or self.keyspace.slot_ownership is not None or not sets_shared(args):
             return here(client, command, args)
         return self._forward(client, command, args)
 

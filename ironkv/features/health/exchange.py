@@ -18,17 +18,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.features.admin.info import SECTIONS, Info
 from ironkv.features.cluster.status import raft_status
-from ironkv.modules.shards.node.messages import FactsReply, FactsRequest
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.features.admin.config import ConfigCommands
-    from ironkv.modules.shards.node.shards import ShardNode, Shards
-    from ironkv.modules.shards.node.status import ShardStatus
 
 ANSWER_S: Final = 2.0
 """Seconds for which a node waits for the answers. A scrape takes this long while another node hangs."""
@@ -63,10 +61,10 @@ class GatheredFacts:
     other_shards: dict[str, list[FactsOfNode]] = field(default_factory=dict)
     """Members of each other shard that could be asked, by its name."""
     sharding: dict[str, Any] | None = None
-    """`ShardStatus.stats`; None without shards."""
+    """Fields of SHARDS STATUS; None without shards."""
 
 
-class _Gathering:
+class FactsRound:
     """One round of questions. It ends with the last answer, or when its time is up."""
 
     def __init__(self, gathered: GatheredFacts, done: Callable[[GatheredFacts], None]) -> None:
@@ -79,27 +77,26 @@ class _Gathering:
 class FactsExchange(Feature):
     """Both sides of the exchange: gathers the facts of other nodes, and answers their questions."""
 
-    def __init__(
-        self, server: Server, info: Info, config: ConfigCommands, shards: Shards, status: ShardStatus
-    ) -> None:
+    def __init__(self, server: Server, info: Info, config: ConfigCommands) -> None:
         super().__init__(server)
         self._info = info
         self._config = config
-        self._shards = shards
-        self._shard_status = status
-        self._gatherings: list[_Gathering] = []
+        self.ask_others = ExtensionPoint[Callable[[FactsRound], None]](
+            "FactsExchange.ask_others", lambda _: None
+        )
+        """Asks the nodes outside this cluster's Raft group, with `expect` and `on_answer`."""
+        self._gatherings: list[FactsRound] = []
         # A late answer to an earlier process of this node must not pass for that to a new question.
         self._numbers = count(secrets.randbits(48))
         self._own: dict[str, Any] = {}
         self._own_ms = -inf
         """Steady time at which `_own` was collected."""
         self.group.channel.on((messages.ASK_FACTS,), self._on_question)
-        self.group.channel.on((messages.FACTS,), lambda peer, message: self._on_answer(*message[1:]))
-        shards.began.subscribe(self._listen_to_shards)
+        self.group.channel.on((messages.FACTS,), lambda peer, message: self.on_answer(*message[1:]))
 
     # -- answering
 
-    def _facts(self) -> bytes:
+    def own_facts(self) -> bytes:
         """Return the facts about this node, as in `FactsOfNode.facts`."""
         now_ms = self.group.scheduler.steady_ms()
         if now_ms - self._own_ms >= REUSE_MS:
@@ -119,17 +116,7 @@ class FactsExchange(Feature):
         self.group.scheduler.contain(self._answer, peer, number)
 
     def _answer(self, peer: str, number: int) -> None:
-        self.group.channel.send(peer, [messages.FACTS, number, self._facts()])
-
-    def _listen_to_shards(self, node: ShardNode) -> None:
-        directory = node.directory
-        directory.on(
-            FactsRequest,
-            lambda envelope, request: directory.send(
-                [envelope.node], FactsReply(request.number, self._facts())
-            ),
-        )
-        directory.on(FactsReply, lambda envelope, reply: self._on_answer(reply.number, reply.facts))
+        self.group.channel.send(peer, [messages.FACTS, number, self.own_facts()])
 
     # -- asking
 
@@ -140,19 +127,18 @@ class FactsExchange(Feature):
             me, (self.settings.server.host, self.settings.server.port)
         )
         own = FactsOfNode(me, *address, asked_us=_now_us())
-        own.facts = self._facts()
+        own.facts = self.own_facts()
         own.answered_us = _now_us()
-        gathering = _Gathering(GatheredFacts(own), done)
+        gathering = FactsRound(GatheredFacts(own), done)
         self._gatherings.append(gathering)
         self.group.scheduler.call_later(ANSWER_S, partial(self._end, gathering))
         if self.group.is_serving:
             self._ask_peers(gathering)
-            if self._shards.node is not None:
-                self._ask_shards(gathering, self._shards.node)
+            self.ask_others.current(gathering)
         if not gathering.waiting:
             self._end(gathering)
 
-    def _ask_peers(self, gathering: _Gathering) -> None:
+    def _ask_peers(self, gathering: FactsRound) -> None:
         group = self.group
         me = self.settings.node.id
         for member in raft_status(group).nodes:
@@ -163,30 +149,9 @@ class FactsExchange(Feature):
             if not member.online:
                 peer.why = f"{me} has no connection to it"
             else:
-                group.channel.send(member.id, [messages.ASK_FACTS, self._expect(gathering, peer)])
+                group.channel.send(member.id, [messages.ASK_FACTS, self.expect(gathering, peer)])
 
-    def _ask_shards(self, gathering: _Gathering, node: ShardNode) -> None:
-        gathered = gathering.gathered
-        gathered.sharding = self._shard_status.stats()
-        sharding = node.own.sharding
-        directory = node.directory
-        if node.history_check.reason:  # a stopped node hears nothing
-            return
-        for shard in sharding.map.shards:
-            heard = directory.heard.get(shard.name)
-            if shard is sharding.own or heard is None:
-                continue
-            offline = heard.heartbeat.offline if directory.fresh(shard.name) else ()
-            nodes = gathered.other_shards[shard.name] = []
-            for member in directory.members(shard):
-                other = FactsOfNode(member.id, member.host, member.port)
-                nodes.append(other)
-                if member.id in offline:
-                    other.why = "its leader has no connection to it"
-                else:
-                    directory.send([member], FactsRequest(self._expect(gathering, other)))
-
-    def _expect(self, gathering: _Gathering, node: FactsOfNode) -> int:
+    def expect(self, gathering: FactsRound, node: FactsOfNode) -> int:
         """Note that a node is about to be asked, and return the number of the question."""
         number = next(self._numbers)
         gathering.waiting[number] = node
@@ -194,7 +159,8 @@ class FactsExchange(Feature):
         node.why = f"{self.settings.node.id} has waited {ANSWER_S:g} s at its cluster port"
         return number
 
-    def _on_answer(self, number: int, facts: bytes) -> None:
+    def on_answer(self, number: int, facts: bytes) -> None:
+        """Record the answer to a question. Raises TypeError."""
         if type(facts) is not bytes:
             raise TypeError("facts must be a string of bytes")
         for gathering in self._gatherings:
@@ -205,7 +171,7 @@ class FactsExchange(Feature):
                     self._end(gathering)
                 return
 
-    def _end(self, gathering: _Gathering) -> None:
+    def _end(self, gathering: FactsRound) -> None:
         if gathering in self._gatherings:
             self._gatherings.remove(gathering)
             gathering.done(gathering.gathered)

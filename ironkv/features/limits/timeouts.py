@@ -39,7 +39,7 @@ class Timeouts(Feature):
         clients = self.server.clients.by_id.values()
         settings = self.settings
         if settings.server.timeout:
-            is_shard = self.keyspace.sharding is not None
+            is_shard = self.keyspace.slot_ownership is not None
             close_idle(clients, self.group.cron.now_s, settings.server.timeout, is_shard=is_shard)
         if settings.limits.client_output_buffer_limit:
             close_slow(clients, settings.limits.client_output_buffer_limit)

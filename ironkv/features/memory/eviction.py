@@ -159,7 +159,7 @@ class Eviction(ReplyReceiver):
             self._group.leading
             and self._limits.maxmemory > 0
             and any(self._chooser.policies)
-            and self._keyspace.migration is None  # the source decides which keys there are
+            and self._keyspace.upstream is None  # the source decides which keys there are
         )
 
     @property

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import machine_memory
-from ironkv.modules.shards.state.sharding import import_limit
 from ironkv.server.admission import MemoryRoom
 from ironkv.state.commands.admin.process_memory import URGENT, USUAL, process_memory
+from ironkv.state.import_limit import import_limit
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

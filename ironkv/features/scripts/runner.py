@@ -23,7 +23,6 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead, ScriptReads
-from ironkv.modules.shards.machine import slot_fence
 from ironkv.replication.events import Event
 from ironkv.resp.replies import Reply, size_of
 from ironkv.server import budget
@@ -46,7 +45,7 @@ from ironkv.state.commands.scripting.redis_call import (
     carry_out_write,
 )
 from ironkv.state.commands.table import Args, Command, find
-from ironkv.state.commands.transactions import Unlogged, aborted, execute
+from ironkv.state.commands.transactions import Unlogged, aborted, execute, refusal_of_write
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.state.machine.items import Later, Outcome, Prepared, Transaction
@@ -310,7 +309,7 @@ class Runner:
         context.permissions = self._authorizer.rights_of(call.client)
         if self.unfit_for_shards.callbacks:
             context.looks_for_misfit = True
-        if context.looks_for_misfit or self._group.keyspace.sharding is not None:
+        if context.looks_for_misfit or self._group.keyspace.slot_ownership is not None:
             context.is_routed = call.client.is_proxied
         if self._monitors.clients:
             context.shown = []
@@ -327,9 +326,9 @@ class Runner:
         encoded = None
         is_refused = False
         # A new leader may have admitted the request before it applied the freeze of the slot.
-        if (sharding := db.keyspace.sharding) is not None:
+        if (sharding := db.keyspace.slot_ownership) is not None:
             write = original.write if isinstance(original, Transaction) else original
-            refusal = slot_fence.refusal(sharding, write)
+            refusal = refusal_of_write(sharding, write)
             if refusal is not None:
                 return ScriptResult(self, call, refusal, context, None)
         value: Reply
@@ -342,8 +341,8 @@ class Runner:
                 )
             else:
                 value = _run_command(context, call.command, db, original, now_ms)
-            if db.keyspace.tables.change_feeds.by_stream:
-                context.charge_records(db.keyspace)
+            for surcharge in self._admission.surcharges:
+                context.add_surcharge(surcharge.on_draft(db.keyspace, context.effects))
             encoded = context.take_effects()
         except Abandoned as end:
             value = end.reply.as_reply()

@@ -9,8 +9,9 @@ The syntax of these commands has older words: `slot` is a lane, and `run` is the
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
@@ -20,6 +21,7 @@ from ironkv.features.sessions.sessions import SessionManager
 from ironkv.repetition import BUNDLE_PART
 from ironkv.resp.replies import OK, Reply, encode
 from ironkv.server.client import Bundle, Client
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import integer
@@ -27,12 +29,19 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, heads_group
 from ironkv.state.tables.sessions import Ticket
 
+NO_MAP: Final = (b"", b"", 1)
+"""Result of `map_report` without shards: no fingerprint, no map, and the role of a first shard."""
+
 
 class SessionCommands(Feature):
     """IRONKV LEADER, SESSION-OPEN, SESSION-RUN, SESSION-RESUME and BUNDLE."""
 
     def __init__(self, server: Server, sessions: SessionManager, proxies: ProxyReports) -> None:
         super().__init__(server)
+        self.map_report = ExtensionPoint[Callable[[bytes, bool], Sequence[Reply]]](
+            "SessionCommands.map_report", lambda label, is_tls: NO_MAP
+        )
+        """Returns what a proxy must know of the shards: (label of its map, whether it uses TLS) -> fields."""
         self._proxies = proxies
         self._sessions = sessions
         self.route(self._run_head, lambda command: command.heads_group)
@@ -50,7 +59,7 @@ class SessionCommands(Feature):
         """
         if len(args) > 5:
             raise SyntaxFault
-        if self.keyspace.sharding is not None and len(args) < 5:
+        if self.keyspace.slot_ownership is not None and len(args) < 5:
             return NO_PROXY
         if len(args) >= 3:
             self._sessions.keep_alive(args[2])
@@ -73,7 +82,12 @@ class SessionCommands(Feature):
         transferred = [*self.server.transferred_terms]
         reply: list[Reply] = [term, leader.encode(), me.encode(), level, members, cluster, transferred]
         if len(args) == 5:
-            reply.append(map_report(group, args[4], is_tls=client.is_tls))
+            reply.append(
+                [
+                    group.machine.applied if group.is_serving else 0,
+                    *self.map_report.current(args[4], client.is_tls),
+                ]
+            )
         # Each proxy polls ten times a second, which would make an idle cluster look busy.
         self.server.statistics.leave_out(len(encode([*args])), len(encode(reply, client.proto)))
         return reply

@@ -145,7 +145,7 @@ class TrackedClient(Gate):
         if (mode.opt_in and not chosen) or (mode.opt_out and chosen):
             # A proxy may have sent CLIENT CACHING to another shard than the read that it concerns. Tracking
             # one read too many does no harm, but missing one would leave a stale value.
-            is_routed = self.tracking.keyspace.sharding is not None and self.client.is_proxied
+            is_routed = self.tracking.keyspace.slot_ownership is not None and self.client.is_proxied
             if not is_routed:
                 return command
         if command.route is not READ and not command.runs_lua:

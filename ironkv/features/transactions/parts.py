@@ -111,7 +111,7 @@ class Read(Unlogged):
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         command = self.command
         reads = self._server.reads
-        sharding = db.keyspace.sharding
+        sharding = db.keyspace.slot_ownership
         # Only these reads can build a large reply. The reply of any other read is short, or refers to stored
         # data without copying it.
         is_metered = len(self.args) >= command.estimated_from or command.runs_lua

@@ -7,6 +7,7 @@ from ironkv.modules.module import Module
 
 MODULE = Module(
     __name__,
+    needs=["shards"],
     commands=["commands.rows"],
     parts=["node.part:ArchivePart"],
     metrics=["node.metrics:metrics"],

@@ -7,6 +7,7 @@ from itertools import count
 from typing import Final
 
 from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.health_checks import HealthChecks
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, fields
 
 SUBJECT: Final = "change feeds"
@@ -43,3 +44,6 @@ def _judge_feed(info: Mapping[str, str], field: str) -> Finding:
             "XGROUP DESTROY",
         )
     return fine(SUBJECT, f"{name} holds {int(figures['length']):,} of {int(figures['maxlen']):,} records")
+
+
+CHECKS: Final = HealthChecks(of_loaded_nodes=[judge])

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.health_checks import HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
-from ironkv.system.units import duration
+from ironkv.system.units import duration, size
 
 LAG_S: Final = 60
 """Seconds by which the cluster may be behind a source that it follows."""
@@ -58,3 +59,38 @@ def _sentinels(node: NodeStatus) -> Iterator[Finding]:
             f"only {agreeing} of {count} Sentinels name the primary that the cluster follows{why}, so the "
             "cluster may miss a failover of the source. Check that the Sentinels run and can be reached",
         )
+
+
+def summary(status: Mapping[str, str]) -> str:
+    """Describe a migration for the cluster's status, from the leader's INFO; empty without one."""
+    state = status.get("migration_state", "none")
+    source = status.get("migration_source")
+    if state == "none":
+        return ""
+    if state == "stopped":
+        return f"the migration from {source} has stopped: {status.get('migration_error')}"
+    if status.get("migration_source_lost") == "1":
+        seconds = status.get("migration_without_source_seconds")
+        why = status.get("migration_trouble") or describe_progress(status)
+        return f"without its source, Redis at {source}, for {seconds} s: {why}"
+    if state == "following" and status.get("migration_link") == "up":
+        return f"following Redis at {source}, {status.get('migration_lag_seconds')} s behind"
+    return f"taking over Redis at {source}: {describe_progress(status)}"
+
+
+def describe_progress(status: Mapping[str, str]) -> str:
+    """Describe how far a shard has copied its source, from INFO migration of its leader."""
+    if trouble := status.get("migration_trouble"):
+        return f"no connection to the source: {trouble}"
+    if status.get("migration_bytes", "0") == "0":
+        return "waiting until the source sends its keys"
+    keys = int(status["migration_keys"])
+    total = int(status.get("migration_total_keys", 0))
+    of = f" of {total:,}" if total else ""
+    received = size(int(status.get("migration_bytes", 0)))
+    rate = int(status.get("migration_keys_per_second", 0))
+    left = int(status.get("migration_seconds_left", -1))
+    return f"{keys:,}{of} keys, {received}, {rate:,} keys/s" + (f", {left} s left" if left >= 0 else "")
+
+
+CHECKS: Final = HealthChecks(of_loaded_nodes=[judge], notes=[summary])

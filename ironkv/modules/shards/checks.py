@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from ironkv.admin.diagnosis.findings import Finding, advice, fine, trouble, warning
-from ironkv.admin.diagnosis.health_checks import AllShards
+from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, by_value, fields, leader_of
 from ironkv.system.units import duration, size
 
@@ -227,3 +227,6 @@ def _archives(cluster: AllShards) -> Iterator[Finding]:
             "cannot be restored from it. Set archive.url on the nodes of every shard, or check that "
             "`ironkv archive` reaches all of them",
         )
+
+
+CHECKS: Final = HealthChecks(across_shards=[judge])

@@ -11,13 +11,13 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.admin.diagnosis.findings import Finding, Level, worst, worst_first
 from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, judge_alone
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.features.health.exchange import ANSWER_S, FactsOfNode, GatheredFacts
-from ironkv.modules.shards.client import ShardingStatus
 from ironkv.node.http.node_api import Busy
 from ironkv.system import clock
 

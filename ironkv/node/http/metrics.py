@@ -31,21 +31,9 @@ class Collected(Collector):
         self._stats = stats
 
     def collect(self) -> Iterator[Metric]:
-        yield from _change_feeds(self._stats)
         yield from _health(self._stats)
-        for part in (
-            _node,
-            _raft,
-            _commands,
-            _clients,
-            _keyspace,
-            _journal,
-            _snapshots,
-            _migration,
-            _shards,
-            *_OF_MODULES,
-            _times,
-        ):
+        of_the_core = _node, _raft, _commands, _clients, _keyspace, _journal, _snapshots
+        for part in (*of_the_core, *_OF_MODULES, _times):
             yield from part(self._stats)
 
 
@@ -295,25 +283,6 @@ def _keyspace(stats: Stats) -> Iterator[Metric]:
     yield counter("evicted_keys_total", "Keys evicted to make room.", stats["evicted"])
 
 
-def _change_feeds(stats: Stats) -> Iterator[Metric]:
-    if not stats["change_feeds"]:
-        return
-    labels = ["db", "stream"]
-    records = GaugeMetricFamily(
-        "ironkv_changefeed_records", "Records in the stream of a change feed.", labels=labels
-    )
-    missed = CounterMetricFamily(
-        "ironkv_changefeed_missed_records_total",
-        "Records that were trimmed before every consumer group had read them. All nodes count the same.",
-        labels=labels,
-    )
-    for each in stats["change_feeds"]:
-        records.add_metric([str(each["db"]), each["stream"]], float(each["length"]))
-        missed.add_metric([str(each["db"]), each["stream"]], float(each["missed"]))
-    yield records
-    yield missed
-
-
 def _journal(stats: Stats) -> Iterator[Metric]:
     journal = stats["journal"]
     snapshot = stats["snapshot"]
@@ -350,50 +319,6 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield counter("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
     yield gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
     yield gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
-
-
-def _migration(stats: Stats) -> Iterator[Metric]:
-    migration = stats["migration"]
-    phase = migration["phase"] if migration else None
-    phases = {name: name == phase for name in ("connecting", "transfer", "following", "stopped")}
-    yield labelled(
-        GaugeMetricFamily, "migration_phase", "1 for the current phase of a migration.", "phase", phases
-    )
-    if migration:
-        lost = migration["source_lost"]
-        yield gauge("migration_source_lost", "1 while the source is lost, so that reads are refused.", lost)
-        without_s = migration["without_source_s"]
-        yield gauge("migration_without_source_seconds", "Time without the source; 0 in contact.", without_s)
-    if migration and migration["sentinels_agreeing"] is not None:
-        yield gauge("migration_sentinels", "Sentinels of the source.", migration["sentinels"])
-        agreeing = migration["sentinels_agreeing"]
-        yield gauge("migration_sentinels_agreeing", "Sentinels that name the followed primary.", agreeing)
-    if migration and "lag_s" in migration:
-        yield gauge("migration_link_up", "1 while the source sends its stream.", migration["link"] == "up")
-        yield gauge("migration_keys", "Keys transferred from the source.", migration["keys"])
-        yield gauge("migration_offset", "Offset in the source's stream.", migration["offset"])
-        yield gauge("migration_lag_seconds", "Delay behind the source.", migration["lag_s"])
-
-
-def _shards(stats: Stats) -> Iterator[Metric]:
-    if not (shards := stats.get("shards")):
-        return
-    up = {each["name"]: each["up"] for each in shards["shards"]}
-    yield labelled(
-        GaugeMetricFamily, "shard_up", "1 for each shard whose leader this node hears.", "shard", up
-    )
-    yield gauge("shard_moves", "Moves of slots in the map, including those that wait.", len(shards["moves"]))
-    for name, field, what in (
-        ("in_map", "in_map", "0 if the node's shard was removed, or is not added yet."),
-        ("map_version", "version", "Version of the map that the node has."),
-        ("slots", "slots", "Slots that the node's shard owns."),
-        ("slots_moving", "slots_moving", "Slots that move to or from the node's shard now."),
-        ("held_seconds", "held_seconds", "Time for which moving slots have been frozen; 0 if none are."),
-        ("move_blocked", "move_blocked", "1 while a move from this shard has an obstacle (leader only)."),
-        ("move_keys", "move_keys", "Keys of the running move from this shard (leader only)."),
-        ("move_copied_keys", "move_copied", "Keys of that move that have been copied (leader only)."),
-    ):
-        yield labelled(GaugeMetricFamily, f"shard_{name}", what, "shard", {shards["shard"]: shards[field]})
 
 
 def _times(stats: Stats) -> Iterator[Metric]:

@@ -128,22 +128,6 @@ class NodeAdapter:
             "failing": health.failures(health.readiness(now)),
             "databases": 1 if node.settings.redirects else 16,
             "slow": slow,
-            "change_feed_rules": [
-                {
-                    "db": each.rule.database,
-                    "stream": each.rule.stream,
-                    "prefixes": list(each.rule.prefixes),
-                    "events": list(each.rule.events),
-                    "values": each.rule.value_bytes,
-                    "maxlen": each.rule.maxlen,
-                    "length": each.length,
-                    "groups": each.groups,
-                    "missed": each.missed,
-                    "group_behind": each.group_behind,
-                    "dropping": each.is_dropping,
-                }
-                for each in node.features.change_feeds.status()
-            ],
             **{name: value for part in node.modules.all for name, value in part.console_data().items()},
             "biggest": [{"bytes": size, "db": db, "key": key} for size, db, key in survey.biggest()],
             "prefixes": [

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 from ironkv.config.settings import http_port_of
 from ironkv.features.cluster.status import raft_status
 from ironkv.features.pubsub.subscriptions import Subscriptions
-from ironkv.resp.quoting import quoted
 from ironkv.state.commands.table import every
 from ironkv.system import clock
 
@@ -25,7 +24,6 @@ def collect_stats(node: Node) -> dict[str, Any]:
     statistics = node.server.statistics
     loaded = node.group.persistence.progress
     commands_s, in_s, out_s = statistics.rates()
-    shards = node.features.shard_status.stats()
     return {
         "id": node.settings.node.id,
         "version": node.features.info.version,
@@ -64,12 +62,9 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "evicted": node.keyspace.counters.evicted,
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
-        "change_feeds": _change_feeds(node),
-        "migration": _migration(node),
         "tls": _tls(node),
         "histograms": _histograms(node),
         **{name: value for part in node.modules.all for name, value in part.stats().items()},
-        **({"shards": shards} if shards else {}),
     }  # fmt: skip
 
 
@@ -207,39 +202,6 @@ def _snapshot(node: Node) -> dict[str, Any]:
         "differences": comparison.differences,
         "equal_index": comparison.equal_index,
     }
-
-
-def _change_feeds(node: Node) -> list[dict[str, Any]]:
-    """Return the figures of each change feed. Its prefixes are data, which only the console shows."""
-    return [
-        {
-            "db": each.rule.database,
-            "stream": quoted(each.rule.stream)[1:-1],
-            "length": each.length,
-            "missed": each.missed,
-        }
-        for each in node.features.change_feeds.status()
-    ]
-
-
-def _migration(node: Node) -> dict[str, Any] | None:
-    """Return the state of a migration from Redis, and its progress on the leader; None without one."""
-    state = node.keyspace.migration
-    if state is None:
-        return None
-    phase = state.phase.name.lower()
-    importer = node.features.migration
-    progress = importer.progress()
-    agreement = importer.sentinel_agreement()
-    return {
-        "source": state.address, "phase": phase, "keys": state.keys, "error": state.error,
-        "source_lost": importer.is_source_lost(), "without_source_s": importer.without_source_s(),
-        "master_name": state.sentinels.master_name if state.sentinels else "",
-        "sentinels": len(state.sentinels.endpoints()) if state.sentinels else 0,
-        "sentinels_agreeing": agreement.agreeing if agreement else None,
-        "sentinel_trouble": agreement.trouble if agreement else "",
-        **(progress._asdict() if progress else {}),
-    }  # fmt: skip
 
 
 def _tls(node: Node) -> dict[str, Any] | None:

@@ -7,10 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.modules.feeds.commands import change_feeds  # noqa: F401
-from ironkv.modules.migration.commands import follow  # noqa: F401
 from ironkv.modules.registry import provided
-from ironkv.modules.shards.commands import shards  # noqa: F401
 from ironkv.state.commands import (  # noqa: F401
     blocking,
     command_info,

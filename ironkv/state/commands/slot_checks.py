@@ -9,17 +9,16 @@ from __future__ import annotations
 from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable
-from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import Args, Command, ShardRefusal
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
+from ironkv.state.tables.views import SlotOwnership
 
 ONE_DATABASE: Final = "ERR SELECT is not allowed in cluster mode"
 CROSS_SLOT: Final = CommandError("CROSSSLOT Keys in request don't hash to the same slot")
 NOT_IN_TRANSACTION: Final = CommandError("ERR Command not allowed inside a transaction in cluster mode")
 NO_OWNER: Final = NotAvailable("CLUSTERDOWN Hash slot not served")
-SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
 NON_LOCAL_KEY: Final = "ERR Script attempted to access a non local key in a cluster node"
 OTHER_SLOT_IN_SCRIPT: Final = "ERR Script attempted to access keys that do not hash to the same slot"
 NO_WAIT_AT_REPLICA: Final = (
@@ -33,23 +32,11 @@ NO_WAITAOF_AT_REPLICA: Final = (
 )
 
 
-def refusal_of_slot(sharding: Sharding, slot: int) -> NotAvailable:
-    """Return MOVED or TRYAGAIN for a slot that this shard does not serve.
-
-    Every replica must compute the same reply, and the replicated state does not know the leaders of other
-    shards. So MOVED names the owner's first member, which redirects the client again if it does not lead.
-    """
-    members = sharding.map.owners[slot].members
-    if sharding.undecided[slot] or not members:
-        return SLOT_IS_MOVING
-    return NotAvailable(f"MOVED {slot} {members[0].host}:{members[0].port}")
-
-
-def refusal_of_request(sharding: Sharding, command: Command, args: Args) -> NotAvailable | None:
+def refusal_of_request(sharding: SlotOwnership, command: Command, args: Args) -> NotAvailable | None:
     """Return the error for a request with a key that is not served, or None."""
     for slot in map(slot_of, keys_of(command, args)):
         if not sharding.served[slot]:
-            return refusal_of_slot(sharding, slot)
+            return sharding.refusal(slot)
     return None
 
 
@@ -68,7 +55,7 @@ def not_in_cluster_mode(what: str) -> CommandError:
 
 def refuse_with_shards(db: Database, shard_refusal: ShardRefusal, args: Args) -> None:
     """Raise the error of a row's `shard_refusal`, if it has one and this cluster is a shard."""
-    if db.keyspace.sharding is not None and (refusal := shard_refusal(args)) is not None:
+    if db.keyspace.slot_ownership is not None and (refusal := shard_refusal(args)) is not None:
         raise refusal
 
 
@@ -78,5 +65,5 @@ def refuse_during_move(db: Database) -> None:
     This is for commands such as FLUSHALL, which change keys without naming them. At the source, the move
     would not notice the change, and the keys would reappear at the target. At the target, they would be lost.
     """
-    if db.keyspace.sharding is not None and db.keyspace.sharding.move is not None:
+    if db.keyspace.slot_ownership is not None and db.keyspace.slot_ownership.is_moving:
         raise CommandError("TRYAGAIN slots of this shard are moving: wait for the moves, or cancel them")

@@ -20,9 +20,13 @@ from ironkv.errors import (
     internal_error,
 )
 from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.slot_checks import ONE_DATABASE
 from ironkv.state.commands.table import Args, Route, check_failed, command, command_named, logged_handler
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.state.slots import slot_of
+from ironkv.state.tables.views import SlotOwnership
 
 EXEC: Final = b"EXEC"
 ABORTED: Final = "EXECABORT Transaction discarded because of"
@@ -142,3 +146,14 @@ def _answer(part: Unlogged, db: Database, now_ms: int) -> Reply:
         raise
     except Exception as error:
         return internal_error("exec", error)
+
+
+def refusal_of_write(sharding: SlotOwnership, write: list[Any]) -> ReplyError | None:
+    """Return the error for a write or a transaction that a shard must not apply, or None."""
+    parts = write[2] if write[0] == EXEC else [write]
+    if any(type(part) is int and part for part in parts):
+        return CommandError(ONE_DATABASE)
+    for slot in map(slot_of, named_keys(parts)):
+        if not sharding.served[slot]:
+            return sharding.refusal(slot)
+    return None

@@ -273,7 +273,7 @@ class Database:
         if deadline <= keyspace.stamp_ms:
             return True
         # During a migration only the source expires keys, so the read would wait for good.
-        if deadline <= keyspace.now_ms and keyspace.migration is None:
+        if deadline <= keyspace.now_ms and keyspace.upstream is None:
             raise ExpiryNotLogged
         return False
 
@@ -678,12 +678,12 @@ class Database:
     @property
     def owned(self) -> bytes:
         """By slot: 1 unless its keys arrive from another shard, or are left over from a move."""
-        return _ALL_OWNED if self.keyspace.sharding is None else self.keyspace.sharding.owned
+        return _ALL_OWNED if self.keyspace.slot_ownership is None else self.keyspace.slot_ownership.owned
 
     @property
     def served(self) -> bytes:
         """By slot: 1 if it is owned, and not frozen for a move."""
-        return _ALL_OWNED if self.keyspace.sharding is None else self.keyspace.sharding.served
+        return _ALL_OWNED if self.keyspace.slot_ownership is None else self.keyspace.slot_ownership.served
 
     def key_count(self) -> int:
         """Return the number of keys in the owned slots, including expired keys that are not purged yet."""

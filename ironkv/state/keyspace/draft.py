@@ -213,7 +213,7 @@ class Draft(Keyspace):
         self.below = below
         self.records_uses = records_uses
         self.now_ms = stamp_ms
-        self.stamp_ms = stamp_ms if below.migration is None else below.stamp_ms
+        self.stamp_ms = stamp_ms if below.upstream is None else below.stamp_ms
         self.applied_index = entry
         self.reported_scripts = below.reported_scripts
         self.outdated_members = below.outdated_members
@@ -230,10 +230,6 @@ class Draft(Keyspace):
         """
         for observer in below.observers.want_drafts:
             observer.draft_begun(self.observers)
-
-    def ignore_migration(self) -> None:
-        """Accept the writes that a migration refuses, because the migration itself is about to run them."""
-        self.migration = None
 
     def close(self) -> None:
         """Free the copies at once. The draft must not be used any more.

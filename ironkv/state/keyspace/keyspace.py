@@ -16,18 +16,17 @@ from contextlib import contextmanager
 from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
-from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, bits_of, ranges_of
-from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.expiry import BUCKET_MS
 from ironkv.state.keyspace.accesses import Accesses
 from ironkv.state.keyspace.counters import KeyspaceCounters
 from ironkv.state.keyspace.database import Database, ExpiryNotLogged
 from ironkv.state.keyspace.garbage import Garbage
 from ironkv.state.keyspace.observers import Cause, DerivedData, Observers, Replacement
+from ironkv.state.slot_ranges import ALL_SLOTS, bits_of, ranges_of
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table
+from ironkv.state.tables.views import NO_EXPIRY_MS, Recording, SlotOwnership, Upstream
 from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX
 from ironkv.state.types.values import Value
 from ironkv.state.types.write_limits import WriteLimits
@@ -69,10 +68,11 @@ class Keyspace:
         "unpacked",
     )  # fmt: skip
 
-    # These three tables decide how commands of all kinds behave, so they have shorter names.
+    # These facts decide how commands of all kinds behave, so they have shorter names (`state.tables.views`).
     feature_level = _shorthand(Tables.feature_level)
-    migration = _shorthand(Tables.migration)
-    sharding = _shorthand(Tables.sharding)
+    slot_ownership = cast("SlotOwnership | None", property(attrgetter("tables.slot_ownership")))
+    upstream = cast("Upstream | None", property(attrgetter("tables.upstream")))
+    recording = cast("Recording | None", property(attrgetter("tables.recording")))
 
     def __init__(self, tables: Tables | None = None, read_rng: random.Random | None = None) -> None:
         """Create an empty keyspace. The arguments are for a draft, which takes them from its keyspace."""
@@ -159,11 +159,21 @@ class Keyspace:
         """Remember which members keep the feature level from rising, so that errors can name them."""
         self.outdated_members = tuple(members)
 
+    def recorded_streams(self, index: int) -> set[bytes]:
+        """Return the streams of a database to which entries append by themselves. Eviction spares them."""
+        return set() if self.recording is None else self.recording.streams_in(index)
+
+    def leave_upstream(self) -> None:
+        """Forget the upstream, so that writes are accepted. Only drafts and offline tools may do that."""
+        for table in TABLES:
+            if table.view == "upstream":
+                self.tables.replace(table, table.empty())
+
     # -- time and expiry
 
     def advance(self, stamp_ms: int) -> None:
-        """Advance the time of the state to an entry's timestamp. Only a migration sets it back."""
-        if self.migration is not None:
+        """Advance the time of the state to an entry's timestamp. Only an upstream sets it back."""
+        if self.upstream is not None:
             self.stamp_ms = NO_EXPIRY_MS
         elif stamp_ms > self.stamp_ms:
             self.stamp_ms = stamp_ms
@@ -184,14 +194,14 @@ class Keyspace:
 
         An idle leader logs an empty entry at that time, because only entries purge.
         """
-        if self.migration is not None:
+        if self.upstream is not None:
             return None
         stamps = [stamp for db in self.used() if (stamp := db.due_from_ms()) is not None]
         return min(stamps, default=None)
 
     def may_have_unlogged_expiry(self, now_ms: int) -> bool:
         """Return whether a key may have expired between the newest entry and `now_ms`. False is certain."""
-        if self.migration is not None:
+        if self.upstream is not None:
             return False
         firsts = [database.due_from_ms() for database in self.used()]
         return any(first is not None and first - BUCKET_MS <= now_ms for first in firsts)
@@ -259,10 +269,10 @@ class Keyspace:
 
     def _on_table_change(self, table: Table[Any], before: Any) -> None:
         self.observers.table_changed(table)
-        if table is Tables.sharding:
+        if table.view == "slot_ownership":
             # The keys of a moving slot arrive long before it changes its owner, and are deleted at the source
             # long after. But for commands, all of them appear or vanish at this moment.
-            moved = _owned_bits(before) ^ _owned_bits(self.sharding)
+            moved = _owned_bits(before) ^ _owned_bits(self.slot_ownership)
             if moved:
                 self.observers.keys_replaced(Replacement(Cause.MOVE, self.used(), ranges_of(moved)))
 
@@ -359,6 +369,6 @@ class Keyspace:
         return cleared / max(cleared + sum(map(len, self.used())), 1)
 
 
-def _owned_bits(sharding: Sharding | None) -> int:
+def _owned_bits(ownership: SlotOwnership | None) -> int:
     """Return the set of slots that a cluster owns. Without shards, it owns all."""
-    return bits_of(ALL_SLOTS) if sharding is None else sharding.owned_bits
+    return bits_of(ALL_SLOTS) if ownership is None else ownership.owned_bits

@@ -29,7 +29,7 @@ from enum import Enum
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Ranges
+from ironkv.state.slot_ranges import ALL_SLOTS, Ranges
 from ironkv.state.tables.table import Table
 
 if TYPE_CHECKING:

@@ -26,10 +26,9 @@ from typing import Any, Final
 from ironkv.errors import Fault
 from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
 from ironkv.modules.registry import UnknownData
-from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import SLOTS
-from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import T, Table
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.packing import IMMUTABLE, PackedValue, from_encoded
 from ironkv.state.types.value_types import TYPES_BY_STORED_NAME, VALUE_TYPES, stored_name, type_of
@@ -362,10 +361,10 @@ def decode_globals(keyspace: Keyspace, image: bytes) -> None:
         raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
 
 
-def sharding_in(image: bytes) -> Sharding | None:
-    """Return only the sharding in a result of `encode_globals`, which may be of a newer version."""
+def table_in(table: Table[T], image: bytes) -> T:
+    """Return only one table in a result of `encode_globals`, which may be of a newer version."""
     try:
-        return Tables.sharding.from_fields(_unpack_map(image))
+        return table.from_fields(_unpack_map(image))
     except (ValueError, TypeError, UnpackError, Mismatch) as error:
         raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
 

@@ -99,7 +99,7 @@ def _examined(database: Database, policy: Policy, slots: range) -> tuple[Sequenc
     found = [(slot, own) for slot in slots if (own := all_keys[slot]) and served[slot]]
     if any(len(keys) > SLOT_KEYS_MAX for _, keys in found):
         found = [(slot, _window(keys)) for slot, keys in found]  # type: ignore[misc]
-    if streams := database.keyspace.tables.change_feeds.streams_in(database.index):
+    if streams := database.keyspace.recorded_streams(database.index):
         found = [(slot, _without(keys, streams)) for slot, keys in found]  # type: ignore[misc]
     keys = [*chain.from_iterable(keys for _, keys in found)]
     if policy.order == "ttl":
@@ -155,7 +155,7 @@ class VictimChooser:
     def has_candidates(self) -> bool:
         """Return whether the policies allow the eviction of any key."""
         for database, policy in self._evictable():
-            streams = self._keyspace.tables.change_feeds.streams_in(database.index)
+            streams = self._keyspace.recorded_streams(database.index)
             by_slot = database.deadlines if policy.volatile else database.values
             for keys in filter(None, compress(by_slot, database.served)):
                 if not streams.issuperset(islice(keys, len(streams) + 1)):

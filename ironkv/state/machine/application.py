@@ -12,32 +12,32 @@ replicas may have succeeded, as after a MemoryError, this node must stop.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
 from ironkv.errors import LOCAL_FAILURES, CommandError, Fault
-from ironkv.modules.feeds.machine.change_recorder import ChangeRecorder
-from ironkv.modules.migration.commands.follow import read_only
-from ironkv.modules.shards.machine import effects, slot_fence  # noqa: F401  (`effects` adds its handler)
+from ironkv.modules.registry import provided
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
 from ironkv.state.commands.scripting.effects import EffectsFailed
 from ironkv.state.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.machine.hooks import FindHandler, Recorder, WriteGuard
 from ironkv.state.machine.items import Item
 from ironkv.state.tables import encoding_limits
 
 log = logging.getLogger(__name__)
 
 _NO_COMMAND: Final = "an entry holds a {} where a command belongs: upgrade this node"
+_GUARDS: Final[list[WriteGuard]] = provided(lambda module: module.write_guards)[::-1]
+"""In reverse order, because each guard wraps the lookup of the one before."""
 
 
 class Application:
     """Application of one entry to a keyspace, whose time must be that of the entry."""
 
     __slots__ = (
-        "_find_handler", "_follows", "_keyspace", "_now_ms", "_recorder", "failed_effects", "failures",
-        "replies",
+        "_find_handler", "_keyspace", "_now_ms", "_recorder", "failed_effects", "failures", "replies",
     )  # fmt: skip
 
     def __init__(
@@ -45,17 +45,14 @@ class Application:
         keyspace: Keyspace,
         handlers: Mapping[bytes, Handler],
         stamp_ms: int,
-        recorder: ChangeRecorder | None = None,
+        recorder: Recorder | None = None,
     ) -> None:
-        """Prepare the application. There is no `recorder` on a draft, and without change feeds."""
+        """Prepare the application. There is no `recorder` on a draft, nor without a recording."""
         self._keyspace = keyspace
         self._recorder = recorder
-        self._follows = keyspace.migration is not None
-        """Whether a migration refuses the writes of clients. The state before the entry decides for all."""
-        self._find_handler: Callable[[bytes], Handler | None] = handlers.get
+        self._find_handler: FindHandler = handlers.get
         self._now_ms = keyspace.stamp_ms
-        if self._follows:
-            self._find_handler = read_only(handlers)
+        if keyspace.upstream is not None:
             self._now_ms = stamp_ms  # the time of the state stands still, so that no key expires
         self.replies: list[Reply] = []
         """Replies so far, one for each item that is not the index of a database."""
@@ -78,11 +75,11 @@ class Application:
         database = keyspace.database(0)
         append = self.replies.append
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
+        for table, restrict in _GUARDS:
+            if (contents := table.of(keyspace)) is not None:
+                find_handler = restrict(contents, find_handler, untyped)
         # A bulk handler cannot refuse single writes, so there are no bulks if any write may be refused.
-        may_refuse = self._follows
-        if keyspace.sharding is not None and not slot_fence.serves_all(keyspace.sharding, _writes(untyped)):
-            find_handler = slot_fence.fenced(find_handler)
-            may_refuse = True
+        may_refuse = find_handler is not self._find_handler
         keyspace.applying = True
         encoding_limits.active = keyspace.tables.encoding_limits
         try:
@@ -160,8 +157,3 @@ def _is_observed(database: Database, calls: list[Args]) -> bool:
     else:
         keys = [key for args in calls for key in command.key_args(args)]
     return database.keyspace.observers.want_any(database.index, keys)
-
-
-def _writes(items: list[Any]) -> list[Any]:
-    """Return the items as the followers find them in the entry, but with None for one that is not there."""
-    return [item if type(item) is list or not isinstance(item, Item) else item.write for item in items]

@@ -15,7 +15,6 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from ironkv.modules.migration.commands.follow import SOURCE
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.commands.acl.names import ABSENT
 from ironkv.state.commands.scripting.effects import EFFECTS, FEATURE_LEVEL, SCRIPT
@@ -36,7 +35,7 @@ _MAY_HAVE_DIFFERED: Final = {
     b"LREM": rb"-9223372036854775808",
     b"RESTORE": rb" \x07",  # the RDB type of a JSON document
     b"SORT": _ALWAYS,
-    SOURCE: _ALWAYS,
+    b"SOURCE": _ALWAYS,
     b"XADD": rb"delref|acked",
     b"XCLAIM": rb"retrycount \d{19}",  # a further delivery could let the counter overflow
     b"XGROUP": rb"entriesread",

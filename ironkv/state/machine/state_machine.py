@@ -4,7 +4,7 @@ Its only input is the log. It reads no clock: the time is the timestamp that the
 the state after an entry is the same on every replica, and again after a restart.
 
 An entry is applied in four steps. First the time advances, and some expired keys are purged. Then the items
-run (`application`). Then change feeds get the records of all these changes (`change_recorder`). Last, the
+run (`application`). Then a module's recorder, if there is one, records these changes (`hooks`). Last, the
 entry's receipts store replies for sessions (`receipts`).
 """
 
@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from ironkv.errors import Fault
-from ironkv.modules.feeds.machine.change_recorder import ChangeRecorder
+from ironkv.modules.registry import provided
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
 from ironkv.resp.replies import Reply
@@ -25,6 +25,7 @@ from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.application import Application
 from ironkv.state.machine.early_entries import EarlyEntries
+from ironkv.state.machine.hooks import Recorder
 from ironkv.state.machine.items import Effects, Item
 from ironkv.state.machine.receipts import Receipt, keep
 from ironkv.state.tables import encoding_limits
@@ -33,6 +34,7 @@ from ironkv.state.tables.registry import Tables
 
 PURGE_MAX: Final = 1_000
 """Maximum expired keys freed per entry: enough to keep up, too few to block the event loop."""
+_RECORDERS: Final[list[type[Recorder]]] = provided(lambda module: module.recorders)
 
 
 class StateMachine:
@@ -108,8 +110,8 @@ class StateMachine:
             is_requested = (first.write if type(first) is Effects else first) == CHECK
             every_ms = self.check_every_ms
             is_due = every_ms > 0 and stamp_ms // every_ms > keyspace.stamp_ms // every_ms
-            # During a migration the time of the state stands still, so every entry would be due.
-            if is_requested or (is_due and keyspace.migration is None):
+            # With an upstream the time of the state stands still, so every entry would be due.
+            if is_requested or (is_due and keyspace.upstream is None):
                 self.on_check(is_requested)
         self.skip(index)
         keyspace.advance(stamp_ms)
@@ -123,8 +125,9 @@ class StateMachine:
             # in a tool, and a client can fill and flush databases faster than the timer frees them.
             keyspace.sweep(SWEEP_SLOTS)
         recorder = None
-        if keyspace.tables.change_feeds.by_stream:
-            recorder = ChangeRecorder(keyspace)
+        if keyspace.recording is not None:
+            (recorder_class,) = _RECORDERS
+            recorder = recorder_class(keyspace)
             recorder.purge(PURGE_MAX)
         else:
             keyspace.purge(PURGE_MAX)

@@ -11,9 +11,5 @@ The tables
     encoding_limits            the sizes at which a value changes its encoding
     feature_level              which commands and results all members can apply
     sessions                   the replies that let a request be sent again and happen once
-    migration                  the Redis server that the cluster follows
-    master_name                the name under which Sentinel knew that server
-    sharding, shard_map        the slots of this shard, and of all others
-    former_sharding            the last map of a cluster that no longer has shards
-    change_feeds               the rules that record changes of keys in streams
+    master_name                the name under which Sentinel knew the source of a migration
 """

@@ -17,11 +17,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
-from ironkv.modules.feeds.state.change_feeds import ChangeFeedsTable
-from ironkv.modules.migration.state.migration import MigrationTable
 from ironkv.modules.registry import UnknownData, provided
-from ironkv.modules.shards.state.former_sharding import FormerShardingTable
-from ironkv.modules.shards.state.sharding import ShardingTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
@@ -47,13 +43,9 @@ class Tables:
     users = UsersTable(4)
     refused_scripts = RefusedScriptsTable(5)
     feature_level = FeatureLevelTable(6)
-    migration = MigrationTable(7)
     sessions = SessionsTable(8)
-    sharding = ShardingTable(9)
     master_name = MasterNameTable(11)
-    change_feeds = ChangeFeedsTable(12)
     keyspace_events = KeyspaceEventsTable(13)
-    former_sharding = FormerShardingTable(14)
 
     slot_ownership: SlotOwnership | None = None
     upstream: Upstream | None = None

@@ -50,6 +50,13 @@ class SlotOwnership(Protocol):
     def is_first(self) -> bool:
         """Whether this shard decides about the users and functions of all shards."""
 
+    @property
+    def history_id(self) -> int:
+        """Raft cluster id that this shard's nodes must have since its last restore; 0 if there was none."""
+
+    def move_of(self, slot: int) -> int | None:
+        """Return the id of a running or waiting move that includes the slot, or None."""
+
     def refusal(self, slot: int) -> NotAvailable:
         """Return MOVED or TRYAGAIN for a slot that is not served."""
 

@@ -217,10 +217,10 @@ def test_nothing_is_evicted_while_a_script_or_a_source_changes_the_keys(
         limit(cluster, "allkeys-lfu")
         cluster.advance(1_000)
         assert keys_of(leader) == 2 * KEYS
-    leader.keyspace.migration = Migration(1, "redis", 6379)
+    leader.keyspace.tables.migration = Migration(1, "redis", 6379)
     cluster.advance(1_000)
     assert keys_of(leader) == 2 * KEYS
-    leader.keyspace.migration = None
+    leader.keyspace.tables.migration = None
     cluster.advance(1_000)
     assert keys_of(leader) <= KEYS
 

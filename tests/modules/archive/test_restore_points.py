@@ -10,8 +10,9 @@ from random import Random
 from msgspec.structs import replace
 
 from ironkv.modules.archive.store.restore_points import LogExcerpt, ShardState, choose
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Shard, ShardMap, bits_of
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap
 from ironkv.modules.shards.state.sharding import ImportState, Sharding
+from ironkv.state.slot_ranges import ALL_SLOTS, bits_of
 from tests.profiles import scaled
 
 NAMES = "abc"

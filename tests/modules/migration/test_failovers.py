@@ -31,7 +31,7 @@ def cluster(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
 
 
 def link_of(cluster: Cluster) -> Any:
-    return cluster.leader().features.migration._link
+    return cluster.leader().parts.migration._link
 
 
 def status(node: VirtualNode) -> dict[str, str]:
@@ -41,7 +41,7 @@ def status(node: VirtualNode) -> dict[str, str]:
 def answer(cluster: Cluster, *answers: SentinelView | str | None) -> None:
     """Let the Sentinels give these answers for a while."""
     for _ in range(8):
-        if (poller := cluster.leader().features.migration._poller) is not None:
+        if (poller := cluster.leader().parts.migration._poller) is not None:
             poller._answers[:] = answers
         cluster.advance(200)
 

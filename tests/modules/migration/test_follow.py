@@ -42,8 +42,8 @@ class Replica:
     def follow(self, *, offset: int = 100) -> None:
         """Follow a source without keys."""
         assert str(self.run("IRONKV FOLLOW redis 6379")[0]) == "Status(b'OK')"
-        assert self.keyspace.migration is not None
-        self.source(EffectKind.BEGIN, self.keyspace.migration.number, TOKEN)
+        assert self.keyspace.tables.migration is not None
+        self.source(EffectKind.BEGIN, self.keyspace.tables.migration.number, TOKEN)
         self.source(EffectKind.FOLLOW, TOKEN, 0, REPLID, offset, [])
 
     def stream(self, begin: int, end: int, *lines: str, now_ms: int = NOW) -> None:
@@ -115,7 +115,7 @@ def test_only_the_source_expires_keys(replica: Replica) -> None:
 def test_command_that_fails_stops_the_migration_for_good(replica: Replica) -> None:
     replica.follow()
     replica.stream(100, 120, "SET a 1", "RPUSH a 1", "SET b 1")
-    state = replica.keyspace.migration
+    state = replica.keyspace.tables.migration
     assert state is not None
     assert state.phase is Phase.STOPPED
     assert "RPUSH after offset 100" in state.error
@@ -123,7 +123,7 @@ def test_command_that_fails_stops_the_migration_for_good(replica: Replica) -> No
     assert (replica.get(b"b"), replica.get(b"c")) == (None, None)
     assert "not complete" in str(replica.run("IRONKV FOLLOW NO ONE")[0])
     replica.run("IRONKV FOLLOW NO ONE DISCARD")
-    assert replica.keyspace.migration is None
+    assert replica.keyspace.tables.migration is None
     assert replica.get(b"a") is None
 
 
@@ -133,7 +133,7 @@ def test_cluster_in_use_is_refused(replica: Replica) -> None:
     replica.run("DEL a")
     replica.run("IRONKV FOLLOW redis 6379", "SET a 1")
     replica.source(EffectKind.BEGIN, 4, TOKEN)
-    state = replica.keyspace.migration
+    state = replica.keyspace.tables.migration
     assert state is not None
     assert state.phase is Phase.STOPPED
     assert replica.get(b"a") == b"1", "a write that was acknowledged is never lost"
@@ -142,7 +142,7 @@ def test_cluster_in_use_is_refused(replica: Replica) -> None:
 def test_new_password_is_accepted(replica: Replica) -> None:
     replica.follow()
     replica.run("IRONKV FOLLOW redis 6379 TLS AUTH me secret")
-    state = replica.keyspace.migration
+    state = replica.keyspace.tables.migration
     assert state is not None
     assert (state.user, state.password, state.tls, state.offset) == ("me", "secret", True, 100)
     assert "secret" not in repr(state)
@@ -165,7 +165,7 @@ def test_snapshot_keeps_position_and_deadlines(replica: Replica) -> None:
     replica.follow()
     replica.stream(100, 120, f"SET a 1 PXAT {NOW - 5}")
     copy = slot_codec.reread(replica.keyspace)
-    assert copy.migration == replica.keyspace.migration
+    assert copy.migration == replica.keyspace.tables.migration
     copy.advance(NOW)
     assert copy.database(0).find(b"a") == b"1"
     assert slot_codec.digest_of_keyspace(copy) == slot_codec.digest_of_keyspace(replica.keyspace)
@@ -200,7 +200,7 @@ def test_the_password_of_the_sentinels_is_sealed_and_resealed(replica: Replica, 
     replica.source(EffectKind.CONTACT, 1, 10_000)
     state = slot_codec.reread(replica.keyspace).migration
     assert state is not None
-    assert state == replica.keyspace.migration
+    assert state == replica.keyspace.tables.migration
     assert state.lost_at_ms == NOW - 10_000
     assert state.sentinels is not None
     assert state.sentinels.endpoints() == [("::1", 1), ("b", 2)]
@@ -210,8 +210,8 @@ def test_the_password_of_the_sentinels_is_sealed_and_resealed(replica: Replica, 
 def test_late_failover_does_not_undo_the_operator(replica: Replica) -> None:
     replica.run("IRONKV FOLLOW named 1 SENTINELS m 3 s:1")
     replica.source(EffectKind.FAILOVER, 1, b"earlier:1", b"late", 1, 9)
-    assert replica.keyspace.migration is not None
-    assert replica.keyspace.migration.address == "named:1"
+    assert replica.keyspace.tables.migration is not None
+    assert replica.keyspace.tables.migration.address == "named:1"
 
 
 def test_secrets_are_not_shown() -> None:
@@ -238,8 +238,8 @@ def test_fields_whose_deadline_has_passed_stay_until_the_source_deletes_them(rep
     set_late = f"HPEXPIREAT h {NOW + 1000} FIELDS 1 f"
     replica.stream(100, 200, "HSET h f 1", set_late, "HPERSIST h FIELDS 1 f", now_ms=NOW + 5000)
     replica.stream(200, 300, "RENAME h i", f"HPEXPIREAT i {NOW} FIELDS 1 f", now_ms=NOW + 5000)
-    assert replica.keyspace.migration is not None
-    assert replica.keyspace.migration.phase is Phase.FOLLOWING
+    assert replica.keyspace.tables.migration is not None
+    assert replica.keyspace.tables.migration.phase is Phase.FOLLOWING
     replica.keyspace.now_ms = NOW + 5000  # as in a read
     found = replica.get(b"i")
     assert (len(found), found.pairs()) == (1, {b"f": b"1"})
@@ -248,9 +248,9 @@ def test_fields_whose_deadline_has_passed_stay_until_the_source_deletes_them(rep
 def test_keys_that_have_expired_here_do_not_count(replica: Replica) -> None:
     replica.run("SET k v PX 100")
     replica.run("IRONKV FOLLOW redis 6379", now_ms=NOW + 200)
-    assert replica.keyspace.migration is not None
-    replica.source(EffectKind.BEGIN, replica.keyspace.migration.number, TOKEN, now_ms=NOW + 300)
-    assert replica.keyspace.migration.phase is Phase.TRANSFER
+    assert replica.keyspace.tables.migration is not None
+    replica.source(EffectKind.BEGIN, replica.keyspace.tables.migration.number, TOKEN, now_ms=NOW + 300)
+    assert replica.keyspace.tables.migration.phase is Phase.TRANSFER
 
 
 @pytest.mark.parametrize(("error", "fits"), [(KeyError, True), (MemoryError, False)])

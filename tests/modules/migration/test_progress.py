@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from ironkv.modules.migration.cli.migrate import summary
+from ironkv.modules.migration.checks import summary
 from ironkv.modules.migration.node.importer import RedisImporter
 from ironkv.modules.migration.state.migration import Migration, Phase
 from ironkv.system import clock

@@ -218,7 +218,7 @@ def test_internal_forms_of_the_stream_are_applied(prefix: str) -> None:
         "_ALIASADDIFNX three a", "_ALIASDELIFX three", "_ALIASDELIFX never",
     ]  # fmt: skip
     replica = followed("HSET doc x 1", *(prefix + line for line in lines))
-    assert replica.keyspace.migration.phase is Phase.FOLLOWING, replica.keyspace.migration
+    assert replica.keyspace.tables.migration.phase is Phase.FOLLOWING, replica.keyspace.tables.migration
     catalog = replica.keyspace.tables.indexes
     assert catalog.definitions == {b"a": created("FT.CREATE a SCHEMA x TAG y NUMERIC")}
     assert catalog.aliases == {b"one": b"a"}
@@ -227,7 +227,7 @@ def test_internal_forms_of_the_stream_are_applied(prefix: str) -> None:
 
 @pytest.mark.parametrize("line", ["_FT._DROPINDEXIFX x _FORCEKEEPDOCS", "_FT._ALTERIFNX x SCHEMA ADD y TAG"])
 def test_change_through_a_missing_alias_stops_the_migration(line: str) -> None:
-    assert "It may be an alias that was not copied" in followed(line).keyspace.migration.error
+    assert "It may be an alias that was not copied" in followed(line).keyspace.tables.migration.error
 
 
 @pytest.mark.parametrize(
@@ -250,7 +250,7 @@ def test_index_that_is_refused_at_apply_stops_the_migration_and_no_node() -> Non
     replica.source(EffectKind.BEGIN, 1, TOKEN)
     twice = [b"FT.CREATE a SCHEMA x TAG".split()] * 2
     replica.source(EffectKind.FOLLOW, TOKEN, 0, REPLID, 0, twice)
-    assert "the search indexes of the source cannot be created" in replica.keyspace.migration.error
+    assert "the search indexes of the source cannot be created" in replica.keyspace.tables.migration.error
 
 
 def test_indexes_of_a_transfer_must_fit_into_the_memory(

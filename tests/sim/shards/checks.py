@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ironkv.modules.shards.machine.shared_state import SharedState
-from ironkv.modules.shards.state.shard_map import ShardMap, bits_of
+from ironkv.modules.shards.state.shard_map import ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.slot_ranges import bits_of
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.hashes import Hash
@@ -77,7 +78,7 @@ class Checks:
         mirror = Mirror(keyspace, self._cluster.knobs.chance("mirror").choice(SCOPES))
 
         def watched(index: int, stamp_ms: int, items: Sequence[object], receipts: Any = ()) -> list[Any]:
-            before = keyspace.sharding
+            before = keyspace.tables.sharding
             evicted = keyspace.counters.evicted
             replies = run(index, stamp_ms, items, receipts)
             mirror.check(f"{machine.name} at entry {index}")
@@ -86,7 +87,7 @@ class Checks:
                 f"an effect of entry {index} fails on {machine.name}",
             )
             is_new = index > self._applied[machine.shard]
-            after = keyspace.sharding
+            after = keyspace.tables.sharding
             if before is not None and after is not None and after is not before:
                 _changes_only_slots_of_its_hand_over(before, after)
             if self._may_lose_logs:
@@ -220,7 +221,7 @@ class Checks:
             if not machine.life:
                 continue
             must(not machine.stop_reason, f"{machine.name} has stopped serving: {machine.stop_reason}")
-            sharding = process and process.keyspace.sharding
+            sharding = process and process.keyspace.tables.sharding
             if not process or not sharding or process.state_machine.applied < self._applied[machine.shard]:
                 return f"{machine.name} does not catch up"
             if sharding.map != self.map:

@@ -14,7 +14,7 @@ from math import inf
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
+from ironkv.errors import SLOT_IS_MOVING
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
 from tests.node.virtual import Error
@@ -148,7 +148,7 @@ def _errors(replies: list[Any]) -> list[str]:
 
 
 def _has_been_shard(keyspace: Keyspace) -> bool:
-    return keyspace.sharding is not None or keyspace.tables.former_sharding is not None
+    return keyspace.tables.sharding is not None or keyspace.tables.former_sharding is not None
 
 
 class Clients:
@@ -215,7 +215,7 @@ class Clients:
 
     def meet_leader(self, machine: Machine) -> None:
         """Send requests to a new leader, which has not applied the entries of the last one yet."""
-        sharding = machine.process and machine.process.keyspace.sharding
+        sharding = machine.process and machine.process.keyspace.tables.sharding
         for slot in SLOTS_IN_USE if self.is_active and sharding else ():
             if sharding and sharding.owned[slot]:
                 self._begin(slot, machine, 0.0)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.modules.shards.machine.effects import SetMembers
 from ironkv.modules.shards.node.gate import SlotGate
-from ironkv.modules.shards.state.shard_map import format_ranges
+from ironkv.state.slot_ranges import format_ranges
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.checks import REST_MS
@@ -102,7 +102,7 @@ class Disabling:
         leader = self._first.leader()
 
         def submit() -> None:
-            if leader.process is not None and (node := leader.process.features.shards.node) is not None:
+            if leader.process is not None and (node := leader.process.parts.shards.node) is not None:
                 node.own.submit("late step", SetMembers(self._first.name, node.own.members()))
 
         leader.do(submit)

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ironkv.cli.offline.create import build, founders, of_history
 from ironkv.modules.shards.cli.one_shard import enter_history
-from ironkv.modules.shards.state.shard_map import ShardMap, bits_of
+from ironkv.modules.shards.state.shard_map import ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.observers import Observers
+from ironkv.state.slot_ranges import bits_of
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.checks import REST_MS
@@ -155,7 +156,9 @@ class Histories:
                 yield from self._must_be_restored(new, places[-1], key)
                 _must_stay_apart(survivors)
                 # Without a leader, a node may never apply the entry by which it became part of a shard.
-                of_shard = [each for each in survivors if each.process and each.process.keyspace.sharding]
+                of_shard = [
+                    each for each in survivors if each.process and each.process.keyspace.tables.sharding
+                ]
                 if survivors and not of_shard:
                     break  # the next round would take that node's volume for one of the new history
                 survivors = of_shard
@@ -191,7 +194,7 @@ class Histories:
         state.keyspace.observers = Observers()  # those of the stopped process must not run
         enter_history(state.keyspace, reply)
         paths = {machine.id: cluster.path / machine.name for machine in shard.machines}
-        members = of_history(founders(paths, joinable=True), state.keyspace.sharding)
+        members = of_history(founders(paths, joinable=True), state.keyspace.tables.sharding)
         for machine in shard.machines:
             machine.lose_disk()
             build(state, term, {machine.id: paths[machine.id]}, shard.name, lambda *_: None, members)
@@ -203,8 +206,8 @@ class Histories:
         yield from self._until(lambda: bool(leaders()), "a restored shard has no leader")
         process = leaders()[0].process
         assert process is not None
-        assert process.keyspace.sharding is not None
-        must(process.keyspace.sharding.place == place, "a restored shard has another history")
+        assert process.keyspace.tables.sharding is not None
+        must(process.keyspace.tables.sharding.place == place, "a restored shard has another history")
         has_old_write = any(db.find(key) is not None for db in process.keyspace.used())
         must(not has_old_write, "a restored shard has a write of its old history")
         yield QUIET_MS
@@ -249,7 +252,7 @@ class Histories:
             machine.start()
         yield 400.0
         for machine, slot in product(machines, SLOTS_IN_USE):
-            if machine.process is not None and machine.process.keyspace.sharding is not None:
+            if machine.process is not None and machine.process.keyspace.tables.sharding is not None:
                 replies = yield from machine.ask([b"READONLY"], [b"GET", tag_of(slot).encode()])
                 is_refused = replies is None or (
                     isinstance(replies[1], Error) and "MOVED" not in str(replies[1])
@@ -260,7 +263,7 @@ class Histories:
 
 def _leads(machine: Machine) -> bool:
     """Return whether a node leads, and has applied the entries of all earlier leaders."""
-    node = machine.process and machine.process.features.shards.node
+    node = machine.process and machine.process.parts.shards.node
     return bool(node and node.own.leads)
 
 
@@ -273,19 +276,19 @@ def _state(shard: Shard) -> Sharding:
     process = max(
         (each.process for each in shard.machines if each.process), key=lambda each: each.state_machine.applied
     )
-    assert process.keyspace.sharding is not None
-    return process.keyspace.sharding
+    assert process.keyspace.tables.sharding is not None
+    return process.keyspace.tables.sharding
 
 
 def _newest_place(machine: Machine) -> int:
-    sharding = machine.process and machine.process.keyspace.sharding
+    sharding = machine.process and machine.process.keyspace.tables.sharding
     return sharding.newest_place if sharding else 0
 
 
 def _last_heard(shard: Shard, others: list[Shard]) -> dict[Machine, object]:
     """Return the last heartbeat of a shard that each node of the others has accepted."""
     nodes = {
-        each: each.process.features.shards.node for other in others for each in other.machines if each.process
+        each: each.process.parts.shards.node for other in others for each in other.machines if each.process
     }
     return {machine: node.directory.heard.get(shard.name) for machine, node in nodes.items() if node}
 

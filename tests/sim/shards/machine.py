@@ -72,7 +72,7 @@ class Machine:
     @property
     def stop_reason(self) -> str:
         """Why its node has stopped serving; empty if it has not."""
-        node = self.process and self.process.features.shards.node
+        node = self.process and self.process.parts.shards.node
         return node.history_check.reason if node else ""
 
     @property

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ironkv.modules.shards.machine.effects import Part
 from ironkv.modules.shards.node import export
 from ironkv.modules.shards.node.messages import Body, PartOffer
-from ironkv.modules.shards.state.shard_map import format_ranges
+from ironkv.state.slot_ranges import format_ranges
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.clients import MOVING_SLOTS, tag_of

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from ironkv.message_pack import pack_fast
 from ironkv.modules.shards.node.messages import Body
-from ironkv.modules.shards.state.shard_map import ShardMap, slots_in
+from ironkv.modules.shards.state.shard_map import ShardMap
+from ironkv.state.slot_ranges import slots_in
 from ironkv.state.slots import SLOTS
 from tests.sim.shards.cluster import Cluster
 from tests.sim.shards.machine import Machine, Task
@@ -40,7 +41,7 @@ class Found(NamedTuple):
 
 
 def _version(machine: Machine) -> int:
-    sharding = machine.process and machine.process.keyspace.sharding
+    sharding = machine.process and machine.process.keyspace.tables.sharding
     return sharding.map.version if sharding else 0
 
 

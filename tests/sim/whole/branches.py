@@ -12,7 +12,14 @@ import coverage
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 PLACE: Final = ROOT / "build" / "sim-coverage"
-PACKAGES: Final = ("replication", "server", "features", "state/machine")
+PACKAGES: Final = (
+    "replication",
+    "server",
+    "features",
+    "state/machine",
+    "modules/*/node",
+    "modules/*/machine",
+)
 
 
 def _measurement(*, of_a_process: bool) -> coverage.Coverage:

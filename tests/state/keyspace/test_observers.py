@@ -57,9 +57,9 @@ def test_slots_that_leave_and_arrive_are_reported() -> None:
     keyspace.database(0).set(b"a", b"1")  # slot 15495
     mirror = Mirror(keyspace)
     observer = observe(keyspace, lambda database, event, key: None)
-    keyspace.sharding = Sharding("one", b"1", ShardMap(b"1", (Shard("one", b"1", ((0, 99),)),)))
+    keyspace.tables.sharding = Sharding("one", b"1", ShardMap(b"1", (Shard("one", b"1", ((0, 99),)),)))
     mirror.check("after the slot has left")
-    keyspace.sharding = None
+    keyspace.tables.sharding = None
     mirror.check("after the slot has arrived")
     assert [each.slots for each in observer.replacements] == [((100, 16_383),)] * 2
 

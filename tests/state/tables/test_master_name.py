@@ -1,4 +1,4 @@
-"""The sample of the master's name, for `test_tables`. `modules/migration/node/test_failovers` tests its use."""
+"""The sample of the master's name, for `test_tables`. The tests of migration cover its use."""
 
 
 def sample() -> bytes:

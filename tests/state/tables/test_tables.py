@@ -16,12 +16,13 @@ from ironkv.errors import CommandError
 from ironkv.message_pack import pack
 from ironkv.modules.migration.state.migration import Migration
 from ironkv.modules.shards.machine.shared_state import SharedState
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Shard, ShardMap
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
+from ironkv.state.slot_ranges import ALL_SLOTS
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.libraries import Libraries, Library

@@ -17,6 +17,7 @@ from typing import Any
 from ironkv import exit_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.shard_status import status_of
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, confirm
@@ -34,7 +35,6 @@ from ironkv.modules.archive.store.objects import Archive
 from ironkv.modules.archive.store.shards import ShardFinder, Uploaders, log_of
 from ironkv.modules.archive.store.source import OtherCluster, Source
 from ironkv.modules.archive.store.uploader import INTERVAL_S, on_termination
-from ironkv.modules.shards.client import status_of
 from ironkv.system import log_format
 
 log = logging.getLogger(__name__)

@@ -21,6 +21,7 @@ from ironkv import exit_status
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.shard_status import ONLY_SHARD, ShardInfo, status_of
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import Destination, must_exist
@@ -30,10 +31,9 @@ from ironkv.modules.archive.cli import backups
 from ironkv.modules.archive.store import backup_file, restore_points
 from ironkv.modules.archive.store.encryption import Keys, encrypting
 from ironkv.modules.shards.cli import shard_changes
-from ironkv.modules.shards.client import ONLY_SHARD, ShardInfo, status_of
-from ironkv.modules.shards.state.shard_map import format_slots
-from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.slot_ranges import format_slots
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.snapshots.store import Manifest
 
@@ -265,7 +265,7 @@ def _read(path: Path | None, keys: Keys, report: Report) -> BackupFile:
     keyspace = Keyspace()
     with backups.opened(path, keys) as reader:
         backup_file.load(reader, keyspace, report)
-    return BackupFile(reader.name, reader.header.manifest, keyspace.sharding, reader.offset)
+    return BackupFile(reader.name, reader.header.manifest, SHARDING.of(keyspace), reader.offset)
 
 
 def flaw_of(files: Sequence[BackupFile]) -> str:

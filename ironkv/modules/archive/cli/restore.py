@@ -35,9 +35,9 @@ from ironkv.modules.archive.cli.restore_steps import (
     write_shards,
 )
 from ironkv.modules.archive.store.catalog import UNLIMITED
-from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
 from ironkv.modules.shards.cli import one_shard
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.views import NO_EXPIRY_MS
 from ironkv.storage.snapshots.store import Manifest
 
 EPILOG = """\

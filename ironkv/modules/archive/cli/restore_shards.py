@@ -44,18 +44,13 @@ from ironkv.modules.archive.store.objects import Archive
 from ironkv.modules.shards.cli.one_shard import keep_slots
 from ironkv.modules.shards.machine import parts
 from ironkv.modules.shards.machine.shared_state import SharedState
-from ironkv.modules.shards.state.shard_map import (
-    Shard,
-    ShardMap,
-    ShardMember,
-    format_ranges,
-    format_slots,
-    ranges_of,
-)
-from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
+from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap, ShardMember
+from ironkv.modules.shards.state.sharding import SHARDING, ShardHistory, Sharding
 from ironkv.state.commands.cluster.raft import NAME
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.slot_ranges import format_ranges, format_slots, ranges_of
 
 Addresses: TypeAlias = dict[str, tuple[str, int, int]]
 """Host, client port and cluster port by SHARD/ID."""
@@ -155,7 +150,7 @@ def has_given_up_shards(history: History, report: Report) -> bool:
     Raises Refused or OutOfReach.
     """
     first, *others = _of_archives(history, UNLIMITED)
-    former = replay(first.sections[-1], report)[0].keyspace.tables.former_sharding
+    former = FORMER_SHARDING.of(replay(first.sections[-1], report)[0].keyspace)
     if former is None:
         return False
     maps = [each.excerpt.point.sharding.map for each in _first_pass(others, report).values()]
@@ -237,7 +232,7 @@ def _survey(section: ReplaySection, report: Report) -> tuple[StateMachine, resto
 
     def note(machine: StateMachine) -> None:
         nonlocal excerpt
-        if (sharding := machine.keyspace.sharding) is not None:
+        if (sharding := SHARDING.of(machine.keyspace)) is not None:
             excerpt = excerpt or restore_points.LogExcerpt(
                 sharding, restore_points.ShardState(machine.applied, sharding)
             )
@@ -252,7 +247,7 @@ def _first_pass(logs: list[ShardLog], report: Report) -> dict[str, SurveyedShard
     for log in logs:
         machine, excerpt = _survey(log.sections[-1], report)
         # After SHARDS DISABLE, the excerpt ends before the restore point, and would lose all later writes.
-        if excerpt is None or machine.keyspace.sharding is None:
+        if excerpt is None or SHARDING.of(machine.keyspace) is None:
             raise Refused(f"{log.where} is not a shard at this point: restore it with --into ID=DIR")
         sharding = excerpt.point.sharding
         for other in found.values():
@@ -397,7 +392,7 @@ def _second_pass(
         end_migration(machine.keyspace, program)
         shared.install(machine.keyspace)
         sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
-        machine.keyspace.sharding = sharding
+        machine.keyspace.tables.replace(SHARDING, sharding)
         return machine, term
 
     shards = dict(zip(names, new_map.shards, strict=True))

@@ -32,7 +32,6 @@ from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.backup_file import Header, Reader, sharding_of
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Snapshot
 from ironkv.modules.archive.store.objects import Archive, stamp_of
-from ironkv.modules.migration.state.migration import Phase
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.raft.messages import Entry
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -192,15 +191,15 @@ def end_migration(keyspace: Keyspace, program: str) -> None:
 
     The new cluster would connect to the source, and replace the restored keys by what that server has now.
     """
-    migration = keyspace.migration
-    if migration is None or migration.phase is Phase.STOPPED:
+    migration = keyspace.upstream
+    if migration is None or migration.has_stopped:
         return
-    if migration.phase is not Phase.FOLLOWING:
+    if not migration.is_following:
         raise Refused(
             f"at this point, the cluster was still copying the keys of Redis at {migration.address}: "
             "restore another point"
         )
-    keyspace.migration = None
+    keyspace.leave_upstream()
     print(
         f"{program}: warning: at this point, the cluster followed Redis at {migration.address}. The new "
         "cluster does not follow that server, and accepts writes",

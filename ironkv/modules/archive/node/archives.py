@@ -12,6 +12,7 @@ from ironkv.errors import CommandError, SyntaxFault
 from ironkv.modules.archive.node.evidence import EvidenceKeeper
 from ironkv.modules.archive.node.marks import MARKS_MAX, ArchiveMarks
 from ironkv.modules.shards.node.unjoined import Unjoined
+from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
@@ -56,7 +57,7 @@ class Archives(Feature):
     @property
     def further_shard(self) -> str:
         """Name of this node's shard; empty for the first one, and without shards."""
-        sharding = self.keyspace.sharding
+        sharding = SHARDING.of(self.keyspace)
         return "" if sharding is None or sharding.is_first else sharding.name
 
     def configured_name(self) -> str:
@@ -88,7 +89,7 @@ class Archives(Feature):
                 return
             entries = self.marks.packed_entries(first)
             bounds = self.marks.first_index, group.machine.applied
-            sharding = self.keyspace.sharding
+            sharding = SHARDING.of(self.keyspace)
             shard = []
             if sharding is not None:
                 shard = [self.further_shard.encode(), sharding.map.id]

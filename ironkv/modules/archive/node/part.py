@@ -7,6 +7,7 @@ from typing import Any
 from ironkv.features.acl.authorization import Guard
 from ironkv.modules.archive.node.archives import Archives, UploaderGate
 from ironkv.modules.archive.node.uploader_supervisor import UploaderSupervisor
+from ironkv.modules.shards.node.part import ShardsPart
 from ironkv.node.features import Features
 from ironkv.node.module_part import ModulePart, ModuleParts
 from ironkv.server.server import Server
@@ -18,7 +19,7 @@ class ArchivePart(ModulePart):
     gates = {UploaderGate: Guard}  # NOPERM
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
-        self.archives = Archives(server, features.lineage, features.shards.unjoined)
+        self.archives = Archives(server, features.lineage, earlier.get(ShardsPart).shards.unjoined)
         self.uploader = UploaderSupervisor(server, self.archives)
 
     def stats(self) -> dict[str, Any]:

@@ -24,9 +24,9 @@ from isal.isal_zlib import crc32
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.errors import Fault
 from ironkv.message_pack import UnpackError, pack, unpack
-from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.keyspace.slot_codec import GROUPS, sharding_in
+from ironkv.state.keyspace.slot_codec import GROUPS, table_in
 from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import (
     EXTRAS,
@@ -182,7 +182,9 @@ def _is_extra(record: Record) -> bool:
 
 def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
     """Return the place in its cluster that a snapshot has, from its records outside the slots."""
-    return sharding_in(b"".join(part for record in extras for part in open_record(path, *record)[1::2]))
+    return table_in(
+        SHARDING, b"".join(part for record in extras for part in open_record(path, *record)[1::2])
+    )
 
 
 def read_sharding(reader: Reader) -> Sharding | None:

@@ -16,8 +16,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Move, ShardMap, bits_of
+from ironkv.modules.shards.state.shard_map import Move, ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.state.slot_ranges import ALL_SLOTS, bits_of
 
 
 class ShardState(NamedTuple):

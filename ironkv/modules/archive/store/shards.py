@@ -22,6 +22,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.outcomes import is_rejected_login
+from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.config.archive_url import folder_of
 from ironkv.modules.archive.store.bucket import Bucket, BucketError
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog
@@ -31,7 +32,6 @@ from ironkv.modules.archive.store.maintenance import RetentionPolicy
 from ironkv.modules.archive.store.objects import Archive
 from ironkv.modules.archive.store.source import NodeError, Source, WrongCluster
 from ironkv.modules.archive.store.uploader import COMPLAIN_EVERY_S, Uploader
-from ironkv.modules.shards.client import ShardingStatus
 
 log = logging.getLogger(__name__)
 

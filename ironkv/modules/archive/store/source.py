@@ -23,14 +23,14 @@ import msgspec
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, maps
+from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.message_pack import Mismatch
 from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.bucket import BucketError
 from ironkv.modules.archive.store.catalog import UNLIMITED, Point
 from ironkv.modules.archive.store.objects import stamp_of, unpack_entries
-from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
-from ironkv.modules.shards.client import ShardingStatus
 from ironkv.raft.messages import Entry
+from ironkv.state.tables.views import NO_EXPIRY_MS
 from ironkv.storage.archive_evidence import Evidence
 from ironkv.storage.origins import Ancestry, Origin
 from ironkv.storage.skips import Skip, skips_in

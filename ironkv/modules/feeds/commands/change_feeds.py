@@ -11,6 +11,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.modules.feeds.state.change_feeds import (
+    FEEDS,
     NAME_MAX,
     PREFIXES_MAX,
     RULES_MAX,
@@ -20,8 +21,6 @@ from ironkv.modules.feeds.state.change_feeds import (
     FeedRule,
     is_within_slot,
 )
-from ironkv.modules.shards.state.shard_map import bits_of
-from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.resp.keyspace_events import SIDE_EVENTS
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
@@ -32,6 +31,7 @@ from ironkv.state.commands.slot_checks import refuse_with_shards
 from ironkv.state.commands.streams.stream_ids import id_text, stream_at
 from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables.views import SlotOwnership
 from ironkv.state.types.stream_blocks import ID_MAX, id_of
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import CLASS_OF
@@ -145,7 +145,7 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
     """
     keyspace = db.keyspace
     rule = parse_rule(args, db.index)
-    feeds = keyspace.tables.change_feeds
+    feeds = FEEDS.of(keyspace)
     existing = feeds.by_stream.get((db.index, rule.stream))
     if existing is not None:
         if existing.rule != rule:
@@ -154,12 +154,12 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
     if len(feeds.by_stream) >= RULES_MAX:
         raise CommandError(f"ERR there are {RULES_MAX} change feeds already, which is the maximum")
     refuse_with_shards(db, _create_on_shard, args)
-    if keyspace.sharding is not None:
-        _check_slot(keyspace.sharding, rule)
+    if keyspace.slot_ownership is not None:
+        _check_slot(keyspace.slot_ownership, rule)
     stream = stream_at(db, rule.stream)
     last_id = _start_of_chain(stream, now_ms)
     # The rule comes first. Otherwise another rule would record the new stream as an ordinary key.
-    keyspace.tables.change_feeds = ChangeFeeds([*feeds, ChangeFeed(rule, last_id)])
+    keyspace.tables.replace(FEEDS, ChangeFeeds([*feeds, ChangeFeed(rule, last_id)]))
     if stream is None:
         stream = Stream()
         db.set(rule.stream, stream)
@@ -168,15 +168,14 @@ def changefeed_create(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-def _check_slot(sharding: Sharding, rule: FeedRule) -> None:
+def _check_slot(ownership: SlotOwnership, rule: FeedRule) -> None:
     """Raise CommandError if the slot of a rule is about to move.
 
     A move copies only the keys that commands name, so it would miss records. The check must be part of apply:
     a map with such a move may be in the log in front of a CREATE that the leader has already admitted.
     """
-    for move in sharding.map.moves:
-        if bits_of(move.slots) >> rule.slot & 1:
-            raise CommandError(f"TRYAGAIN slot {rule.slot} is part of move {move.id}: wait, or cancel it")
+    if (move_id := ownership.move_of(rule.slot)) is not None:
+        raise CommandError(f"TRYAGAIN slot {rule.slot} is part of move {move_id}: wait, or cancel it")
 
 
 def _start_of_chain(stream: Stream | None, now_ms: int) -> int:
@@ -203,10 +202,10 @@ def _start_of_chain(stream: Stream | None, now_ms: int) -> int:
 def changefeed_drop(db: Database, args: Args, now_ms: int) -> Reply:
     """End a rule of the selected database: CHANGEFEED DROP stream. Returns 1 if it existed, otherwise 0."""
     tables = db.keyspace.tables
-    dropped = tables.change_feeds.by_stream.get((db.index, args[2]))
+    dropped = tables.contents(FEEDS).by_stream.get((db.index, args[2]))
     if dropped is None:
         return 0
-    tables.change_feeds = ChangeFeeds(feed for feed in tables.change_feeds if feed is not dropped)
+    tables.replace(FEEDS, ChangeFeeds(feed for feed in tables.contents(FEEDS) if feed is not dropped))
     return 1
 
 
@@ -224,5 +223,5 @@ def changefeed_list(db: Database, args: Args, now_ms: int) -> Reply:
             b"last-id": id_text(feed.last_id),
             b"missed-by-groups": feed.missed,
         }
-        for feed in db.keyspace.tables.change_feeds
+        for feed in FEEDS.of(db.keyspace)
     ]

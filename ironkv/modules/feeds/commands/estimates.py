@@ -10,7 +10,7 @@ from functools import cache
 from math import ceil
 from typing import Any, Final
 
-from ironkv.modules.feeds.state.change_feeds import ChangeFeeds, FeedRule
+from ironkv.modules.feeds.state.change_feeds import FEEDS, ChangeFeeds, FeedRule
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import Args, Command, command_named, find
@@ -107,7 +107,7 @@ def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
     `bound_of_records` would not do here: for many small values it may be a thousand times too high, and
     the leader would evict that much to make room.
     """
-    feeds = draft.tables.change_feeds
+    feeds = FEEDS.of(draft)
     keys: dict[int, dict[bytes, None]] = {index: {} for index in feeds.prefixes_by_database}
     selected = 0
     for effect in effects:

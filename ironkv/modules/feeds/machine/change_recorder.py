@@ -24,13 +24,13 @@ from typing import Final
 
 from ironkv.modules.feeds.commands.change_feeds import FLUSH
 from ironkv.modules.feeds.commands.estimates import bound_of_work, cost_of_record, fields_of
-from ironkv.modules.feeds.state.change_feeds import NAME_MAX, ChangeFeed
+from ironkv.modules.feeds.state.change_feeds import FEEDS, NAME_MAX, ChangeFeed
 from ironkv.resp.keyspace_events import SIDE_EVENTS, UNANNOUNCED
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.observers import Cause, KeyPrefixes, Observer, Replacement
+from ironkv.state.machine.hooks import Recorder
 from ironkv.state.tables import encoding_limits
-from ironkv.state.tables.registry import Tables
 from ironkv.state.types.field_expiry import ExpiringHash, LiveFields
 from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX, Cut, id_of
 from ironkv.state.types.streams import Stream
@@ -116,12 +116,12 @@ class _PendingRecords:
         return record
 
 
-class ChangeRecorder(Observer):
+class ChangeRecorder(Recorder, Observer):
     """Recorder for one entry. It observes the keyspace from its creation until `append`."""
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
-        self._feeds = keyspace.tables.change_feeds
+        self._feeds = FEEDS.of(keyspace)
         # This also creates the rules' databases. A flush reports only those that exist, and replicas differ
         # in which empty databases they have.
         self._pending = [_PendingRecords(feed, keyspace.database(feed.rule.database)) for feed in self._feeds]
@@ -136,7 +136,7 @@ class ChangeRecorder(Observer):
     def _matching(self, database: Database, key: bytes) -> list[_PendingRecords]:
         """Return the rules that match a key. The stream of a rule matches none, or records would loop."""
         # The table may be newer than `_feeds`: the last item of the entry may be creating a rule.
-        if (database.index, key) in self._keyspace.tables.change_feeds.by_stream:
+        if (database.index, key) in FEEDS.of(self._keyspace).by_stream:
             return []
         return [
             each for each in self._pending if each.database is database and key.startswith(each.rule.prefixes)
@@ -207,7 +207,7 @@ class ChangeRecorder(Observer):
         encoding_limits.active = keyspace.tables.encoding_limits
         keyspace.applying = True  # so that a snapshot in progress keeps the old stream (`Database.find`)
         try:
-            with keyspace.tables.changing(Tables.change_feeds) as feeds:
+            with keyspace.tables.changing(FEEDS) as feeds:
                 for pending in waiting:
                     # If the last item has dropped the rule, the changes before it are still recorded.
                     feed = feeds.by_stream.get((pending.rule.database, pending.rule.stream), pending.feed)

@@ -1,13 +1,14 @@
 """The status of change feeds, for INFO, the metrics and the console.
 
-The feeds themselves are part of the state machine (`modules.feeds.machine.change_recorder`), because they write.
+The feeds themselves are part of the state machine (`modules.feeds.machine.change_recorder`), because they
+write.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ironkv.modules.feeds.state.change_feeds import NAME_MAX, ChangeFeed, FeedRule
+from ironkv.modules.feeds.state.change_feeds import FEEDS, NAME_MAX, ChangeFeed, FeedRule
 from ironkv.resp.quoting import quoted
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields
@@ -38,7 +39,7 @@ class ChangeFeedReports(Feature):
 
     def status(self) -> list[FeedStatus]:
         """Return the status of each feed, ordered by database and stream."""
-        return [*map(self._status_of, self.keyspace.tables.change_feeds)]
+        return [*map(self._status_of, FEEDS.of(self.keyspace))]
 
     def _status_of(self, feed: ChangeFeed) -> FeedStatus:
         rule = feed.rule

@@ -1,6 +1,7 @@
 """Change feeds: the rules that say which changes of keys are recorded in which stream.
 
-`modules.feeds.commands.change_feeds` has the commands, and `modules.feeds.machine.change_recorder` makes the records.
+`modules.feeds.commands.change_feeds` has the commands, and `modules.feeds.machine.change_recorder` makes the
+records.
 """
 
 from __future__ import annotations
@@ -9,8 +10,11 @@ from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from ironkv.errors import CommandError
+from ironkv.resp.quoting import c_text
 from ironkv.state.slots import hash_tag, slot_of
 from ironkv.state.tables.table import Table, TableFields
+from ironkv.state.tables.views import Recording
 
 RULES_MAX: Final = 16
 """Maximum rules of a cluster or a shard. Each rule may add a record to each change."""
@@ -112,6 +116,7 @@ class ChangeFeeds:
 class ChangeFeedsTable(Table[ChangeFeeds]):
     """The change feeds. They survive a flush, and each shard has its own."""
 
+    view = "recording"
     blocks_migration = "it has change feeds. CHANGEFEED LIST shows them, and CHANGEFEED DROP ends one"
 
     def empty(self) -> ChangeFeeds:
@@ -122,3 +127,23 @@ class ChangeFeedsTable(Table[ChangeFeeds]):
 
     def from_fields(self, fields: TableFields) -> ChangeFeeds:
         return ChangeFeeds(map(ChangeFeed.from_plain, fields.pop(b"change feeds", ())))
+
+    def as_view(self, contents: ChangeFeeds) -> Recording | None:
+        return contents if contents.by_stream else None
+
+    def check_swap(self, contents: ChangeFeeds, databases: Container[int]) -> None:
+        for index, _ in contents.by_stream:
+            if index in databases:  # any number of matching keys would change at once
+                raise CommandError(f"ERR SWAPDB is not allowed while database {index} has a change feed")
+
+    def obstacle_to_sharding(self, contents: ChangeFeeds) -> str:
+        for rule in (feed.rule for feed in contents):
+            if rule.database or not is_within_slot(rule.stream, rule.prefixes):
+                return (
+                    f"the change feed '{c_text(rule.stream)}' is not within one slot of database 0: "
+                    "end it with CHANGEFEED DROP"
+                )
+        return ""
+
+
+FEEDS: Final = ChangeFeedsTable(12, "change_feeds")

@@ -19,7 +19,10 @@ from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
+from ironkv.modules.feeds.state.change_feeds import FEEDS
+from ironkv.modules.migration.state.migration import MIGRATION
 from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
+from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.resp.quoting import quoted
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
@@ -121,13 +124,13 @@ def run(options: argparse.Namespace) -> int:
         aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
         libraries = [library.text for library in machine.keyspace.tables.libraries]
         version = _version(machine.keyspace, options)
-        if (sharding := machine.keyspace.sharding) is not None:
+        if (sharding := SHARDING.of(machine.keyspace)) is not None:
             print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
-        if (migration := machine.keyspace.migration) is not None and migration.lacks_keys:
+        if (migration := MIGRATION.of(machine.keyspace)) is not None and migration.lacks_keys:
             print(
                 f"warning: the file does not have all keys of Redis at {migration.address}", file=sys.stderr
             )
-        if machine.keyspace.tables.change_feeds.by_stream:
+        if FEEDS.of(machine.keyspace).by_stream:
             print("warning: the file has the streams of change feeds, but not their rules", file=sys.stderr)
         catalog = INDEXES.of(machine.keyspace)
         _warn_of_indexes(catalog)

@@ -1,7 +1,8 @@
 """`ironkv migrate`: takes over the data of a running Redis server.
 
-The cluster does the work (`ironkv.modules.migration.node`). This module has the command line. `migration_steps`
-begins, finishes and aborts a migration, and `scan_source` copies from a server that refuses replicas.
+The cluster does the work (`ironkv.modules.migration.node`). This module has the command line.
+`migration_steps` begins, finishes and aborts a migration, and `scan_source` copies from a server that refuses
+replicas.
 """
 
 from __future__ import annotations
@@ -177,23 +178,6 @@ def _explain_finish(options: argparse.Namespace) -> None:
     given = vars(options)
     address = "".join(f" --{name} {given[name]}" for name in ("host", "port") if name in given)
     output.line(f"Reads work here. To move the writes: ironkv migrate{address} --finish")
-
-
-def summary(status: Fields) -> str:
-    """Describe a migration for the cluster's status, from the leader's INFO; empty without one."""
-    state = status.get("migration_state", "none")
-    source = status.get("migration_source")
-    if state == "none":
-        return ""
-    if state == "stopped":
-        return f"the migration from {source} has stopped: {status.get('migration_error')}"
-    if status.get("migration_source_lost") == "1":
-        seconds = status.get("migration_without_source_seconds")
-        why = status.get("migration_trouble") or migration_steps.describe_progress(status)
-        return f"without its source, Redis at {source}, for {seconds} s: {why}"
-    if state == "following" and status.get("migration_link") == "up":
-        return f"following Redis at {source}, {status.get('migration_lag_seconds')} s behind"
-    return f"taking over Redis at {source}: {migration_steps.describe_progress(status)}"
 
 
 def _scan(target: ClusterClient, options: argparse.Namespace) -> None:

@@ -25,11 +25,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, info, maps
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
+from ironkv.modules.migration.checks import describe_progress
 from ironkv.modules.migration.cli import index_copy, redis_cluster, scan_source, source_replicas
 from ironkv.modules.migration.cli.migration_lock import MigrationLocked, lock, locked_nodes
 from ironkv.modules.migration.cli.redis_cluster import SlotMoves, SourceNode
@@ -46,7 +48,7 @@ from ironkv.modules.migration.cli.source_fence import (
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.modules.migration.state.migration import format_address, parse_address
 from ironkv.modules.shards import client as shards
-from ironkv.modules.shards.state.shard_map import Ranges, format_ranges
+from ironkv.state.slot_ranges import Ranges, format_ranges
 
 LOOK_EVERY_S: Final = 1.0
 """Interval in which the slots of the source are compared, and every second time the progress is shown."""
@@ -85,7 +87,7 @@ def has_several_shards(cluster: ClusterClient) -> bool:
 def _targets(cluster: ClusterClient) -> Iterator[list[TargetShard]]:
     """Provide the shards, the first one first, once no slot moves between them. Raises Refused, OSError."""
     if not has_several_shards(cluster):
-        yield [TargetShard(shards.ONLY_SHARD.name, shards.ONLY_SHARD.slots, cluster)]
+        yield [TargetShard(shard_status.ONLY_SHARD.name, shard_status.ONLY_SHARD.slots, cluster)]
         return
     give_up = time.monotonic() + MOVES_S
     with shards.first_leader(cluster.access) as first:
@@ -354,21 +356,6 @@ def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
         if not behind:
             return sum(int(status["migration_keys"]) for status in statuses.values())
         time.sleep(0.1)
-
-
-def describe_progress(status: Fields) -> str:
-    """Describe how far a shard has copied its source, from INFO migration of its leader."""
-    if trouble := status.get("migration_trouble"):
-        return f"no connection to the source: {trouble}"
-    if status.get("migration_bytes", "0") == "0":
-        return "waiting until the source sends its keys"
-    keys = int(status["migration_keys"])
-    total = int(status.get("migration_total_keys", 0))
-    of = f" of {total:,}" if total else ""
-    size = output.size(int(status.get("migration_bytes", 0)))
-    rate = int(status.get("migration_keys_per_second", 0))
-    left = int(status.get("migration_seconds_left", -1))
-    return f"{keys:,}{of} keys, {size}, {rate:,} keys/s" + (f", {left} s left" if left >= 0 else "")
 
 
 # -- finish

@@ -12,7 +12,8 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.state.migration import format_address
-from ironkv.modules.shards.state.shard_map import (
+from ironkv.state.rdb import payload
+from ironkv.state.slot_ranges import (
     ALL_SLOTS,
     Ranges,
     bits_of,
@@ -21,7 +22,6 @@ from ironkv.modules.shards.state.shard_map import (
     parse_ranges,
     ranges_of,
 )
-from ironkv.state.rdb import payload
 
 _OPEN_SLOT: Final = re.compile(r"\[(\d+)-[<>]-")
 _ENDED: Final = ("completed", "canceled", "cancelled", "success", "failed")

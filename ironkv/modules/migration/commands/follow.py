@@ -15,14 +15,16 @@ During a migration, only the source may write (`read_only`). See docs/decisions/
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import LOCAL_FAILURES, CommandError, Fault, SyntaxFault
+from ironkv.modules.feeds.state.change_feeds import FEEDS
+from ironkv.modules.migration.commands import sealed_password, source_commands
 from ironkv.modules.migration.state.migration import (
-    NO_EXPIRY_MS,
+    MIGRATION,
     READ_ONLY,
     SENTINELS_MAX,
     Migration,
@@ -32,22 +34,20 @@ from ironkv.modules.migration.state.migration import (
 )
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.admin import (
-    ironkv_container,  # noqa: F401  (IRONKV's own row comes first)
-    sealed_password,
-    source_commands,
-)
+from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.slot_checks import refuse_during_move
 from ironkv.state.commands.table import TABLE, Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.machine.hooks import FindHandler, WriteGuard
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.registry import TABLES, Tables
+from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.table import Table
+from ironkv.state.tables.views import NO_EXPIRY_MS
 
 log = logging.getLogger(__name__)
 
@@ -193,7 +193,7 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
     if not wanted.host:
         return _end(keyspace, now_ms, discard=wanted.discard)
     refuse_during_move(db)
-    current = keyspace.migration
+    current = MIGRATION.of(keyspace)
     if current is not None and current.phase is not Phase.STOPPED:
         # The position stays. If the server at a new address does not have the same stream up to there, it
         # answers PSYNC with a new transfer.
@@ -215,18 +215,18 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _set_source(keyspace: Keyspace, migration: Migration, wanted: Following) -> None:
-    keyspace.migration = replace(
+    keyspace.tables.replace(MIGRATION, replace(
         migration, host=wanted.host, port=wanted.port, tls=wanted.tls, user=wanted.user,
         password=wanted.password, is_sealed=wanted.is_sealed, sentinels=wanted.sentinels,
-    )  # fmt: skip
+    ))  # fmt: skip
     if wanted.sentinels is not None:
         keyspace.tables.master_name = wanted.sentinels.master_name.encode()
 
 
 def _check_empty(keyspace: Keyspace) -> None:
     """Raise CommandError if the cluster has keys or other data, which a transfer would delete."""
-    if keyspace.tables.change_feeds.by_stream:  # first, because FLUSHALL would not remove their streams
-        raise CommandError(f"ERR the cluster is in use: {Tables.change_feeds.blocks_migration}")
+    if FEEDS.of(keyspace).by_stream:  # first, because FLUSHALL would not remove their streams
+        raise CommandError(f"ERR the cluster is in use: {FEEDS.blocks_migration}")
     for database in keyspace.used():
         if next(database.keys(), None) is not None:
             raise CommandError(
@@ -240,7 +240,7 @@ def _check_empty(keyspace: Keyspace) -> None:
 
 def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
     """End the migration: keep the data if it is complete, or delete it."""
-    current = keyspace.migration
+    current = MIGRATION.of(keyspace)
     if current is None:
         return OK
     if discard:
@@ -251,7 +251,7 @@ def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
         raise CommandError(
             f"ERR the data of {current.address} is not complete{why}. IRONKV FOLLOW NO ONE DISCARD deletes it"
         )
-    keyspace.migration = None
+    keyspace.tables.replace(MIGRATION, None)
     keyspace.advance(now_ms)
     return OK
 
@@ -277,10 +277,10 @@ def has_own_libraries(keyspace: Keyspace) -> bool:
     Shards other than the first do not. They get their libraries from the first shard, and ignore the
     source's.
     """
-    return keyspace.sharding is None or keyspace.sharding.is_first
+    return keyspace.slot_ownership is None or keyspace.slot_ownership.is_first
 
 
-def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | None]:
+def read_only(migration: Migration, find_handler: FindHandler, items: Sequence[Any]) -> FindHandler:
     """Return the lookup of handlers that applies during a migration. It refuses the writes of clients.
 
     This happens at apply and not only on arrival, because a write may already be in flight when the migration
@@ -290,7 +290,7 @@ def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | 
     def find(name: bytes) -> Handler | None:
         command = TABLE.get(name)
         is_allowed = name == effects.EFFECTS or (command is not None and command.during_migration)
-        return handlers.get(name) if is_allowed else _refuse
+        return find_handler(name) if is_allowed else _refuse
 
     return find
 
@@ -300,6 +300,9 @@ def _refuse(db: Database, args: Args, now_ms: int) -> Reply:
     return CommandError(READ_ONLY)
 
 
+GUARD: Final = WriteGuard(MIGRATION, read_only)
+
+
 # -- effects
 
 
@@ -307,7 +310,7 @@ def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [SOURCE, kind, guard, value, …] if its guard matches the running migration."""
     _, kind, guard, *values = item
     keyspace = db.keyspace
-    current = keyspace.migration
+    current = MIGRATION.of(keyspace)
     if current is None or current.phase is Phase.STOPPED:
         return OK
     expected: int | bytes = current.token
@@ -330,8 +333,9 @@ def _begin(keyspace: Keyspace, current: Migration, now_ms: int, token: bytes) ->
             _stop(keyspace, current, now_ms, str(error).removeprefix("ERR ").encode())
             return
     _clear(keyspace)
-    keyspace.migration = replace(
-        current, phase=Phase.TRANSFER, token=token, replid="", offset=0, database=0, keys=0
+    keyspace.tables.replace(
+        MIGRATION,
+        replace(current, phase=Phase.TRANSFER, token=token, replid="", offset=0, database=0, keys=0),
     )
 
 
@@ -341,7 +345,7 @@ def _add_keys(keyspace: Keyspace, current: Migration, now_ms: int, count: int, p
         return
     for index, records in zip(parts[::2], parts[1::2], strict=True):
         db = keyspace.database(index)
-        if keyspace.sharding is not None and _stops_at_foreign(db, current, records[::3]):
+        if keyspace.slot_ownership is not None and _stops_at_foreign(db, current, records[::3]):
             return
         for at in range(0, len(records), 3):
             key, deadline_ms, value = records[at : at + 3]
@@ -352,7 +356,7 @@ def _add_keys(keyspace: Keyspace, current: Migration, now_ms: int, count: int, p
                 db.set_deadline(key, deadline_ms)
             db.notify(b"restore", key)
         count += len(records) // 3
-    keyspace.migration = replace(current, keys=count)
+    keyspace.tables.replace(MIGRATION, replace(current, keys=count))
 
 
 def _complete(
@@ -376,8 +380,9 @@ def _complete(
             text = f"the search indexes of the source cannot be created: {why}"
             _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
             return
-    keyspace.migration = replace(
-        current, phase=Phase.FOLLOWING, replid=replid.decode(), offset=offset, database=database
+    keyspace.tables.replace(
+        MIGRATION,
+        replace(current, phase=Phase.FOLLOWING, replid=replid.decode(), offset=offset, database=database),
     )
 
 
@@ -392,7 +397,7 @@ def _run(
         if type(each) is int:
             db = keyspace.database(each)
             continue
-        if keyspace.sharding is not None and _stops_at_foreign(db, current, named_keys([each])):
+        if keyspace.slot_ownership is not None and _stops_at_foreign(db, current, named_keys([each])):
             return
         try:
             source_commands.apply(db, each, now_ms)
@@ -407,7 +412,7 @@ def _run(
             text = f"{name} after offset {begin} failed here, but not at the source: {error}"
             _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
             return
-    keyspace.migration = replace(current, offset=end, database=database)
+    keyspace.tables.replace(MIGRATION, replace(current, offset=end, database=database))
 
 
 def _stops_at_foreign(db: Database, current: Migration, keys: Iterable[bytes]) -> bool:
@@ -429,7 +434,7 @@ def _stops_at_foreign(db: Database, current: Migration, keys: Iterable[bytes]) -
 
 
 def _rename(keyspace: Keyspace, current: Migration, now_ms: int, replid: bytes) -> None:
-    keyspace.migration = replace(current, replid=replid.decode())
+    keyspace.tables.replace(MIGRATION, replace(current, replid=replid.decode()))
 
 
 def _reseal(keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, new: bytes) -> None:
@@ -438,7 +443,7 @@ def _reseal(keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, new
         current = replace(current, password=new.decode())
     if current.sentinels is not None and current.sentinels.password == old.decode():
         current = replace(current, sentinels=replace(current.sentinels, password=new.decode()))
-    keyspace.migration = current
+    keyspace.tables.replace(MIGRATION, current)
 
 
 def _fail_over(
@@ -447,16 +452,18 @@ def _fail_over(
     """Follow the primary that the Sentinels name, unless an operator has named another source meanwhile."""
     if current.sentinels is not None and current.address == old.decode():
         sentinels = replace(current.sentinels, epoch=epoch)
-        keyspace.migration = replace(current, host=host.decode(), port=port, sentinels=sentinels)
+        keyspace.tables.replace(
+            MIGRATION, replace(current, host=host.decode(), port=port, sentinels=sentinels)
+        )
 
 
 def _note_contact(keyspace: Keyspace, current: Migration, now_ms: int, without_ms: int) -> None:
     lost_at_ms = max(now_ms - without_ms, 1) if without_ms else 0
-    keyspace.migration = replace(current, lost_at_ms=lost_at_ms)
+    keyspace.tables.replace(MIGRATION, replace(current, lost_at_ms=lost_at_ms))
 
 
 def _stop(keyspace: Keyspace, current: Migration, now_ms: int, reason: bytes) -> None:
-    keyspace.migration = replace(current, phase=Phase.STOPPED, error=reason.decode())
+    keyspace.tables.replace(MIGRATION, replace(current, phase=Phase.STOPPED, error=reason.decode()))
 
 
 _APPLY: Final[dict[int, Callable[..., None]]] = {

@@ -16,7 +16,6 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.modules.migration.state.migration import NO_EXPIRY_MS
 from ironkv.modules.search.commands import definitions
 from ironkv.modules.search.commands.schema import parse_alter, parse_create
 from ironkv.modules.search.commands.views import catalog_of
@@ -32,6 +31,7 @@ from ironkv.state.commands.streams.streams import parse_trimming
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, find
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
+from ironkv.state.tables.views import NO_EXPIRY_MS
 from ironkv.state.types import hyperloglog
 from ironkv.state.types.field_expiry import DEADLINE_MAX
 from ironkv.state.types.stream_blocks import HALF_MAX, KEEP_REFERENCES
@@ -281,9 +281,9 @@ def _restore(db: Database, args: Args, now_ms: int) -> Reply:
 
 # -- search indexes
 #
-# The definitions of a transfer are read a moment after its keys (`modules.migration.client.source_indexes`). In
-# rare cases they already have a change that the stream brings once more. So each of these handlers leads to
-# the source's result, whether or not the change is there.
+# The definitions of a transfer are read a moment after its keys (`modules.migration.client.source_indexes`).
+# In rare cases they already have a change that the stream brings once more. So each of these handlers leads
+# to the source's result, whether or not the change is there.
 
 
 def _create_index(db: Database, args: Args, now_ms: int) -> Reply:

@@ -4,6 +4,7 @@ The source first sends all its keys (the *transfer*), and then every write (the 
 both into *parts*, and logs each part as one entry. The entry also records the position in the stream, so a
 new leader continues exactly where the old one stopped. See docs/decisions/0027-migration.md.
 
+    part                   builds the features; `metrics` serves the HTTP port
     importer               the feature: opens the link on the leader, logs its parts, and reports the progress
     source                 the link to the source, in a thread: handshake, transfer and stream
     stream                 divides the replication stream into parts
@@ -12,6 +13,6 @@ new leader continues exactly where the old one stopped. See docs/decisions/0027-
     sentinel_poller        asks the source's Sentinels which server is the primary
     sentinel_connections   keeps these Sentinels from promoting or changing a node
 
-The replicated state is `modules.migration.state.migration`. `modules.migration.commands.follow` has the command IRONKV FOLLOW,
-and applies the parts.
+The replicated state is `modules.migration.state.migration`. `modules.migration.commands.follow` has the
+command IRONKV FOLLOW, and applies the parts.
 """

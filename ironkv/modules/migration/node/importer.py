@@ -33,7 +33,7 @@ from ironkv.modules.migration.node.memory import PartWrites
 from ironkv.modules.migration.node.read_gate import MigrationReadGate
 from ironkv.modules.migration.node.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.node.source import Received, SourceLink
-from ironkv.modules.migration.state.migration import Migration, Phase, SourceSentinels
+from ironkv.modules.migration.state.migration import MIGRATION, Migration, Phase, SourceSentinels
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import ITEM_MAX, STORAGE_INTERVAL_S
 from ironkv.resp.replies import Reply
@@ -151,7 +151,7 @@ class RedisImporter(Feature, ReplyReceiver):
     def check(self) -> None:
         """Open or close the link, as the state of the migration and the role of this node require."""
         group = self.group
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         now = clock.boot_s()
         if not group.leading or state is None or state.phase is Phase.STOPPED:
             self.close()
@@ -319,7 +319,7 @@ class RedisImporter(Feature, ReplyReceiver):
         """
         group = self.group
         links = self.group.links
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         if not group.leading or state is None:
             return
         if state.phase is Phase.STOPPED:
@@ -341,7 +341,7 @@ class RedisImporter(Feature, ReplyReceiver):
         link.close()
         self._link = None
         self._waiting.clear()
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         if why and state is not None and state.phase is Phase.TRANSFER:
             self._retry_at = clock.boot_s() + RETRY_TRANSFER_S
         else:
@@ -442,7 +442,7 @@ class RedisImporter(Feature, ReplyReceiver):
         the part runs on a draft, which shows its real size.
         """
         admission = self.server.admission
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         cost = FREE
         if received.memory:  # a part of the transfer
             cost = Cost(0, received.memory, 3 * received.size)
@@ -503,7 +503,7 @@ class RedisImporter(Feature, ReplyReceiver):
         """
         keyspace = self.keyspace
         draft = Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)
-        draft.ignore_migration()  # these writes come from the source, so the draft must not refuse them
+        draft.leave_upstream()  # these writes come from the source, so the draft must not refuse them
         logged: list[Args | int] = []
         for item in items:
             if isinstance(item, int) or item[0] != b"FUNCTION":
@@ -539,7 +539,7 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def progress(self) -> MigrationProgress | None:
         """Return the progress; None without a migration, or if this node does not lead."""
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         if state is None or not self.group.leading:
             return None
         link = self._link_of(state)
@@ -584,7 +584,7 @@ class RedisImporter(Feature, ReplyReceiver):
 
         Followers know of it only once the source counts as lost, after `LOST_AFTER_S`.
         """
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         now = clock.boot_s()
         if state is None or state.phase is Phase.STOPPED:
             return 0.0
@@ -600,7 +600,7 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def sentinel_agreement(self) -> SentinelAgreement | None:
         """Return what the Sentinels say; None unless this node asks them, and has had answers."""
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         poller = self._poller
         if state is None or poller is None or not poller.has_asked:
             return None
@@ -608,7 +608,7 @@ class RedisImporter(Feature, ReplyReceiver):
 
     @reports("migration")
     def _info(self) -> Fields:
-        state = self.keyspace.migration
+        state = MIGRATION.of(self.keyspace)
         if state is None:
             yield "migration_state", "none"
             return

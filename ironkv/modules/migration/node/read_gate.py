@@ -14,12 +14,12 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ironkv.errors import CommandError
+from ironkv.modules.migration.state.migration import MIGRATION, Phase
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.table import READ, Args, Command
 from ironkv.state.keyspace.observers import Observer
-from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 
 COPYING: Final = "LOADING the cluster is copying the keys of a Redis server: see INFO migration"
@@ -43,11 +43,11 @@ class MigrationReadGate(Gate, Observer):
         self._reads = server.reads
         self._group = server.group
         self._transfer_begins = transfer_begins
-        self._group.keyspace.observers.add(self, tables=[Tables.migration])
-        self.table_changed(Tables.migration)
+        self._group.keyspace.observers.add(self, tables=[MIGRATION])
+        self.table_changed(MIGRATION)
 
     def table_changed(self, table: Table[Any]) -> None:
-        if self._group.keyspace.migration is None:
+        if MIGRATION.of(self._group.keyspace) is None:
             self._clients.open_gate(self)
         else:
             self._clients.close_gate(self)
@@ -73,7 +73,7 @@ class MigrationReadGate(Gate, Observer):
 
     def _refusal(self, client: Client) -> str:
         """Return the error for this client's reads; empty if the client may read."""
-        state = self._group.keyspace.migration
+        state = MIGRATION.of(self._group.keyspace)
         if state is None:
             return ""
         if state.phase in (Phase.CONNECTING, Phase.TRANSFER) or self._transfer_begins():

@@ -21,6 +21,7 @@ import re
 from typing import Final
 
 from ironkv.errors import CommandError, ReplyError
+from ironkv.modules.migration.state.migration import MIGRATION
 from ironkv.resp.replies import Verbatim
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
@@ -76,7 +77,7 @@ def _answer_info(client: Client, command: Command, args: Args) -> bool:
     """Describe the node as a replica that Sentinel must neither promote nor offer to its clients."""
     group = client.clients.group
     lines = ["# Replication", "role:slave"]
-    state = group.keyspace.migration
+    state = MIGRATION.of(group.keyspace)
     if state is not None and client.authenticated and group.is_serving:
         # After a failover, Sentinel reconfigures one replica after the other, and waits until each reports
         # the new primary and a working link. The real replicas must not wait while the cluster copies keys.

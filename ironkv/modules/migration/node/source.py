@@ -5,9 +5,9 @@ first transfers all keys as an RDB file. The transfer has one of two forms: `$le
 the file, and `$EOF:mark` announces 40 random bytes that will follow the file.
 
 The link cannot read the definitions of search indexes from the file, so it asks the source for them
-(`modules.migration.client.source_indexes`). They must be those at the offset of the transfer, which the source chooses
-some time after PSYNC. So the link asks before PSYNC, and again on a second connection after the reply. If the
-answers differ, it begins again.
+(`modules.migration.client.source_indexes`). They must be those at the offset of the transfer, which the
+source chooses some time after PSYNC. So the link asks before PSYNC, and again on a second connection after
+the reply. If the answers differ, it begins again.
 
 The thread decodes what it receives, and passes it to the event loop in parts. At most `PARTS_MAX` parts are
 uncommitted at a time. If the cluster is slower than the source, the thread stops reading from the socket, so

@@ -12,9 +12,7 @@ from enum import IntEnum
 from typing import Any, Final
 
 from ironkv.state.tables.table import Table, TableFields
-
-NO_EXPIRY_MS: Final = 1
-"""Time of the state during a migration: no deadline is at or before it, so only the source expires keys."""
+from ironkv.state.tables.views import Upstream
 
 READ_ONLY: Final = "READONLY the cluster follows a Redis server: only that server accepts writes"
 """Error for the writes of clients during a migration."""
@@ -131,6 +129,26 @@ class Migration:
         """Whether the last transfer is incomplete, also if the migration has stopped."""
         return not self.replid
 
+    # -- the rest of `Upstream`, which is all that the core knows of a migration
+
+    @property
+    def refusal(self) -> str:
+        return READ_ONLY
+
+    @property
+    def is_transferring(self) -> bool:
+        return self.phase is Phase.TRANSFER
+
+    @property
+    def is_following(self) -> bool:
+        return self.phase is Phase.FOLLOWING
+
+    @property
+    def has_stopped(self) -> bool:
+        return self.phase is Phase.STOPPED
+
+    # -- snapshots
+
     def plain(self) -> list[Any]:
         """Return the fields for a snapshot, with texts as bytes."""
         values = [_plain(getattr(self, name)) for name in self.__slots__]
@@ -156,6 +174,11 @@ class Migration:
 class MigrationTable(Table[Migration | None]):
     """The migration in progress, or None. During one, only the source writes and expires keys."""
 
+    view = "upstream"
+
+    def as_view(self, contents: Migration | None) -> Upstream | None:
+        return contents
+
     def empty(self) -> Migration | None:
         return None
 
@@ -165,3 +188,6 @@ class MigrationTable(Table[Migration | None]):
     def from_fields(self, fields: TableFields) -> Migration | None:
         plain = fields.pop(b"migration", None)
         return None if plain is None else Migration.from_plain(plain)
+
+
+MIGRATION: Final = MigrationTable(7, "migration")

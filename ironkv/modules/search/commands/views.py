@@ -77,7 +77,7 @@ def catalog_of(db: Database) -> IndexCatalog:
 
     A shard has only some keys, so its answer would be a part of the result.
     """
-    if db.keyspace.sharding is not None:
+    if db.keyspace.slot_ownership is not None:
         raise CommandError("ERR IronKV does not support search indexes (FT.*) in a cluster with shards")
     return INDEXES.of(db.keyspace)
 

@@ -24,7 +24,6 @@ from typing import Any, Final, NamedTuple
 from ironkv.errors import CommandError
 from ironkv.features.memory import machine_memory
 from ironkv.features.memory.machine_memory import free_for_query
-from ironkv.modules.migration.state.migration import Phase
 from ironkv.modules.search.commands.views import DOCUMENT_NS, NotBuilt
 from ironkv.modules.search.node.backlog import IndexBacklog
 from ironkv.modules.search.state.extraction_timer import running_timer
@@ -221,8 +220,8 @@ class Indexing(Feature, Observer):
         indexer = self.indexer
         # The writers of a migration are the source's clients. Holding back its stream would fill the source's
         # buffer, and cause a new transfer.
-        migration = self.keyspace.migration
-        slows_writers = self.group.leading and (migration is None or migration.phase is Phase.STOPPED)
+        upstream = self.keyspace.upstream
+        slows_writers = self.group.leading and (upstream is None or upstream.has_stopped)
         is_hurried = not slows_writers and indexer.backlog > self._backlog_max
         limit_ns = HURRIED_SLICE_NS if is_hurried else SLICE_NS
         began_ns = clock.stopwatch_ns()

@@ -20,19 +20,13 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.online import connection_options
 from ironkv.message_pack import unpacker_of
-from ironkv.modules.feeds.state.change_feeds import ChangeFeeds
+from ironkv.modules.feeds.state.change_feeds import FEEDS, ChangeFeeds
 from ironkv.modules.shards.client import current_status, first_leader, wait_until_known
 from ironkv.modules.shards.commands.shards import decode_map
-from ironkv.modules.shards.state.shard_map import (
-    ALL_SLOTS,
-    ShardMap,
-    bits_of,
-    format_slots,
-    ranges_of,
-    slots_in,
-)
-from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
+from ironkv.modules.shards.state.shard_map import ShardMap
+from ironkv.modules.shards.state.sharding import SHARDING, ShardHistory, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.slot_ranges import ALL_SLOTS, bits_of, format_slots, ranges_of, slots_in
 
 ALL_TOGETHER = "restore all shards together (docs/guides/backup.md#with-shards)"
 _decode_histories: Final = unpacker_of(tuple[ShardHistory, ...])
@@ -64,13 +58,13 @@ def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
 
 def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
     """Change a shard's state as the options say, but not the running cluster. Raises Refused, OSError."""
-    sharding = keyspace.sharding
+    sharding = SHARDING.of(keyspace)
     check(sharding, options)
     if sharding is None:
         return
     keep_slots(keyspace, sharding.owned_bits)
     if options.unsharded:
-        keyspace.sharding = None
+        keyspace.tables.replace(SHARDING, None)
         return
     if sharding.is_first and options.cluster != sharding.name:
         raise Refused(
@@ -91,12 +85,12 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
     assert isinstance(packed, bytes)
     if (running := status.named(sharding.name)) is not None and running.up:
         raise Refused(f"{sharding.name} still has a leader: stop all of its nodes, and wait a few seconds")
-    keyspace.sharding = rejoined(sharding, decode_map(packed))
+    keyspace.tables.replace(SHARDING, rejoined(sharding, decode_map(packed)))
 
 
 def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
     """Let the first shard record a new history for a state that `adapt` has accepted. Raises as that does."""
-    if (old := keyspace.sharding) is None:
+    if (old := SHARDING.of(keyspace)) is None:
         return
     access = connection_options.access_from(options)
     with first_leader(access) as first:
@@ -111,10 +105,11 @@ def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
 
 def enter_history(keyspace: Keyspace, reply: Any) -> None:
     """Give a state the map and the histories from the reply to SHARDS REJOIN. Raises Refused."""
-    assert keyspace.sharding is not None
+    old = SHARDING.of(keyspace)
+    assert old is not None
     packed_map, packed_histories = reply
-    new = rejoined(keyspace.sharding, decode_map(packed_map))
-    keyspace.sharding = replace(new, histories=_decode_histories(packed_histories))
+    new = rejoined(old, decode_map(packed_map))
+    keyspace.tables.replace(SHARDING, replace(new, histories=_decode_histories(packed_histories)))
 
 
 def rejoined(old: Sharding, current: ShardMap) -> Sharding:
@@ -136,8 +131,8 @@ def rejoined(old: Sharding, current: ShardMap) -> Sharding:
 def keep_slots(keyspace: Keyspace, slots: int) -> None:
     """Delete the keys of all other slots, their change feeds, and their fragments (`shards.pieces`)."""
     # Nobody could drop such a rule later, because CHANGEFEED DROP goes to the owner of the slot.
-    feeds = keyspace.tables.change_feeds
-    keyspace.tables.change_feeds = ChangeFeeds(feed for feed in feeds if slots >> feed.rule.slot & 1)
+    feeds = FEEDS.of(keyspace)
+    keyspace.tables.replace(FEEDS, ChangeFeeds(feed for feed in feeds if slots >> feed.rule.slot & 1))
     keyspace.applying = True  # as in an entry: expired keys need no tick
     for slot in slots_in(ranges_of(bits_of(ALL_SLOTS) & ~slots)):
         for db in keyspace.used():

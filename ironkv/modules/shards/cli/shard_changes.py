@@ -13,9 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final
 
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
 from ironkv.modules.feeds.client import FeedInfo, list_feeds
@@ -23,8 +25,7 @@ from ironkv.modules.shards import client as shards
 from ironkv.modules.shards.cli import shard_plan, shard_requirements
 from ironkv.modules.shards.cli.shard_plan import PlannedTransfer
 from ironkv.modules.shards.cli.shard_requirements import ShardContents
-from ironkv.modules.shards.client import ShardingStatus
-from ironkv.modules.shards.state.shard_map import bits_of, format_slots
+from ironkv.state.slot_ranges import bits_of, format_slots
 from ironkv.state.slots import slot_of
 
 POLL_S: Final = 0.1
@@ -73,7 +74,7 @@ def is_unjoined(node: Client | ClusterClient) -> bool:
 
 def is_lost(leader: ClusterClient) -> bool:
     """Return whether the cluster at a shard's addresses is no shard, as after the loss of all its disks."""
-    return shards.status_of(leader) is None and shards.current_status(leader) is None
+    return shard_status.status_of(leader) is None and shards.current_status(leader) is None
 
 
 def check_not_lost(first: ClusterClient, nodes: Iterable[Access]) -> None:
@@ -82,7 +83,7 @@ def check_not_lost(first: ClusterClient, nodes: Iterable[Access]) -> None:
         last_version = shards.last_map_version(first)  # removed shards may outlive `ironkv shards disable`
         for node in nodes:
             with suppress(OSError, ErrorReply), node.connect() as client:
-                status = shards.status_of(client)
+                status = shard_status.status_of(client)
                 if status is not None and status.version > last_version:
                     raise Refused(LOST.format(name=first.name))
 
@@ -134,7 +135,7 @@ def check_new(first: ClusterClient, new: ClusterClient) -> None:
     _require(new, steps)
 
 
-def _is_at(shard: shards.ShardInfo | None, cluster: ClusterClient) -> bool:
+def _is_at(shard: shard_status.ShardInfo | None, cluster: ClusterClient) -> bool:
     """Return whether the leader of a cluster has the address of a node of this shard."""
     address = (cluster.access.host, cluster.access.port)
     return shard is not None and any((each.host, each.port) == address for each in shard.members)
@@ -180,7 +181,7 @@ class Change:
     def _read_feeds(self) -> dict[int, bytes]:
         """Ask the shards for their rules. `plan` reports a shard that is down, if it concerns the change."""
 
-        def read(shard: shards.ShardInfo) -> list[FeedInfo]:
+        def read(shard: shard_status.ShardInfo) -> list[FeedInfo]:
             with suppress(NoLeader), shards.leader_of(shard, self._first.access, shards.ELECTION_S) as leader:
                 return [] if is_lost(leader) else list_feeds(leader)
             return []
@@ -226,7 +227,7 @@ class Change:
         names = {name for each in (*self.earlier, *self.transfers) for name in each[:2]}
         concerned = [shard for shard in self.status.shards if shard.name in names]
 
-        def read(shard: shards.ShardInfo) -> ShardContents:
+        def read(shard: shard_status.ShardInfo) -> ShardContents:
             with shards.leader_of(shard, self._first.access, shards.ELECTION_S) as leader:
                 if is_lost(leader):
                     raise Refused(LOST.format(name=shard.name))
@@ -327,7 +328,7 @@ def _missing(owners: shard_plan.Owners, transfers: Sequence[PlannedTransfer]) ->
     return sum((each.slots & ~owners.get(each.target, 0)).bit_count() for each in transfers)
 
 
-def obstacle_of(status: ShardingStatus, move: shards.MoveInfo) -> str:
+def obstacle_of(status: ShardingStatus, move: shard_status.MoveInfo) -> str:
     """Return why a move that has its turn does not go on; empty if it does."""
     down = [each.name for each in status.shards if each.name in (move.source, move.target) and not each.up]
     if move.state == "waiting":
@@ -336,12 +337,12 @@ def obstacle_of(status: ShardingStatus, move: shards.MoveInfo) -> str:
 
 
 def _progress(
-    status: ShardingStatus, moves: Sequence[shards.MoveInfo], total: int
+    status: ShardingStatus, moves: Sequence[shard_status.MoveInfo], total: int
 ) -> tuple[str, float | None]:
-    left = sum(shards.count(move.slots) for move in moves)
+    left = sum(shard_status.count(move.slots) for move in moves)
     text = f"moving slots: {max(total - left, 0):,} of {total:,}"
     for move in status.moves:
         if obstacle := obstacle_of(status, move):
             return f"{text}; move {move.id} waits, because {obstacle}", None
-    copied = sum(shards.count(move.slots) * move.copied / move.keys for move in moves if move.keys)
+    copied = sum(shard_status.count(move.slots) * move.copied / move.keys for move in moves if move.keys)
     return text, max(total - left + copied, 0) / total

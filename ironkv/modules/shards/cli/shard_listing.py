@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
+from ironkv.cli.offline.state_listing import StateListing
 from ironkv.message_pack import Mismatch
 from ironkv.modules.shards.machine import effects, parts
-from ironkv.modules.shards.state.shard_map import format_ranges
-from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.modules.shards.state.sharding import SHARDING, Sharding
+from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.slot_ranges import format_ranges
 
 
 def facts(keyspace: Keyspace) -> dict[str, dict[str, object]]:
     """Return the section `shard` of an overview; nothing without shards."""
-    if (sharding := keyspace.sharding) is None:
+    if (sharding := SHARDING.of(keyspace)) is None:
         return {}
     db = keyspace.database(0)
     slots = "none: it is not in the map" if sharding.own is None else format_ranges(sharding.own.slots)
@@ -38,6 +40,15 @@ def _move(sharding: Sharding) -> str:
     else:
         state = "imported" if sharding.is_undecided else "importing"
     return f"{move.id}: slots {format_ranges(move.slots)} from {move.source} to {move.target}, {state}"
+
+
+def words_for(item: list[Any]) -> list[bytes]:
+    """Return the words for an item of the log that holds an encoded step or map; none for other items."""
+    if item[0] == EFFECTS and len(item) == 2:
+        return step_in(item[1])
+    if item[0] == b"SHARDS" and item[1].upper() == b"JOIN":
+        return [*item[:4], b"(map)"]
+    return []
 
 
 def step_in(items: list[Any]) -> list[bytes]:
@@ -76,3 +87,6 @@ def _words(step: effects.ShardStep) -> list[str]:
             return ["restart", f"move={step.move}"]
         case effects.Sweep():
             return ["sweep", f"maximum={step.maximum}"]
+
+
+LISTING: Final = StateListing(facts, words_for, own_names=(effects.SHARD, b"SHARDS"))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from ironkv.modules.shards.client import ShardingStatus
-from ironkv.modules.shards.state.shard_map import bits_of, ranges_of, slots_in
+from ironkv.admin.client.shard_status import ShardingStatus
+from ironkv.state.slot_ranges import bits_of, ranges_of, slots_in
 from ironkv.state.slots import SLOTS
 
 Owners: TypeAlias = Mapping[str, int]

@@ -15,8 +15,8 @@ from ironkv.cli import output
 from ironkv.cli.online.node_queries import read_status
 from ironkv.modules.feeds.client import list_feeds
 from ironkv.modules.feeds.state.change_feeds import is_within_slot
-from ironkv.modules.shards.state.shard_map import ranges_of, slots_in
-from ironkv.modules.shards.state.sharding import import_limit
+from ironkv.state.import_limit import import_limit
+from ironkv.state.slot_ranges import ranges_of, slots_in
 from ironkv.state.slots import SLOTS
 
 SIZED_SLOTS: Final = 128

@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection
 
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.cli.failure import Refused
@@ -16,7 +17,7 @@ from ironkv.cli.local import lifecycle
 from ironkv.cli.local.directory import ClusterDirectory, shard_name
 from ironkv.modules.shards import client as shards
 from ironkv.modules.shards.cli import shard_changes, shard_plan
-from ironkv.modules.shards.state.shard_map import format_slots
+from ironkv.state.slot_ranges import format_slots
 
 
 def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
@@ -30,7 +31,7 @@ def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
             with shard.follow_leader() as new:
                 shards.join(first, new)
 
-        def settled() -> shards.ShardingStatus | None:
+        def settled() -> shard_status.ShardingStatus | None:
             now = shards.current_status(first)
             return now if now is not None and now.is_settled else None
 

@@ -12,9 +12,11 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 
 from ironkv import exit_status
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.client.shard_status import ShardInfo, ShardingStatus
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
@@ -26,8 +28,7 @@ from ironkv.errors import CommandError
 from ironkv.modules.shards import client as shards
 from ironkv.modules.shards.cli import shard_changes, shard_check, shard_plan, shard_requirements, sharding
 from ironkv.modules.shards.cli.shard_changes import Change, say, short
-from ironkv.modules.shards.client import ShardInfo, ShardingStatus
-from ironkv.modules.shards.state.shard_map import bits_of, format_ranges, format_slots, parse_ranges
+from ironkv.state.slot_ranges import bits_of, format_ranges, format_slots, parse_ranges
 
 EPILOG: Final = """\
 examples:
@@ -137,7 +138,7 @@ def run(options: argparse.Namespace) -> int:
     """Show the status that the first shard has, or else that of the given node."""
     access = connection_options.access_from(options)
     with access.connect() as client:
-        if (status := shards.status_of(client)) is None:
+        if (status := shard_status.status_of(client)) is None:
             client.call("RAFT", "STATUS")  # Redis does not know SHARDS either
             if shard_changes.is_unjoined(client):
                 output.result(options, shard_changes.UNJOINED, ok=False, shards=[], moves=[])
@@ -146,7 +147,7 @@ def run(options: argparse.Namespace) -> int:
         output.result(options, shard_changes.NO_SHARDS, ok=True, shards=[], moves=[])
         return 0
     with contextlib.suppress(NoLeader), shards.leader_of(status.shards[0], access, ANSWER_S) as first:
-        status = shards.status_of(first) or status
+        status = shard_status.status_of(first) or status
     with ThreadPoolExecutor(8) as pool:
         rows = [*pool.map(lambda shard: _described(shard, access), status.shards)]
     moves = [
@@ -209,7 +210,7 @@ def _print_shards(rows: Sequence[dict[str, Any]]) -> None:
     output.report(table)
 
 
-def _print_moves(moves: Sequence[shards.MoveInfo]) -> None:
+def _print_moves(moves: Sequence[shard_status.MoveInfo]) -> None:
     if not moves:
         return
     table = output.table("", ">move", "from", "to", "slots", "state", ">keys copied")

@@ -12,11 +12,10 @@ from typing import Final
 
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
-from ironkv.modules.feeds.state.change_feeds import is_within_slot
-from ironkv.modules.shards.state.former_sharding import FormerSharding
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
-from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
-from ironkv.resp.quoting import c_text
+from ironkv.modules.feeds.state.change_feeds import FEEDS
+from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING, FormerSharding
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap
+from ironkv.modules.shards.state.sharding import SHARDING, ShardHistory, Sharding
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.cluster.raft import NAME
@@ -24,6 +23,7 @@ from ironkv.state.commands.containers import container
 from ironkv.state.commands.local import declare
 from ironkv.state.commands.table import Args, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.slot_ranges import ALL_SLOTS, parse_ranges
 from ironkv.state.tables.registry import TABLES
 
 NOT_SHARDED: Final = "ERR this cluster has no shards"
@@ -91,17 +91,11 @@ def _token(word: bytes) -> bytes:
 
 def _check_unsharded(keyspace: Keyspace) -> None:
     """Raise CommandError unless a cluster can become a shard."""
-    if keyspace.sharding is not None:
-        raise CommandError(f"ERR this cluster is the shard {keyspace.sharding.name} already")
+    if (sharding := SHARDING.of(keyspace)) is not None:
+        raise CommandError(f"ERR this cluster is the shard {sharding.name} already")
     for table in TABLES:
         if obstacle := table.obstacle_to_sharding(table.of(keyspace)):
             raise CommandError(f"ERR {obstacle}")
-    for feed in keyspace.tables.change_feeds:
-        if feed.rule.database or not is_within_slot(feed.rule.stream, feed.rule.prefixes):
-            raise CommandError(
-                f"ERR the change feed '{c_text(feed.rule.stream)}' is not within one slot of database 0: "
-                "end it with CHANGEFEED DROP"
-            )
     for database in keyspace.used():
         if database.index and any(database.values):
             raise CommandError(
@@ -112,7 +106,7 @@ def _check_unsharded(keyspace: Keyspace) -> None:
 
 def _first_shard(keyspace: Keyspace) -> Sharding:
     """Return the sharding state if this is the first shard. Raises CommandError otherwise."""
-    sharding = keyspace.sharding
+    sharding = SHARDING.of(keyspace)
     if sharding is None:
         raise CommandError(NOT_SHARDED)
     if not sharding.is_first:
@@ -127,7 +121,7 @@ def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
     imported. That happens only after a log was set back, and the sweep would then delete what may be the only
     copy of some keys.
     """
-    before = keyspace.sharding
+    before = SHARDING.of(keyspace)
     assert before is not None
     after = before.with_map(newer)
     if after is not before:
@@ -135,12 +129,12 @@ def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
             return
         if before.is_first:
             after = after.with_past_map(before.map)
-    keyspace.sharding = after
+    keyspace.tables.replace(SHARDING, after)
 
 
 def _become_shard(keyspace: Keyspace, sharding: Sharding) -> None:
-    keyspace.sharding = sharding
-    keyspace.tables.former_sharding = None
+    keyspace.tables.replace(SHARDING, sharding)
+    keyspace.tables.replace(FORMER_SHARDING, None)
 
 
 @_write("INIT", 4, "+founds_shard")
@@ -150,7 +144,7 @@ def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
     token = _token(args[3])
     _check_unsharded(db.keyspace)
     founded = Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),)))
-    former = db.keyspace.tables.former_sharding
+    former = FORMER_SHARDING.of(db.keyspace)
     _become_shard(db.keyspace, founded if former is None else former.continued(founded))
     return OK
 
@@ -171,7 +165,7 @@ def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError(f"ERR another shard is named {name}: choose a different cluster.name")
     if next(db.keyspace.database(0).keys(), None) is not None:
         raise CommandError("ERR only a cluster without keys can become a further shard")
-    if db.keyspace.tables.change_feeds.by_stream:
+    if FEEDS.of(db.keyspace).by_stream:
         raise CommandError("ERR only a cluster without change feeds can become a further shard")
     _become_shard(db.keyspace, Sharding(name, token, known))
     return OK
@@ -209,7 +203,7 @@ def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
     known = sharding.history_of(token)
     if known is None or known.id != history_id:
         history = ShardHistory(token, history_id, newer.version, now_ms)
-        keyspace.sharding = sharding.with_histories((history,))
+        keyspace.tables.replace(SHARDING, sharding.with_histories((history,)))
         record_map(keyspace, newer)
         sharding = _first_shard(keyspace)
     return [pack_fast(sharding.map), pack_fast(sharding.histories)]
@@ -246,13 +240,13 @@ def shards_disable(db: Database, args: Args, now_ms: int) -> Reply:
     state does not know.
     """
     keyspace = db.keyspace
-    if keyspace.tables.former_sharding is not None:
+    if FORMER_SHARDING.of(keyspace) is not None:
         return OK
     sharding = _first_shard(keyspace)
     # With one shard there is no move, and this shard has all keys of all slots. A shard that was removed may
     # still run, and may never have heard of that. But it froze each slot before it lost that slot.
     if len(sharding.map.shards) > 1:
         raise CommandError("ERR this cluster has several shards: remove all but the first one")
-    keyspace.tables.former_sharding = FormerSharding(sharding, args[2])
-    keyspace.sharding = None
+    keyspace.tables.replace(FORMER_SHARDING, FormerSharding(sharding, args[2]))
+    keyspace.tables.replace(SHARDING, None)
     return OK

@@ -18,6 +18,6 @@ A move consists of these entries in three logs. docs/internals/shards.md explain
     Learn: answers MOVED         Learn: serves the slots    ←
     Sweep, Sweep, …
 
-Read `modules.shards.state.shard_map` and `modules.shards.state.sharding` first, then `modules.shards.commands.shards`,
-`effects`, `parts`, `pieces` and `slot_fence`.
+Read `modules.shards.state.shard_map` and `modules.shards.state.sharding` first, then
+`modules.shards.commands.shards`, `effects`, `parts`, `pieces` and `slot_fence`.
 """

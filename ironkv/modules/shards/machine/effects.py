@@ -20,14 +20,17 @@ from msgspec.structs import replace
 
 from ironkv.errors import LOCAL_FAILURES, Fault
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.shards.commands.shards import record_map
 from ironkv.modules.shards.machine import parts, pieces
 from ironkv.modules.shards.machine.shared_state import SharedState
-from ironkv.modules.shards.state.shard_map import Ranges, ShardMap, ShardMember, bits_of
-from ironkv.modules.shards.state.sharding import Attempt, ImportState, ShardHistory, Sharding
+from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
+from ironkv.modules.shards.state.shard_map import ShardMap, ShardMember
+from ironkv.modules.shards.state.sharding import SHARDING, Attempt, ImportState, ShardHistory, Sharding
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.scripting import effects
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.slot_ranges import Ranges, bits_of
 
 log = logging.getLogger(__name__)
 
@@ -155,7 +158,7 @@ def effect_of(step: ShardStep) -> list[bytes]:
 def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [SHARD, encoded step]. Raises Fault if this version does not know the step."""
     keyspace = db.keyspace
-    sharding = db.keyspace.sharding
+    sharding = SHARDING.of(db.keyspace)
     try:
         step: ShardStep = decode_step(item[1])
     except (ValueError, Mismatch) as error:
@@ -163,25 +166,25 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
             f"the log holds a step of sharding that is unknown ({error}): upgrade this node"
         ) from error
     if sharding is None:
-        if keyspace.tables.former_sharding is not None:
+        if FORMER_SHARDING.of(keyspace) is not None:
             return OK  # the leader has logged the step behind SHARDS DISABLE, before it applied that
         raise Fault("the log holds a step of sharding, but the state has no shards")
     move = sharding.move
     match step:
         case Learn():
             if step.histories:
-                keyspace.sharding = sharding.with_histories(step.histories)
+                keyspace.tables.replace(SHARDING, sharding.with_histories(step.histories))
             record_map(keyspace, step.map)
         case SharedUpdate() if step.index >= sharding.shared_index:
             SharedState.of(keyspace).after(step.image).install(keyspace)
-            keyspace.sharding = replace(sharding, shared_index=step.index)
+            keyspace.tables.replace(SHARDING, replace(sharding, shared_index=step.index))
         case SetMembers():
             record_map(keyspace, sharding.map.with_members(step.shard, step.members))
         case Part() if move is not None and (move.id, move.target) == (step.move, sharding.name):
             _import(db, sharding, step)
         case Freeze() if move is not None and (move.id, move.source) == (step.move, sharding.name):
-            if keyspace.tables.change_feeds.in_slots(bits_of(move.slots)) is None:
-                keyspace.sharding = replace(sharding, is_frozen=True)
+            if FEEDS.of(keyspace).in_slots(bits_of(move.slots)) is None:
+                keyspace.tables.replace(SHARDING, replace(sharding, is_frozen=True))
         case Finish():
             record_map(keyspace, sharding.map.finished(step.move))
         case RestartMove():
@@ -196,7 +199,7 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
     keyspace = db.keyspace
     state = sharding.imported
     assert sharding.move is not None
-    if keyspace.migration is not None:
+    if keyspace.upstream is not None:
         return
     if state is not None and state.is_complete:
         # The first shard may already have made this shard the owner. A new leader of the source does not know
@@ -217,7 +220,7 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
             state = ImportState(state.attempt, state.parts + 1, part.is_last)
         else:
             state = ImportState(attempt_after(state.attempt))
-    keyspace.sharding = replace(sharding, imported=state)
+    keyspace.tables.replace(SHARDING, replace(sharding, imported=state))
 
 
 def _store(db: Database, part: Part) -> bool:

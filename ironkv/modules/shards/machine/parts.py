@@ -19,10 +19,10 @@ from msgspec import Struct
 
 from ironkv.modules.shards.machine import pieces
 from ironkv.modules.shards.machine.pieces import Piece
-from ironkv.modules.shards.state.shard_map import Ranges, Slot, slots_in
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.keyspace.slot_codec import decode_slot, encode_slot
+from ironkv.state.slot_ranges import Ranges, Slot, slots_in
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.feature_level import OLDEST
 from ironkv.state.types.packing import IMMUTABLE

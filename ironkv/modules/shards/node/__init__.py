@@ -8,10 +8,12 @@ none of this, apart from `unjoined` and the check before growing if it has `clus
 
 docs/internals/shards.md follows one slot move through the code. Read the files in this order:
 
-    shards          builds the parts, and polls them
+    part            what every node has of this module
+    shards          builds the parts of a shard, and polls them
     own_log         the state of this node's shard, and how its leader logs a step
     messages        what shards send to each other
     directory       delivers messages, and finds the leader of each shard
+    shard_links     the connections on which they travel
     gate            answers MOVED, or holds a request while its slot changes owner
     stopped_links   what a proxy gets in place of MOVED
 
@@ -26,7 +28,8 @@ docs/internals/shards.md follows one slot move through the code. Read the files 
     histories       stops a shard whose volumes were set back, or that was replaced
     unjoined        refuses keys in a cluster that is meant to be a shard, but is not one yet
     replica_reads   keeps followers current for clients that read from them
-    monitor, status, access_report    inform operators
+    monitor, status, access_report, facts, metrics    inform operators
+    map_report      informs proxies
 
     growth_check    the check before growing: which requests would be refused if this cluster had shards
     growth_gate     finds these requests

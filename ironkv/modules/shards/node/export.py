@@ -24,6 +24,7 @@ from typing import Final
 
 from ironkv.errors import Fault
 from ironkv.features.memory.memory import human
+from ironkv.modules.feeds.state.change_feeds import FEEDS
 from ironkv.modules.shards.machine import parts
 from ironkv.modules.shards.machine.effects import (
     Freeze,
@@ -36,7 +37,7 @@ from ironkv.modules.shards.machine.effects import (
 from ironkv.modules.shards.node.directory import Directory
 from ironkv.modules.shards.node.messages import Envelope, MoveProgress, PartAck, PartOffer, needs_level
 from ironkv.modules.shards.node.own_log import OwnLog
-from ironkv.modules.shards.state.shard_map import Move, ShardMember, bits_of, slots_in
+from ironkv.modules.shards.state.shard_map import Move, ShardMember
 from ironkv.modules.shards.state.sharding import Attempt
 from ironkv.replication.batch import Batch
 from ironkv.replication.group import ITEM_MAX
@@ -46,6 +47,7 @@ from ironkv.state.commands.admin.memory import slot_bytes
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import commands_of
+from ironkv.state.slot_ranges import bits_of, slots_in
 from ironkv.state.tables.feature_level import OLDEST
 from ironkv.system.clock import seconds_to_lose
 
@@ -416,9 +418,9 @@ class Export(Observer):
     def _reason_not_to_copy(self, move: Move) -> str:
         """Return why the slots may change in ways that the backlog would miss, or an empty string."""
         keyspace = self._group.keyspace
-        if keyspace.migration is not None:
+        if keyspace.upstream is not None:
             return "the source follows a Redis server"
-        if (rule := keyspace.tables.change_feeds.in_slots(bits_of(move.slots))) is not None:
+        if (rule := FEEDS.of(keyspace).in_slots(bits_of(move.slots))) is not None:
             stream = quoted(rule.stream)
             return f"slot {rule.slot} has the change feed {stream}: drop its rule, or cancel the move"
         return ""

@@ -17,26 +17,21 @@ from binascii import crc_hqx
 from functools import partial
 from typing import Final
 
-from ironkv.errors import CommandError, NotAvailable, ReplyError
+from ironkv.errors import SLOT_IS_MOVING, CommandError, NotAvailable, ReplyError
 from ironkv.features.attachment import Attached, is_routed
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.modules.shards.node.directory import Directory
 from ironkv.modules.shards.node.stopped_links import stop_if_routed, stop_link
-from ironkv.modules.shards.state.shard_map import Move, bits_of, table_of
+from ironkv.modules.shards.state.shard_map import Move
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.keys.scan import ROUTED_SCAN, slot_of_cursor
 from ironkv.state.commands.named_keys import keys_of
-from ironkv.state.commands.slot_checks import (
-    CROSS_SLOT,
-    NO_OWNER,
-    NOT_IN_TRANSACTION,
-    ONE_DATABASE,
-    SLOT_IS_MOVING,
-)
+from ironkv.state.commands.slot_checks import CROSS_SLOT, NO_OWNER, NOT_IN_TRANSACTION, ONE_DATABASE
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
+from ironkv.state.slot_ranges import bits_of, table_of
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 
 HOLD_MS: Final = 3_000.0

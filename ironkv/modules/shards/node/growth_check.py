@@ -24,6 +24,8 @@ from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.shards.node.growth_gate import GrowthGate
 from ironkv.modules.shards.node.request_counts import RequestCount, RequestCounts, RequestKind
 from ironkv.modules.shards.node.unjoined import Unjoined
+from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
+from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.resp.replies import Reply
@@ -33,7 +35,6 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.observers import Observer
-from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.storage.directory import replacing
 from ironkv.system import clock
@@ -83,7 +84,7 @@ class GrowthCheck(Feature, Observer):
         """Whether the file has these rows and this round, or is being written with them."""
         self._is_sharing_soon = False
         self._load()
-        self.keyspace.observers.add(self, tables=[Tables.sharding])
+        self.keyspace.observers.add(self, tables=[SHARDING])
         self.group.events.serving_changed.subscribe(self._follow)
         self.group.events.peer_connected.subscribe(self._send)
         self.group.channel.on([messages.REQUEST_COUNTS], self._on_counts, while_loading=True)
@@ -94,7 +95,7 @@ class GrowthCheck(Feature, Observer):
 
     @property
     def _is_counting(self) -> bool:
-        return self.settings.cluster.sharded and self.keyspace.sharding is None
+        return self.settings.cluster.sharded and SHARDING.of(self.keyspace) is None
 
     def table_changed(self, table: Table[Any]) -> None:
         self._follow()
@@ -107,7 +108,7 @@ class GrowthCheck(Feature, Observer):
             return
         self.server.clients.close_gate(self._gate)
         self._runner.unfit_for_shards.subscribe(self._count)
-        if (former := self.keyspace.tables.former_sharding) is not None:
+        if (former := FORMER_SHARDING.of(self.keyspace)) is not None:
             # This round follows from the state. If each node simply took the next one, then a node that
             # applies the entry late, or again after a restart, would erase the counts of all the others.
             first_round = former.sharding.map.version * ROUNDS_PER_MAP

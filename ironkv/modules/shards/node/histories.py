@@ -28,8 +28,9 @@ import msgspec
 from ironkv.modules.shards.node.directory import Directory
 from ironkv.modules.shards.node.messages import Envelope, Evidence, Heartbeat, Objection, ShownMap
 from ironkv.modules.shards.node.own_log import OwnLog
-from ironkv.modules.shards.state.shard_map import ShardMap, format_slots
+from ironkv.modules.shards.state.shard_map import ShardMap
 from ironkv.modules.shards.state.sharding import ShardHistory, Sharding
+from ironkv.state.slot_ranges import format_slots
 from ironkv.storage.directory import replacing
 
 log = logging.getLogger(__name__)

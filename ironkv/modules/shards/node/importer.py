@@ -127,7 +127,7 @@ class Importer:
     def _obstacle(self, offer: PartOffer) -> str:
         """Return a reason other than memory why a part cannot be logged now, or an empty string."""
         keyspace = self._group.keyspace
-        if keyspace.migration is not None:
+        if keyspace.upstream is not None:
             return "the target follows a Redis server"
         if offer.level > keyspace.feature_level:
             return needs_level(offer.level, keyspace.feature_level)

@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from ironkv.features.sessions.commands import NO_MAP
 from ironkv.message_pack import pack_fast
 from ironkv.modules.shards.state.shard_map import Shard, ShardMap, ShardMember, fingerprint
+from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.replication.address_book import AddressBook
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 
 
-def map_report(group: Group, known_label: bytes, *, is_tls: bool) -> Reply:
-    """Return [applied index, fingerprint of this shard, encoded map, 0 in a shard other than the first].
+def map_report(group: Group, known_label: bytes, is_tls: bool) -> Sequence[Reply]:
+    """Return [fingerprint of this shard, encoded map, 0 in a shard other than the first].
 
-    The fingerprint is empty in a cluster without shards, and the index is 0 while the node does not serve.
     The map is empty unless it is news to a proxy that has the map with `known_label` (`ShardMap.label`).
     """
-    applied = group.machine.applied if group.is_serving else 0
-    sharding = group.keyspace.sharding
+    sharding = SHARDING.of(group.keyspace)
     if sharding is None:
-        return [applied, b"", b"", 1]
+        return NO_MAP
     encoded = b""
     if _is_news(sharding.map, known_label):
         encoded = pack_fast(_public_map(sharding.map, group.address_book, is_tls))
-    return [applied, fingerprint(sharding.token), encoded, int(sharding.is_first)]
+    return [fingerprint(sharding.token), encoded, int(sharding.is_first)]
 
 
 def _is_news(shard_map: ShardMap, known_label: bytes) -> bool:

@@ -9,7 +9,7 @@ from ironkv.errors import NoRoom, ReplyError
 from ironkv.modules.shards.machine.effects import ShardStep, effect_of
 from ironkv.modules.shards.machine.shared_state import SharedState
 from ironkv.modules.shards.state.shard_map import ShardMember
-from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
@@ -33,8 +33,9 @@ class OwnLog(ReplyReceiver):
         self.in_flight: deque[Hashable] = deque()
         """Names of the steps that are submitted but not applied yet, oldest first."""
         self._shared = SharedState.of(group.keyspace)
-        assert group.keyspace.sharding is not None
-        self._last = group.keyspace.sharding
+        sharding = SHARDING.of(group.keyspace)
+        assert sharding is not None
+        self._last = sharding
         self.is_closed = False
         """Whether the cluster has ceased to be this shard. No part may take a further step then."""
         group.events.role_changed.subscribe(self.wake)
@@ -46,7 +47,7 @@ class OwnLog(ReplyReceiver):
     @property
     def sharding(self) -> Sharding:
         """The state of this shard. Timers that outlive the shard get the last state that was read."""
-        self._last = self.group.keyspace.sharding or self._last
+        self._last = SHARDING.of(self.group.keyspace) or self._last
         return self._last
 
     @property

@@ -24,7 +24,8 @@ from ironkv.modules.shards.node.replica_reads import ReplicaReads
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.modules.shards.node.shared import FirstShardCommands, SharedCommands, run_without_shards
 from ironkv.modules.shards.node.unjoined import Unjoined
-from ironkv.modules.shards.state.shard_map import format_ranges
+from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
+from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.replication.events import Event
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
@@ -33,8 +34,8 @@ from ironkv.server.states import Step
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.observers import Observer
+from ironkv.state.slot_ranges import format_ranges
 from ironkv.state.slots import SLOTS, slot_of
-from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ class Shards(Feature, Observer):
         neighbours.config.submit.provide(self._submit_settings)
         server.writes.beyond_group.provide(self._wait_for_other_shards)
         neighbours.stale_logins.add_doubt(lambda: self.node is not None and self.node.contact.is_late())
-        self.keyspace.observers.add(self, tables=[Tables.sharding])
+        self.keyspace.observers.add(self, tables=[SHARDING])
         self.group.events.serving_changed.subscribe(self._follow)
         self.route(self._run_founding, lambda command: command.founds_shard)
         self.route(self._run_disabling, lambda command: command.name == "SHARDS|DISABLE")
@@ -91,7 +92,7 @@ class Shards(Feature, Observer):
         self._follow()
 
     def _follow(self) -> None:
-        sharding = self.keyspace.sharding
+        sharding = SHARDING.of(self.keyspace)
         # A snapshot may take a follower past SHARDS DISABLE, and on into another sharded cluster.
         if self.node is not None and (sharding is None or sharding.token != self.node.token):
             self.node.close()
@@ -142,7 +143,7 @@ class Shards(Feature, Observer):
             return True
         if not self._has_current_state(client):
             return False
-        former = self.keyspace.tables.former_sharding
+        former = FORMER_SHARDING.of(self.keyspace)
         if command.name == "SHARDS|INIT" and former is not None and former.cluster_id == self._cluster_id:
             # The token is the id of the map, by which an archive finds the shards of this log. So the log
             # keeps its first token. Only the leader can tell this log from a restored copy of its state.

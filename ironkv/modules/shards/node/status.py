@@ -13,16 +13,8 @@ from ironkv.message_pack import pack_fast
 from ironkv.modules.shards.commands.shards import NOT_SHARDED
 from ironkv.modules.shards.node.messages import Heartbeat, MemberReport, MoveProgress
 from ironkv.modules.shards.node.shards import ShardNode, Shards
-from ironkv.modules.shards.state.shard_map import (
-    MOVE_SLOTS,
-    Move,
-    Shard,
-    ShardMember,
-    bits_of,
-    format_ranges,
-    parse_ranges,
-    slots_in,
-)
+from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
+from ironkv.modules.shards.state.shard_map import MOVE_SLOTS, Move, Shard, ShardMember
 from ironkv.replication.address_book import ClientPorts
 from ironkv.replication.presence import Health
 from ironkv.resp.replies import Reply
@@ -31,6 +23,7 @@ from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.admin.memory import slot_bytes
 from ironkv.state.commands.table import Args
+from ironkv.state.slot_ranges import bits_of, format_ranges, parse_ranges, slots_in
 
 
 class ShardStatus(Feature):
@@ -55,7 +48,7 @@ class ShardStatus(Feature):
         if self._shards.node is None:
             if self._shards.unjoined.refuses:
                 own = replace(own, slots=())
-            if (former := self.keyspace.tables.former_sharding) is not None:  # an epoch never falls
+            if (former := FORMER_SHARDING.of(self.keyspace)) is not None:  # an epoch never falls
                 own = replace(own, map_version=former.sharding.map.version)
             return [own]
         sharding = self._node.own.sharding
@@ -212,7 +205,7 @@ class ShardStatus(Feature):
         if self._shards.node is None:
             if self._shards.unjoined.refuses:
                 yield "shard_unjoined", 1
-            if (former := self.keyspace.tables.former_sharding) is not None:
+            if (former := FORMER_SHARDING.of(self.keyspace)) is not None:
                 yield "shard_last_map_version", former.sharding.map.version
             return
         sharding = self._node.own.sharding

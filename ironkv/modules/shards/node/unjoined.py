@@ -13,6 +13,8 @@ from typing import Final
 
 from ironkv.modules.shards.node.gate import needs_slots
 from ironkv.modules.shards.node.stopped_links import stop_if_routed
+from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
+from ironkv.modules.shards.state.sharding import SHARDING
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -45,7 +47,7 @@ class Unjoined(Gate):
     def refuses(self) -> bool:
         """Whether this gate currently refuses requests for keys."""
         keyspace = self._group.keyspace
-        if keyspace.sharding is not None or keyspace.tables.former_sharding is not None:
+        if SHARDING.of(keyspace) is not None or FORMER_SHARDING.of(keyspace) is not None:
             return False
         return self in self._clients.gates and not any(map(len, keyspace.used()))
 

@@ -54,3 +54,6 @@ class FormerShardingTable(Table[FormerSharding | None]):
         if b"former sharding" not in fields:
             return None
         return _unpack_former(fields.pop(b"former sharding"))
+
+
+FORMER_SHARDING: Final = FormerShardingTable(14, "former_sharding")

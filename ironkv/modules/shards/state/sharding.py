@@ -21,33 +21,19 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from ironkv.errors import SLOT_IS_MOVING, NotAvailable
 from ironkv.message_pack import pack_fast, unpacker_of
-from ironkv.modules.shards.state.shard_map import (
-    MAP_DIGEST_BYTES,
-    Move,
-    Ranges,
-    Shard,
-    ShardMap,
-    bits_of,
-    ranges_of,
-    table_of,
-)
+from ironkv.modules.shards.state.shard_map import MAP_DIGEST_BYTES, Move, Shard, ShardMap
+from ironkv.state.slot_ranges import Ranges, bits_of, ranges_of, table_of
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.table import Table, TableFields
+from ironkv.state.tables.views import SlotOwnership
 
 PAST_MAPS: Final = 8_192
 """Number of earlier maps whose digests the first shard keeps. Changing it needs a new feature level."""
 
 Attempt: TypeAlias = tuple[int, int]
 """One try to copy the slots of a move: (term of the source's leader, number). A higher one is newer."""
-
-IMPORT_SHARE: Final = 0.75
-"""Fraction of a target's memory for keys that imports may fill. The rest is kept for its own clients."""
-
-
-def import_limit(maxmemory: int, empty: int) -> int:
-    """Return the memory usage in bytes at which imports stop. `empty` is the usage of a node without keys."""
-    return empty + int(IMPORT_SHARE * (maxmemory - empty))
 
 
 class ImportState(Struct, frozen=True, array_like=True):
@@ -176,6 +162,35 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     def _moving_bits(self) -> int:
         return 0 if self.move is None else bits_of(self.move.slots)
 
+    # -- the rest of `SlotOwnership`, which is all that the core knows of a shard
+
+    @property
+    def version(self) -> int:
+        return self.map.version
+
+    @property
+    def is_moving(self) -> bool:
+        return self.move is not None
+
+    @property
+    def history_id(self) -> int:
+        history = self.history_of(self.token)
+        return 0 if history is None else history.id
+
+    def move_of(self, slot: int) -> int | None:
+        return next((move.id for move in self.map.moves if bits_of(move.slots) >> slot & 1), None)
+
+    def refusal(self, slot: int) -> NotAvailable:
+        """Return MOVED or TRYAGAIN for a slot that this shard does not serve.
+
+        Every replica must compute the same reply, and the replicated state does not know the leaders of other
+        shards. So MOVED names the owner's first member, which redirects the client again if it does not lead.
+        """
+        members = self.map.owners[slot].members
+        if self.undecided[slot] or not members:
+            return SLOT_IS_MOVING
+        return NotAvailable(f"MOVED {slot} {members[0].host}:{members[0].port}")
+
     # -- histories
 
     def history_of(self, token: bytes) -> ShardHistory | None:
@@ -258,6 +273,11 @@ _unpack_sharding: Final = unpacker_of(Sharding)
 class ShardingTable(Table[Sharding | None]):
     """The place of this shard in its cluster, or None in a cluster without shards, which serves all slots."""
 
+    view = "slot_ownership"
+
+    def as_view(self, contents: Sharding | None) -> SlotOwnership | None:
+        return contents
+
     def empty(self) -> Sharding | None:
         return None
 
@@ -268,3 +288,6 @@ class ShardingTable(Table[Sharding | None]):
         if b"sharding" not in fields:
             return None
         return _unpack_sharding(fields.pop(b"sharding"))
+
+
+SHARDING: Final = ShardingTable(9, "sharding")

@@ -1,5 +1,4 @@
 """Commands for administration and monitoring.
 
-These are the parts that need no node; `features.admin` has the others. Read them in any order, except
-`follow` before `source_commands` and `sealed_password`, which serve a migration.
+These are the parts that need no node; `features.admin` has the others. Read them in any order.
 """

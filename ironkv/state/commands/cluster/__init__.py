@@ -1,1 +1,1 @@
-"""Commands about the cluster: the writes of SHARDS, and the checks of RAFT's membership requests."""
+"""Commands about the cluster: the checks of RAFT's membership requests."""

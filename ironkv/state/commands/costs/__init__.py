@@ -4,5 +4,4 @@ A read is estimated before it runs: read `model`, then `estimates`, `stream_esti
 then `meter`.
 
 A write is measured on a draft unless it is plain: read `plain_forms`, `write_meter` and `allocations`.
-`feed_estimates` adds the records that change feeds make of a write, because no draft records them.
 """

@@ -16,6 +16,7 @@ from ironkv.state.commands.slot_checks import not_in_cluster_mode, refuse_during
 from ironkv.state.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route, command
 from ironkv.state.keyspace.keyspace import DATABASES, Database
 from ironkv.state.slots import slot_of
+from ironkv.state.tables.registry import TABLES
 from ironkv.state.types.value_types import VALUE_TYPES, copied
 from ironkv.state.types.values import Value, type_name
 
@@ -312,8 +313,7 @@ def swapdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Swap two databases: SWAPDB index1 index2."""
     refuse_with_shards(db, _never_on_shard, args)
     one, other = parse_swapdb(args)
-    for index, _ in db.keyspace.tables.change_feeds.by_stream:
-        if index in (one, other):  # any number of matching keys would change at once
-            raise CommandError(f"ERR SWAPDB is not allowed while database {index} has a change feed")
+    for table in TABLES:
+        table.check_swap(table.of(db.keyspace), (one, other))
     db.keyspace.swap(one, other)
     return OK

@@ -32,7 +32,6 @@ from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import cursor, integer
 from ironkv.state.commands.patterns import matcher
-from ironkv.state.commands.slot_checks import refusal_of_slot
 from ironkv.state.commands.table import TABLE, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import SLOTS
@@ -110,15 +109,15 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
 
 def routed_scan(db: Database, args: Args, now_ms: int) -> Reply:
     """Run SCAN for a proxy, on the slots from that of the cursor up to the first one of another shard."""
-    sharding = db.keyspace.sharding
+    sharding = db.keyspace.slot_ownership
     if sharding is None:
         return scan(db, args, now_ms)
-    mark = sharding.map.version % MARKS + 1
+    mark = sharding.version % MARKS + 1
     given_mark, start = divmod(cursor(args[1]), 1 << MARK_SHIFT)
     options = parse_scan(args[2:], types=True)
     slot = start % SLOTS
     if not sharding.served[slot]:
-        return refusal_of_slot(sharding, slot)
+        return sharding.refusal(slot)
     if given_mark != mark:
         start = slot
     end = (sharding.served + b"\0").index(0, slot)

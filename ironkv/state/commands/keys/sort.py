@@ -172,7 +172,7 @@ def _order(db: Database, sorting: Sorting, by: Pattern | None) -> Callable[[byte
     """Return the sort key function."""
     if not sorting.by_bytes:
         # The source of a migration may be a Redis 7, and sends only the commands that it has accepted.
-        is_strict = db.keyspace.migration is None
+        is_strict = db.keyspace.upstream is None
         return lambda element: (_weight(element if by is None else by.value(db, element), is_strict), element)
     if by is None:
         return lambda element: element

@@ -164,9 +164,9 @@ def _evict(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [EVICT, key, …]. The leader has chosen the keys (`features.memory.eviction`)."""
     keyspace = db.keyspace
     keys = item[1:]
-    if keyspace.sharding is not None:  # a slot may have been frozen since, and its copy must stay exact
-        keys = [key for key in keys if keyspace.sharding.served[slot_of(key)]]
-    if streams := keyspace.tables.change_feeds.streams_in(db.index):  # the rule may be newer than the choice
+    if keyspace.slot_ownership is not None:  # a slot may have been frozen since, and its copy must stay exact
+        keys = [key for key in keys if keyspace.slot_ownership.served[slot_of(key)]]
+    if streams := keyspace.recorded_streams(db.index):  # the rule may be newer than the choice
         keys = [key for key in keys if key not in streams]
     evicted = db.remove_all(keys)
     keyspace.counters.evicted += len(evicted)

@@ -167,7 +167,7 @@ def commands_for(
     if not may_add and flags is not None and not read_only:
         raise CommandError(_MUST_NOT_RUN)
     commands = ScriptCommands(context, db, now_ms, read_only, may_add)
-    if db.keyspace.sharding is not None and flags is not None and "allow-cross-slot-keys" not in flags:
+    if db.keyspace.slot_ownership is not None and flags is not None and "allow-cross-slot-keys" not in flags:
         commands.confine_to_slot(keys)
     if context.is_routed or context.looks_for_misfit:
         commands.judge_by_declared_keys(keys)

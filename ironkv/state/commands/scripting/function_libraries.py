@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.modules.migration.state.migration import READ_ONLY
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Members, Reply, Status
@@ -118,7 +117,7 @@ def _is_repeated(db: Database, text: bytes) -> bool:
 
     Clients send a change of functions to every shard, but here the first of these requests changes all.
     """
-    return db.keyspace.sharding is not None and any(
+    return db.keyspace.slot_ownership is not None and any(
         each.text == text for each in db.keyspace.tables.libraries
     )
 
@@ -134,8 +133,8 @@ def _check_size(present: Libraries, coming: Collection[Library], *, flush: bool)
 
 def _add(context: Context, db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
     """Add libraries as `effects.add_libraries` does, and record the effect. Raises CommandError."""
-    if db.keyspace.migration is not None:
-        raise CommandError(READ_ONLY)
+    if db.keyspace.upstream is not None:
+        raise CommandError(db.keyspace.upstream.refusal)
     _check_size(db.keyspace.tables.libraries, libraries, flush=flush)
     plain = [library.plain() for library in libraries]
     effects.add_libraries(db, libraries, flush=flush)
@@ -227,7 +226,7 @@ def function_delete(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete a library: FUNCTION DELETE library-name."""
     with db.keyspace.tables.changing(Tables.libraries) as libraries:
         has_existed = libraries.remove(args[2])
-    if not has_existed and db.keyspace.sharding is None:  # `_is_repeated`
+    if not has_existed and db.keyspace.slot_ownership is None:  # `_is_repeated`
         raise CommandError("ERR Library not found")
     return OK
 

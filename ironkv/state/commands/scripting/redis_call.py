@@ -7,7 +7,7 @@ that were chosen at random. The log holds the effects, never the script.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from operator import length_hint
@@ -18,9 +18,6 @@ from msgspec import Struct, field
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.interruption import runs_reads
 from ironkv.message_pack import FIRST_BYTES, pack_into
-from ironkv.modules.feeds.commands.estimates import costs_on_draft
-from ironkv.modules.migration.state.migration import READ_ONLY
-from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 from ironkv.state.commands.acl.permissions import Permissions
 from ironkv.state.commands.arguments import database_index, integer
@@ -44,8 +41,9 @@ from ironkv.state.commands.slot_checks import (
     several_slots_in_script,
 )
 from ironkv.state.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
-from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
+from ironkv.state.tables.views import SlotOwnership
 from ironkv.system import clock
 
 EFFECTS_BYTES: Final = 128 << 20
@@ -246,11 +244,11 @@ class Context(Struct):
             if self.size > HELD_FREE:  # deletes count, too: without memory, the encoder crashes
                 self.meter.add(Cost(0, 0, 2 * self.size))
 
-    def charge_records(self, draft: Keyspace) -> None:
-        """Charge the records that change feeds will make of the effects. Raises Refused or LacksMemory."""
+    def add_surcharge(self, costs: Iterable[Cost]) -> None:
+        """Charge what the effects will cost beyond the draft. Raises Refused or LacksMemory."""
         if self.meter is None:
             return
-        for cost in costs_on_draft(draft, self.effects):
+        for cost in costs:
             self.meter.add(cost)
             if (now_s := clock.stopwatch_s()) > self.polls_at_s:
                 self.polls_at_s = now_s + POLL_S
@@ -332,7 +330,9 @@ class ScriptCommands:
         self._declared: Sequence[bytes] | None = None
         """The first declared key, if there is any. None unless `refusal_in_script` must see each command."""
         may_write = may_add and not read_only and context.redirect is None
-        is_restricted = not may_write or context.permissions is not None or db.keyspace.sharding is not None
+        is_restricted = (
+            not may_write or context.permissions is not None or db.keyspace.slot_ownership is not None
+        )
         is_observed = context.shown is not None or context.reads is not None
         self._is_checked = is_restricted or is_observed
         """Whether `_admit` must see every command."""
@@ -464,7 +464,7 @@ class ScriptCommands:
             raise CommandError(str(self._context.no_room))
         if self._declared is not None:
             self._judge(self._declared, command, args)
-        if (sharding := self.db.keyspace.sharding) is not None:
+        if (sharding := self.db.keyspace.slot_ownership) is not None:
             self._check_slots(sharding, command, args)
 
     def _judge(self, declared: Sequence[bytes], command: Command, args: Args) -> None:
@@ -474,12 +474,12 @@ class ScriptCommands:
         refusal = refusal_in_script(command, args, declared_slot, direct=not context.is_routed)
         if refusal is None:
             return
-        if context.is_routed and self.db.keyspace.sharding is not None:
+        if context.is_routed and self.db.keyspace.slot_ownership is not None:
             raise refusal
         if context.misfit is None:
             context.misfit = refusal, [*declared, *keys_of(command, args)]
 
-    def _check_slots(self, sharding: Sharding, command: Command, args: Args) -> None:
+    def _check_slots(self, sharding: SlotOwnership, command: Command, args: Args) -> None:
         """Raise CommandError unless a command keeps the rules of Redis Cluster for scripts.
 
         Two slots of this shard could be served together. But then a script would work until one of them
@@ -542,9 +542,11 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     hold changes that the effects lack, so the caller must discard the whole script call.
     """
     draft = db.keyspace
-    if draft.migration is not None:
-        raise CommandError(READ_ONLY)
-    if draft.sharding is not None and (refusal := refusal_of_request(draft.sharding, command, args)):
+    if draft.upstream is not None:
+        raise CommandError(draft.upstream.refusal)
+    if draft.slot_ownership is not None and (
+        refusal := refusal_of_request(draft.slot_ownership, command, args)
+    ):
         raise CommandError(str(refusal))
     handler = command.handler
     before = draft.counters.changes
@@ -603,7 +605,7 @@ def _echo(commands: ScriptCommands, args: Args) -> Reply:
 
 def _select(commands: ScriptCommands, args: Args) -> Reply:
     index = database_index(args[1])
-    if index and commands.db.keyspace.sharding is not None:
+    if index and commands.db.keyspace.slot_ownership is not None:
         raise CommandError(ONE_DATABASE)
     commands.db = commands.db.keyspace.database(index)
     shown = commands._context.shown

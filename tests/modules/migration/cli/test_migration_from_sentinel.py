@@ -316,7 +316,7 @@ def test_celery_needs_only_the_new_addresses(source: WatchedSource, cluster: Clu
     succeeded(migrate(cluster, source.url))
     succeeded(migrate(cluster, "--finish"))
     url = ";".join(f"sentinel://:{PASSWORD}@{host}:{port}" for host, port in cluster.addresses)
-    program = Path(__file__).parents[1] / "clients/python/celery_tasks.py"
+    program = Path(__file__).parents[3] / "clients/python/celery_tasks.py"
     subprocess.run([sys.executable, program, url], env=os.environ | {"MASTER_NAME": MASTER}, check=True)
 
 

@@ -53,7 +53,7 @@ def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
 
     restored = ironkv("restore", tmp_path / "backup", "--cluster", "new", "--into", f"n={tmp_path / 'new'}")
     keyspace = state_of(tmp_path / "new")
-    assert (keyspace.migration, keyspace.database(0).find(b"a")) == (None, b"x")
+    assert (keyspace.tables.migration, keyspace.database(0).find(b"a")) == (None, b"x")
     assert "does not follow" in restored.err
 
 

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import hiredis
 
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.local.cluster import Sections
 from ironkv.modules.shards import client as shards
@@ -211,7 +212,7 @@ class Run:
         due = 0.0
         with self._leader() as first:
             while not self._over.wait(0.1):
-                status = shards.status_of(first)
+                status = shard_status.status_of(first)
                 if status is None or not status.moves:
                     continue
                 move = status.moves[0]

@@ -1,4 +1,4 @@
-"""Cluster clients during a rebalance. `python -m tests.modules.shards.campaign clients` is the large version."""
+"""Cluster clients during a rebalance. The campaign's action `clients` is the large version."""
 
 from __future__ import annotations
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from bench.cost import Server
 from bench.driver import Driver, chunk_of
+from ironkv.admin.client import shard_status
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.modules.shards import client as shards
 from ironkv.modules.shards.state.shard_map import MOVE_SLOTS
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
@@ -70,7 +70,9 @@ def _move(cluster: ShardedCluster, slots: range, target: str) -> float:
         first.call("PING")
         began = time.perf_counter()
         first.call("SHARDS", "MOVE", target, f"{slots[0]}-{slots[-1]}")
-        wait_for(lambda: (status := shards.status_of(first)) and not status.moves, "the moves end", 600, 0.01)
+        wait_for(
+            lambda: (status := shard_status.status_of(first)) and not status.moves, "the moves end", 600, 0.01
+        )
         return time.perf_counter() - began
 
 

@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from ironkv.admin.client.shard_status import MoveInfo, ShardInfo, ShardingStatus
 from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.health_checks import AllShards
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import output
 from ironkv.cli.online.status import ClusterView
-from ironkv.modules.shards.client import MoveInfo, ShardInfo, ShardingStatus
 from tests.cli.test_doctor import CONFIG, GIB, IDS, INFO
 
 SLOTS = {"s1": (0, 5460), "s2": (5461, 10921), "s3": (10922, 16383)}

@@ -52,8 +52,8 @@ class Log(Builder):
 
     @property
     def sharding(self) -> Sharding:
-        assert self.machine.keyspace.sharding is not None
-        return self.machine.keyspace.sharding
+        assert self.machine.keyspace.tables.sharding is not None
+        return self.machine.keyspace.tables.sharding
 
     def step(self, step: ShardStep) -> None:
         effects: Any = [EFFECTS, [effect_of(step)]]

@@ -12,7 +12,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.modules.shards.cli import shard_plan
 from ironkv.modules.shards.cli.shard_plan import Owners, PlannedTransfer
 from ironkv.modules.shards.cli.shard_requirements import ShardContents
-from ironkv.modules.shards.state.shard_map import bits_of, format_slots
+from ironkv.state.slot_ranges import bits_of, format_slots
 from ironkv.state.slots import SLOTS
 
 MB = 1 << 20

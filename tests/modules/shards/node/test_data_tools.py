@@ -38,12 +38,12 @@ def replica() -> Replica:
     """Return a further shard that owns slot A."""
     replica = Replica()
     shards = InMap("one", b"1", ((0, A - 1), (A + 1, 16383))), InMap("two", b"2", ((A, A),))
-    replica.keyspace.sharding = Sharding("two", b"2", ShardMap(b"1", shards))
+    replica.keyspace.tables.sharding = Sharding("two", b"2", ShardMap(b"1", shards))
     return replica
 
 
 def assert_stopped(replica: Replica, text: str) -> None:
-    state = replica.keyspace.migration
+    state = replica.keyspace.tables.migration
     assert state is not None
     assert state.phase is Phase.STOPPED
     assert text in state.error

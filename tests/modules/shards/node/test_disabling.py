@@ -96,14 +96,14 @@ def test_empty_cluster_with_the_setting_serves_after_a_restart(shards: Shards) -
 
 def test_step_behind_the_disabling_changes_nothing(shards: Shards, first: Shard) -> None:
     leader = first.leader()
-    node = leader.features.shards.node
+    node = leader.parts.shards.node
     assert node is not None
     client = first.client().send(disabling(first))
     leader.do(lambda: node.own.submit("late", SetMembers("shard1", ())))
     assert "late" in node.own.in_flight
     shards.advance(100)
     assert client.take() == [b"OK"]
-    assert [each.keyspace.sharding for each in first.nodes.values()] == [None] * 3
+    assert [each.keyspace.tables.sharding for each in first.nodes.values()] == [None] * 3
 
 
 def test_next_map_continues_the_last_and_takes_a_removed_shard_back(
@@ -126,7 +126,7 @@ def test_next_map_continues_the_last_and_takes_a_removed_shard_back(
     assert (first.sharding.token, first.leader().keyspace.tables.former_sharding) == (first.token, None)
     assert first.ask(b"SHARDS ADD shard2 " + second.token) == [b"OK"]
     assert first.ask("SHARDS MOVE shard2 15495") == [[last.last_move + 1]]
-    node = first.leader().features.shards.node
+    node = first.leader().parts.shards.node
     assert node is not None
     first.leader().do(lambda: node.own.submit("late", Finish(last.last_move)))
     shards.wait_for_moves()

@@ -194,7 +194,7 @@ def test_new_leader_refuses_at_apply_what_it_admitted_before_it_knew_of_the_free
 ) -> None:
     first.ask("SET a 1")
     begin(shards, second, without_last_part)
-    node = first.leader().features.shards.node
+    node = first.leader().parts.shards.node
     assert node is not None
     node.gate.open = b"\1" * len(node.gate.open)
     replies = first.ask("SET b 1", "GET a", *["INCR a"] * 8, "MULTI", "INCR a", "EXEC")

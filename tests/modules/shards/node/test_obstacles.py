@@ -29,7 +29,7 @@ from tests.modules.shards.node.virtual import Shard, Shards
 
 
 def parts_of(shard: Shard) -> ShardNode:
-    node = shard.leader().features.shards.node
+    node = shard.leader().parts.shards.node
     assert node is not None
     return node
 

@@ -50,7 +50,7 @@ class Shard(Cluster):
     @property
     def sharding(self) -> Sharding:
         """State of the leader."""
-        sharding = self.leader().keyspace.sharding
+        sharding = self.leader().keyspace.tables.sharding
         assert sharding is not None
         return sharding
 

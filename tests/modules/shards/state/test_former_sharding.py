@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from ironkv.modules.shards.state.former_sharding import FormerSharding
-from ironkv.modules.shards.state.shard_map import ALL_SLOTS, Shard, ShardMap
+from ironkv.modules.shards.state.shard_map import Shard, ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
+from ironkv.state.slot_ranges import ALL_SLOTS
 
 
 def first_shard(token: bytes, version: int = 1, last_move: int = 0) -> Sharding:

@@ -1,0 +1,1 @@
+"""The recorder, which makes the records while an entry is applied."""

@@ -1,0 +1,63 @@
+"""The surcharge of change feeds: admission charges each write with the records that it may cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from ironkv.modules.feeds.commands.change_feeds import parse_rule
+from ironkv.modules.feeds.commands.estimates import bound_of_records, costs_on_draft, needs_room
+from ironkv.modules.feeds.state.change_feeds import FEEDS, ChangeFeed, ChangeFeeds
+from ironkv.replication.batch import Batch
+from ironkv.server.admission import ENTRY_WORK_NS
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.tables.table import Table
+
+
+class RecordSurcharge(Feature, Observer):
+    """A `Surcharge` that admission has while there is a rule, stored or in flight."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self._coming_rules: list[tuple[Batch, ChangeFeeds]] = []
+        """The rule of each CHANGEFEED CREATE that may be in flight, with its batch."""
+        server.admission.entry_ended.subscribe(self._note_rule)
+        self.keyspace.observers.add(self, tables=[FEEDS])
+
+    def table_changed(self, table: Table[Any]) -> None:
+        self._follow_rules()
+
+    def _note_rule(self, batch: Batch, command: Command, args: Args) -> None:
+        if command.name == "CHANGEFEED|CREATE":
+            self._coming_rules.append((batch, ChangeFeeds([ChangeFeed(parse_rule(args), 0)])))
+            self._follow_rules()
+
+    def _follow_rules(self) -> None:
+        if self._coming_rules or self.keyspace.recording is not None:
+            self.server.admission.add_surcharge(self)
+        else:
+            self.server.admission.remove_surcharge(self)
+
+    def bound(self, command: Command, requests: Sequence[Args]) -> Cost:
+        """Return a bound for the records that change feeds make of requests of one write.
+
+        This includes the rules in flight. The state does not have such a rule yet, but it will record the
+        writes that are admitted now. One pipeline behind the CREATE could otherwise fill the stream.
+        """
+        total = bound_of_records(FEEDS.of(self.keyspace), command, requests)
+        if self._coming_rules:
+            unresolved = self.group.proposals.unresolved()
+            self._coming_rules = [each for each in self._coming_rules if each[0] in unresolved]
+            self._follow_rules()
+            for _, feeds in self._coming_rules:
+                total += bound_of_records(feeds, command, requests)
+        # No record keeps a delete from running, but their work still closes the batch.
+        return total if needs_room(command) else Cost(min(total.work, ENTRY_WORK_NS))
+
+    def on_draft(self, draft: Keyspace, effects: Sequence[Any]) -> Iterable[Cost]:
+        return costs_on_draft(draft, effects)

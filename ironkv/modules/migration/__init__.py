@@ -1,0 +1,18 @@
+"""Migration: takes over the data of Redis, from a running server or from its files, and writes it back.
+
+Read DESIGN.md, then `state`, `commands`, `node` and `cli`. The core knows a source only as an `Upstream`.
+"""
+
+from ironkv.modules.module import Module
+
+MODULE = Module(
+    __name__,
+    needs=["json", "search", "feeds", "shards"],
+    tables=["state.migration:MIGRATION"],
+    commands=["commands.follow"],
+    write_guards=["commands.follow:GUARD"],
+    parts=["node.part:MigrationPart"],
+    metrics=["node.metrics:metrics"],
+    checks=["checks:CHECKS"],
+    subcommands=["cli:SUBCOMMANDS"],
+)

@@ -1,0 +1,1 @@
+"""IRONKV FOLLOW and its effects (`follow`), with `source_commands` and `sealed_password`."""

@@ -1,0 +1,53 @@
+"""The part of migration in a node: builds its features, and reports their progress."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ironkv.features.pause import AllPaused
+from ironkv.features.sessions.request_groups import DividedGroup
+from ironkv.modules.migration.node.importer import RedisImporter
+from ironkv.modules.migration.node.read_gate import MigrationReadGate
+from ironkv.modules.migration.node.sentinel_connections import FromSentinel, SentinelConnections
+from ironkv.modules.migration.state.migration import MIGRATION
+from ironkv.node.features import Features
+from ironkv.node.module_part import ModulePart, ModuleParts
+from ironkv.server.server import Server
+
+
+class MigrationPart(ModulePart):
+    """The link to the source, and the connections of its Sentinels."""
+
+    gates = {
+        FromSentinel: DividedGroup,  # answers INFO, and refuses all that changes something
+        MigrationReadGate: AllPaused,  # LOADING, MASTERDOWN
+    }
+
+    def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
+        self.migration = RedisImporter(server, features.scripts, features.pubsub)
+        self.sentinel_connections = SentinelConnections(server)
+
+    def stats(self) -> dict[str, Any]:
+        return {"migration": self._progress()}
+
+    def _progress(self) -> dict[str, Any] | None:
+        """Return the state of a migration from Redis, and its progress on the leader; None without one."""
+        state = MIGRATION.of(self.migration.keyspace)
+        if state is None:
+            return None
+        phase = state.phase.name.lower()
+        importer = self.migration
+        progress = importer.progress()
+        agreement = importer.sentinel_agreement()
+        return {
+            "source": state.address, "phase": phase, "keys": state.keys, "error": state.error,
+            "source_lost": importer.is_source_lost(), "without_source_s": importer.without_source_s(),
+            "master_name": state.sentinels.master_name if state.sentinels else "",
+            "sentinels": len(state.sentinels.endpoints()) if state.sentinels else 0,
+            "sentinels_agreeing": agreement.agreeing if agreement else None,
+            "sentinel_trouble": agreement.trouble if agreement else "",
+            **(progress._asdict() if progress else {}),
+        }  # fmt: skip
+
+    async def close(self) -> None:
+        self.migration.close()

@@ -1,0 +1,1 @@
+"""The table with the source, and the position in its stream."""

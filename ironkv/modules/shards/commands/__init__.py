@@ -1,0 +1,1 @@
+"""The writes of SHARDS, and the rows of its other subcommands."""

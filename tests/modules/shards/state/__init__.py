@@ -1,0 +1,1 @@
+"""Tests of `ironkv.modules.shards.state`."""
