@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.modules import NAMES
 from tools.docs import reference
 
 pytestmark = pytest.mark.lint
@@ -16,6 +17,7 @@ ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "ironkv"
 PACKAGES = "|".join(file.parent.name for file in PACKAGE.glob("*/__init__.py"))
 """Pattern for the name of a top-level package."""
+DESIGNS = sorted(PACKAGE.glob("modules/*/DESIGN.md"))
 TESTING = (ROOT / "docs" / "internals" / "testing.md").read_text()
 
 
@@ -27,7 +29,7 @@ def test_generated_page_is_current(page: str) -> None:
 
 def test_named_documents_and_tools_exist() -> None:
     """Messages and comments name pages, too, where the build of the site cannot check them."""
-    files = [*ROOT.glob("*.md"), *(ROOT / "ironkv").rglob("*.py"), *(ROOT / "docs").rglob("*.md")]
+    files = [*ROOT.glob("*.md"), *(ROOT / "ironkv").rglob("*.py"), *(ROOT / "docs").rglob("*.md"), *DESIGNS]
     files += [path for part in ("config", "deploy") for path in (ROOT / part).rglob("*") if path.is_file()]
     missing = [
         f"{file.relative_to(ROOT)}: {name}"
@@ -36,6 +38,10 @@ def test_named_documents_and_tools_exist() -> None:
         if not (ROOT / name).exists()
     ]
     assert not missing
+
+
+def test_each_module_has_a_design() -> None:
+    assert [path.parent.name for path in DESIGNS] == sorted(NAMES)
 
 
 def test_named_tests_exist() -> None:
@@ -52,7 +58,7 @@ def test_named_tests_exist() -> None:
 def quoted_names() -> Iterator[tuple[Path, str]]:
     """Yield each word in backticks in the package and the documents, with its file."""
     files = [file for file in ROOT.glob("*.md") if file.name != "CHANGELOG.md"]  # it names what is gone
-    files += [*(ROOT / "docs").rglob("*.md"), *PACKAGE.rglob("*.py")]
+    files += [*(ROOT / "docs").rglob("*.md"), *PACKAGE.rglob("*.py"), *DESIGNS]
     files += [file for part in ("bench", "tools") for file in (ROOT / part).rglob("*.py")]
     for file in files:
         yield from ((file, name) for name in re.findall(r"`([\w./:]+)`", file.read_text()))

@@ -420,4 +420,5 @@ def test_packages_have_no_cycles_even_for_types() -> None:
         part = part_of(name_of(path))
         parts = {part_of(name) for name in imports(path, typing=True) if name.startswith("ironkv.")}
         graph.setdefault(part, set()).update(parts - {part})
+    graph["cli"].remove("modules.shards.cli")  # see MAY_NAME_MODULE
     TopologicalSorter(graph).prepare()  # raises CycleError, which names the cycle

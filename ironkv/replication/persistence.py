@@ -137,8 +137,7 @@ class Persistence:
         self._worker = IoThread("snapshots")
         self.on_hashed: Callable[[int, bytes], None] = lambda index, digest: None
         """Called with the index and the digest of the state after each check."""
-        self.archived: Callable[[], int] = lambda: transfer.LATEST
-        """Returns the last entry that no archive needs (`modules.archive.node.marks`)."""
+        self._trim_limits: list[Callable[[], int]] = []
         self._snapshotting = SnapshotWriter(
             self,
             machine,
@@ -221,7 +220,11 @@ class Persistence:
             self.begin()
         matched = core.lowest_match(now) if self.disk.keeps_for_followers else transfer.LATEST
         goal = self.compaction.trim_to(self._sending.offered, matched, keep_tail=self.lacking is None)
-        self.writer.trim_to(min(goal, core.durable_index, self.archived()))
+        self.writer.trim_to(min(goal, core.durable_index, *(limit() for limit in self._trim_limits)))
+
+    def limit_trimming(self, last_unneeded: Callable[[], int]) -> None:
+        """Keep all entries behind the index that a function returns, as an archive needs until its upload."""
+        self._trim_limits.append(last_unneeded)
 
     def begin(self, *, checked: bool = False) -> bool:
         """Begin a snapshot now. Return False if one is in progress or there are no new entries.

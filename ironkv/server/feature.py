@@ -9,7 +9,7 @@ Any number of features may use these:
     settings            `server.live_settings.apply_and_watch`
     periodic work       `group.cron.every`
     changes of state    `keyspace.observers.add` (`state.keyspace.observers`)
-    events              `group.events`, `server.blocked`, and those of `server.clients`
+    events              `group.events`, `Server.blocked`, and those of `server.clients`
 
 Each of these has one owner, and refuses a second one with SecondOwner:
     a LOCAL command     a method with `@serves`; `state.commands.local` declares the command

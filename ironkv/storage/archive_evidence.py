@@ -1,4 +1,4 @@
-"""Evidence: what a cluster remembers about its own part in an archive (docs/decisions/0066).
+"""Evidence: what a cluster remembers about its own part in an archive (ironkv/modules/archive/DESIGN.md).
 
 A copy of the nodes' disks has the cluster's id, and soon has other entries at the same indexes. So an
 uploader continues an archive only if the archive's last entry is in the nodes' log. Once the nodes have

@@ -2154,7 +2154,7 @@ PLANTS: Final = (
         "if not",
         WIRE,
     ),
-    # -- shards: histories (docs/decisions/0042-histories.md), and the archive
+    # -- shards: histories (ironkv/modules/shards/DESIGN.md), and the archive
     Plant(
         "V4: a restore orders the logs of a shard by the time of their last writes",
         "modules/archive/store/shard_histories.py",
@@ -2281,7 +2281,7 @@ PLANTS: Final = (
         "return True",
         UPLOADS,
     ),
-    # -- shards: the traps of docs/decisions/0036-shards.md
+    # -- shards: the traps of ironkv/modules/shards/DESIGN.md
     Plant(
         "shards, M1: the target serves as soon as it has all keys",
         "modules/shards/state/sharding.py",

@@ -25,6 +25,7 @@ TOP_PAGES = {
     "CHANGELOG.md": "reference/changelog.md",
 }
 """Files at the top of the repository, and their paths in the site."""
+DESIGNS = "ironkv/modules/*/DESIGN.md"
 DOWNLOADS = (ROOT / "config", ROOT / "deploy")
 """Folders with files that an operator needs. The site contains those that a page links to."""
 LINK = re.compile(r"```.*?```|\[((?:[^\[\]]|\[[^\[\]]*\])+)\]\((?!\w+:)([^)#\s]+)(#[^)\s]*)?\)", re.DOTALL)
@@ -38,7 +39,8 @@ Navigation = list["str | dict[str, str | Navigation]"]
 def pages() -> dict[Path, str]:
     """Return the path in the site of each file that the site is made of."""
     own = {path: path.relative_to(DOCS).as_posix() for path in sorted(DOCS.rglob("*")) if path.is_file()}
-    return own | {ROOT / name: page for name, page in TOP_PAGES.items()}
+    designs = {path: f"internals/modules/{path.parent.name}.md" for path in sorted(ROOT.glob(DESIGNS))}
+    return own | designs | {ROOT / name: page for name, page in TOP_PAGES.items()}
 
 
 def copy_page(source: Path, paths: dict[Path, str], folder: Path) -> None:

@@ -1,6 +1,6 @@
 """Search: indexes over hashes and JSON documents, and the FT.* commands of Redis's query engine.
 
-Read DESIGN.md, then `state.indexes`, `commands`, `state` and `node`.
+Read DESIGN.md, then `modules.search.state.indexes`, `commands`, `state` and `node`.
 """
 
 from ironkv.modules.module import Module

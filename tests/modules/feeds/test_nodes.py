@@ -1,4 +1,4 @@
-"""Change feeds on virtual nodes. The numbered traps are those of decision 54."""
+"""Change feeds on virtual nodes. The numbered traps are those of the module's DESIGN.md."""
 
 from __future__ import annotations
 

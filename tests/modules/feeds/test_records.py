@@ -1,4 +1,4 @@
-"""Rules and records, on a state machine without a node. The numbered traps are those of decision 54."""
+"""Rules and records, on a state machine without a node. The numbered traps are those of DESIGN.md."""
 
 from __future__ import annotations
 

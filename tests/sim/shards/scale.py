@@ -1,4 +1,4 @@
-"""Measurements of a simulated cluster of many shards, with the real thresholds: docs/internals/shards.md."""
+"""Measurements of a simulated cluster of many shards, with the real thresholds, for their DESIGN.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Archive marks: how far each archive has got, as its uploader last reported (docs/decisions/0034).
+"""Archive marks: how far each archive has got, as its uploader last reported (DESIGN.md).
 
 A mark is like a replication slot of PostgreSQL. The journal keeps the entries after it, up to a limit, and
 the node reports the age of the oldest of them. So an uploader that has died shows in the nodes' metrics.
@@ -88,7 +88,7 @@ class ArchiveMarks:
         self._file = group.persistence.directory.path / FILE
         self.marks = self._load()
         self._saved = msgspec.json.encode(self.marks)
-        group.persistence.archived = self._may_trim_to
+        group.persistence.limit_trimming(self._may_trim_to)
         group.channel.on((messages.ARCHIVED,), lambda peer, message: self._set(*message[1:]))
         group.channel.on((messages.ARCHIVE_TROUBLE,), lambda peer, message: self._set_trouble(*message[1:]))
         group.cron.every(SAVE_EVERY_S, self._save)

@@ -1,6 +1,6 @@
 """Supervisor of the uploader: with `archive.url`, the leader runs the uploader as a child process.
 
-The store's library, its threads and its failures stay out of the node (docs/decisions/0051). The child
+The store's library, its threads and its failures stay out of the node (DESIGN.md). The child
 inherits one end of a pair of sockets, the *control socket*, which serves three purposes:
 
     connections   The child makes another pair, and passes one end through it. The node serves that end as an

@@ -1,6 +1,6 @@
 """Archive: continuous backup of a cluster to an object store, and the backup files that it is made of.
 
-It reaches the nodes as a client does, and runs in a process of its own (docs/decisions/0034).
+It reaches the nodes as a client does, and runs in a process of its own (DESIGN.md).
 
 Guarantees
     An archive holds the committed log of a cluster, with snapshots, and in other folders those of the

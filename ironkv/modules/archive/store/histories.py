@@ -6,10 +6,10 @@
     any of these/branches/ID/   a history with the same cluster id, which could not continue that folder
 
 Each folder is a complete archive of one log, and only the uploaders of that log ever write or delete there.
-So histories cannot mix, and retention cannot touch the points of another history (docs/decisions/0051).
+So histories cannot mix, and retention cannot touch the points of another history (DESIGN.md).
 
 A folder, its branches and the sides of a mixture (`mixtures`) all have one cluster id. Nothing tells which of
-them is the original and which a copy, so a restore never chooses among them by itself (docs/decisions/0066).
+them is the original and which a copy, so a restore never chooses among them by itself (DESIGN.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Histories of one shard in an archive: which of its folders was in use at a given time.
 
 The time of a folder's last write says nothing about that, because a restore sets it back. The state in the
-folder's snapshots says where its history stands (docs/decisions/0042-histories.md).
+folder's snapshots says where its history stands (ironkv/modules/shards/DESIGN.md).
 """
 
 from __future__ import annotations

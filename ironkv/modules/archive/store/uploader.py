@@ -4,7 +4,7 @@ It keeps no state of its own: the bucket tells where to continue, and the nodes 
 point (`modules.archive.node.marks`). If they no longer have them, the archive begins again with a snapshot.
 
 A copy of the nodes' disks has the same cluster id. So the uploader continues a folder only with proof that
-the folder's last entry is in the nodes' log (docs/decisions/0066):
+the folder's last entry is in the nodes' log (DESIGN.md):
 
     the node has that entry, or its evidence names it      continue
     the node has another entry there, or had one before    refuse

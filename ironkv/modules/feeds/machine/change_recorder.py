@@ -14,7 +14,7 @@ left it, on a draft and on each replica. The state machine makes a recorder for 
 rules, so a replay and the offline tools make the same records as a running node.
 
 Records are state. A change of their contents, or of `PURGE_STEP`, `PURGE_WORK_NS` or the costs behind it,
-needs a new feature level. See docs/decisions/0054-change-feeds.md.
+needs a new feature level. See DESIGN.md.
 """
 
 from __future__ import annotations

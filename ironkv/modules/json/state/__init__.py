@@ -1,7 +1,7 @@
-"""JSON documents, and the paths that select values in them (docs/decisions/0048-json-documents.md).
+"""JSON documents, and the paths that select values in them (DESIGN.md).
 
 A document is immutable, canonical JSON text, and a write makes a new document. So a command costs the same
-on every replica, and after a restart (docs/decisions/0061-json-text-only.md). Nothing here changes an object
+on every replica, and after a restart (DESIGN.md). Nothing here changes an object
 that others can see, except for one assignment in `JsonDocument.text`. So a read or a trial may be interrupted
 anywhere, and a script's thread may read a document while the event loop does.
 

@@ -9,7 +9,7 @@ An effect may reach the log late, for example after the migration was ended and 
 commands also name the position at which they begin. An effect that does not match the state changes nothing.
 So nothing is applied twice or out of order, whichever leader has logged it.
 
-During a migration, only the source may write (`read_only`). See docs/decisions/0027-migration.md.
+During a migration, only the source may write (`read_only`). See DESIGN.md.
 """
 
 from __future__ import annotations

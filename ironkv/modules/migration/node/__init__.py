@@ -2,7 +2,7 @@
 
 The source first sends all its keys (the *transfer*), and then every write (the *stream*). The leader divides
 both into *parts*, and logs each part as one entry. The entry also records the position in the stream, so a
-new leader continues exactly where the old one stopped. See docs/decisions/0027-migration.md.
+new leader continues exactly where the old one stopped. See DESIGN.md.
 
     part                   builds the features; `metrics` serves the HTTP port
     importer               the feature: opens the link on the leader, logs its parts, and reports the progress

@@ -5,7 +5,7 @@
 
 A replica of Redis has the same two errors, the second one with `replica-serve-stale-data no`. Both conditions
 are replicated state, and a read that has waited for a current state passes the gates again. So all nodes
-decide in the same way. See docs/decisions/0050-coming-from-sentinel.md.
+decide in the same way. See DESIGN.md.
 """
 
 from __future__ import annotations

@@ -13,5 +13,5 @@ Reading order
     metrics, index_browser   for the HTTP port
 
 `modules.search.state.indexer` notes the changed keys and indexes them, and `modules.search.commands.views`
-makes a query exact. docs/decisions/0049-search.md has the reasons.
+makes a query exact. DESIGN.md has the reasons.
 """

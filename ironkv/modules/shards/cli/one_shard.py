@@ -5,7 +5,7 @@ owns the slots that have arrived since, and serve them without their keys. So it
 only with exactly the slots that the cluster expects of it. The first shard never may: its map would go back.
 
 A shard that returns begins a new history. The first shard records it before the directories are written, and
-from then on the cluster refuses all earlier ones (docs/decisions/0042-histories.md).
+from then on the cluster refuses all earlier ones (DESIGN.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Shards: the rules by which a shard's log changes its slots (docs/decisions/0036-shards.md).
+"""Shards: the rules by which a shard's log changes its slots (DESIGN.md).
 
 A shard is a Raft group that owns some of the hash slots. The code here depends only on a shard's state and on
 its log entries, so every replica, a replay and the offline tools reach the same result. `modules.shards.node`
@@ -7,7 +7,7 @@ decides what to log, and nothing that it logs late or twice can break these two 
 - At most one shard serves a slot at any time.
 - A shard begins to serve a slot only when it has all keys of that slot.
 
-A move consists of these entries in three logs. docs/internals/shards.md explains each of them.
+A move consists of these entries in three logs. DESIGN.md explains each of them.
 
     source                       target                       first shard
                                                               SHARDS MOVE: the map lists the move

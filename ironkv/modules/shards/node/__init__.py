@@ -6,7 +6,7 @@ and forget everything that is kept here. So no part has a queue of work. Each ha
 compares the replicated state with the latest messages and takes the next step. A cluster without shards runs
 none of this, apart from `unjoined` and the check before growing if it has `cluster.sharded`.
 
-docs/internals/shards.md follows one slot move through the code. Read the files in this order:
+DESIGN.md follows one slot move through the code. Read the files in this order:
 
     part            what every node has of this module
     shards          builds the parts of a shard, and polls them

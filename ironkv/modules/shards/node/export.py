@@ -2,7 +2,7 @@
 
 The leader sends one part at a time, and waits for the target to acknowledge it. Clients keep writing
 meanwhile, and the `Backlog` notes which keys have to be sent again. When only a few are left, the leader logs
-`Freeze`, and sends the rest while the clients of these slots wait. docs/internals/shards.md has an example.
+`Freeze`, and sends the rest while the clients of these slots wait. DESIGN.md has an example.
 
 The progress of the copy exists only in this leader's memory. A new leader therefore starts a new *attempt*
 from the beginning. Attempts are ordered by Raft term, so the target ignores late parts of the old one.

@@ -6,7 +6,7 @@ counts of all nodes with SHARDS CHECK, and stops if any request would be refused
 An empty report must mean that nothing was seen, and never that the counts were lost. Nearly all requests go
 to the leader, which may since have crashed, lost its disk or been removed. So each node sends its counts to
 the other members, and keeps all that it knows in a file. The counts are not in the log, because followers
-serve reads, too, and because backups have no use for them (docs/decisions/0056-growing-and-the-way-back.md).
+serve reads, too, and because backups have no use for them (DESIGN.md).
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Raft protects a shard against the loss of a minority of its nodes. It cannot notice that all volumes were set
 back to a disk snapshot, or that a restore has replaced the shard while old nodes still run. Such a shard
 would serve stale keys, or slots that it has given away. Only the other shards can reveal this
-(docs/decisions/0042-histories.md). There are three kinds of evidence:
+(DESIGN.md). There are three kinds of evidence:
 
     ShardHistory   The first shard has recorded a later history of this shard.
     ShownMap       This is the first shard, and another shard has a map that this log never had.

@@ -3,7 +3,7 @@
 The cluster serves all keys again, but the traces of its shards remain. Its archive still has their folders,
 removed shards may still run, and its own log may hold late steps of sharding. If the next SHARDS INIT began
 at version 1 and move 1, each of these could pass for newer than the new map. So the new map continues the old
-one (docs/decisions/0056-growing-and-the-way-back.md).
+one (DESIGN.md).
 """
 
 from __future__ import annotations

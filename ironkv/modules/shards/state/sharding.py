@@ -48,7 +48,7 @@ class ImportState(Struct, frozen=True, array_like=True):
 class ShardHistory(Struct, frozen=True, array_like=True):
     """The record that a shard's log has begun anew, with a restore or a rejoin.
 
-    A shard's original log has no such record. See docs/decisions/0042-histories.md.
+    A shard's original log has no such record. See DESIGN.md.
     """
 
     token: bytes

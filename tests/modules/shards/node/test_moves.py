@@ -1,4 +1,4 @@
-"""Moves of slots between shards of real nodes, in virtual time. M1 to M13: docs/decisions/0036-shards.md."""
+"""Moves of slots between shards of real nodes, in virtual time. M1 to M13: see their DESIGN.md."""
 
 from __future__ import annotations
 
