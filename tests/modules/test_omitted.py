@@ -66,10 +66,12 @@ def write(path: Path, request: list[bytes], *, takes_snapshot: bool) -> None:
             patch.setattr(node.parts.shards, "_obstacle", lambda name: None)
             patch.setattr(node.parts.shards, "_follow", lambda: None)
             client.raw(encode(request))
-            cluster.settle()
+            cluster.advance(100)
             assert client.take() == [b"OK"]
             if takes_snapshot:
-                assert client.ask("SAVE") == [b"OK"]
+                client.send("SAVE")
+                cluster.advance(1_000)
+                assert client.take() == [b"OK"]
         node.persistence.note_commit()
         cluster.crash("node1")
 

@@ -33,7 +33,9 @@ def serve(cluster: Cluster) -> None:
     from ironkv.node.http import findings, metrics, node_stats
 
     client = cluster.boot().elect("node1").client()
-    assert client.ask("SET a 1", "SAVE", "RPUSH b x") == [b"OK", b"OK", 1]
+    client.send("SET a 1", "SAVE", "RPUSH b x")
+    cluster.advance(1_000)
+    assert client.take() == [b"OK", b"OK", 1]
     replies = client.ask("COMMAND DOCS", "INFO everything", "MODULE LIST", "ACL CAT", "SWAPDB 1 2")
     assert not any(isinstance(reply, Exception) for reply in replies)
     cluster.crash("node1")
