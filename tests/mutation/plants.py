@@ -2334,10 +2334,10 @@ PLANTS: Final = (
     ),
     Plant(
         "a shard below the oldest feature level is heard",
-        "features/shards/directory.py",
+        "modules/shards/node/directory.py",
         "envelope.body.level < OLDEST:",
         "False:",
-        ("tests/features/shards/test_monitor.py",),
+        ("tests/modules/shards/node/test_monitor.py",),
     ),
     Plant(
         "a new leader logs writes before the feature level",

@@ -17,8 +17,8 @@ from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.keyspace.keyspace import Database
-from tests.features.shards.conftest import shards  # noqa: F401
-from tests.features.shards.virtual import Shards
+from tests.modules.shards.node.conftest import shards  # noqa: F401
+from tests.modules.shards.node.virtual import Shards
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.sockets import End
 from tests.proxy.test_shards import B, Stage

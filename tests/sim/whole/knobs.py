@@ -338,7 +338,7 @@ class Knobs:
 
 FIRST_NAMES: Final = {
     "features.pubsub.subscriber_counts.": "features.pubsub.census.",
-    "server.client.CLOSE_STOPPED_S": "features.shards.stopped_links.CLOSE_AFTER_S",
+    "server.client.CLOSE_STOPPED_S": "modules.shards.node.stopped_links.CLOSE_AFTER_S",
     "proxy.core.": "proxy.proxy.",
     "proxy.link_keeper.": "proxy.client.",
     "proxy.subscription_links.": "proxy.feeds.",
