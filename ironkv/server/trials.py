@@ -29,9 +29,9 @@ from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server import admission
 from ironkv.server.admission import Admission, Shortage
 from ironkv.server.budget import Budget
-from ironkv.state.commands.costs.meter import HELD_FREE
+from ironkv.state.commands.costs.meter import HELD_FREE, TooCostly
 from ironkv.state.commands.costs.model import Cost
-from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter
+from ironkv.state.commands.costs.write_meter import DELETING_NS, LacksMemory, Refused, WriteMeter
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.table import NEVER, TABLE, Args, Command, Handler, find
@@ -144,11 +144,17 @@ class Trials:
         self._meter = admission.new_meter()
         self._replies: Sequence[Reply] = ()
         """Replies of the running trial so far, one for each request that has passed."""
+        self._full_at_ns = 0
+        """Time of the stopwatch from which the running trial has been long enough for one entry."""
+        self._late_from_s: float | None = None
+        """Processor time at which a transaction was first seen to go on beyond that."""
         group.proposals.use_trials(self)
 
     def _handler_for(self, name: bytes, handler: Handler) -> Handler:
         row = TABLE.get(name)
-        return handler if row is None or row.tried_from == NEVER else partial(self._try_write, row)
+        if row is None or row.tried_from == NEVER:
+            return partial(self._run_plain, handler)
+        return partial(self._try_write, row)
 
     @property
     def is_free(self) -> bool:
@@ -230,6 +236,8 @@ class Trials:
         self._meter = meter
         self._replies = application.replies
         began_ns = clock.stopwatch_ns()
+        self._full_at_ns = began_ns + admission.ENTRY_WORK_NS
+        self._late_from_s = None
         draft.repeats_choices = True
         try:
             application.apply([database, *writes])
@@ -242,9 +250,15 @@ class Trials:
 
     # -- the handlers on the draft
 
+    def _run_plain(self, handler: Handler, db: Database, args: Args, now_ms: int) -> Reply:
+        """Run a plain write. It may cost more on a draft than on the keyspace, so its time counts, too."""
+        if self._replies and clock.stopwatch_ns() >= self._full_at_ns:
+            raise _EntryIsFull
+        return handler(db, args, now_ms)
+
     def _try_write(self, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
         if not command.needs_trial(args):
-            return command.handler(db, args, now_ms)
+            return self._run_plain(command.handler, db, args, now_ms)
         self._begin_request()
         try:
             return self._meter.run(command, db, args, now_ms)
@@ -272,6 +286,8 @@ class Trials:
         try:
             if command.needs_trial(args):
                 return meter.run(command, db, args, now_ms)
+            if clock.stopwatch_ns() >= self._full_at_ns:
+                self._check_late_transaction()
             reply = command.handler(db, args, now_ms)
         except LimitExceeded as error:
             raise Refused(error) from None
@@ -280,6 +296,16 @@ class Trials:
         if meter.stored:
             meter.release(command, db, args)
         return reply
+
+    def _check_late_transaction(self) -> None:
+        """Raise Refused if the plain writes of a transaction go on for longer than any request may."""
+        now_s = clock.cpu_s()
+        if self._late_from_s is None:
+            self._late_from_s = now_s
+        work_ns = int(1e9 * (now_s - self._late_from_s))
+        if work_ns > (limit_ns := max(self._meter.limits.write_ns, DELETING_NS)):
+            self._meter.work = work_ns
+            raise Refused(TooCostly("write", work_ns, limit_ns))
 
     def _begin_request(self) -> None:
         """Raise `_EntryIsFull` if the earlier requests of the trial are enough for one entry."""

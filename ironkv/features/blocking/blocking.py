@@ -73,6 +73,8 @@ class Blocking(Feature, Observer):
         """Waiters by key. A key without waiters is not in it."""
         self.ready: dict[Key, None] = {}
         """Changed keys that have waiters, in the order of the changes."""
+        self._replaced: set[int] = set()
+        """Databases whose keys all count as changed. One entry may replace them thousands of times."""
         self._postponed: set[Key] = set()
         """Keys in `ready` whose readers wait for the next portion."""
         self.route(
@@ -351,6 +353,7 @@ class Blocking(Feature, Observer):
             self.group.events.submitted.unsubscribe(self._retry_blocked)
             self.server.clients.flushing.unsubscribe(self._serve)
             self.ready.clear()
+            self._replaced.clear()
             self._postponed.clear()
 
     def _claim(self, waiter: Waiter) -> None:
@@ -400,11 +403,13 @@ class Blocking(Feature, Observer):
         """Note that any key of these databases may have changed."""
         if replacement.cause not in (Cause.FLUSH, Cause.SWAP, Cause.SNAPSHOT):
             return  # `send_back` handles moves, and no other cause gives a waiting client an element
-        indexes = {database.index for database in replacement.databases}
-        self.ready.update({db_key: None for db_key in self.queues if db_key[0] in indexes})
+        self._replaced.update(database.index for database in replacement.databases)
 
     def _serve(self) -> None:
         """Retry the waiters of all changed keys."""
+        if self._replaced:
+            self.ready.update({db_key: None for db_key in self.queues if db_key[0] in self._replaced})
+            self._replaced.clear()
         if not self.ready:
             return
         ready = self.ready
@@ -482,6 +487,7 @@ class Blocking(Feature, Observer):
     def _follow(self, commands: Sequence[Args | int], filled: Filled) -> None:
         """Add the attempts of the waiters for keys that `commands` may fill."""
         pending = deque(filled.items())
+        seen: set[Waiter] = set()  # otherwise a waiter with 10,000 keys would be examined 10,000 times
         while pending:
             (db_key, maximum) = pending.popleft()
             queue = list(self.queues.get(db_key, ()))[:ATTEMPTS_MAX]
@@ -490,7 +496,13 @@ class Blocking(Feature, Observer):
             for waiter in queue:
                 if maximum <= 0:
                     break
-                if waiter.pending or self._denied(waiter):
+                if waiter.pending:
+                    continue
+                if waiter in seen:
+                    break  # `_serve` tries it, and nobody behind it may come first
+                if len(waiter.args) > SHORT_REQUEST:
+                    seen.add(waiter)
+                if self._denied(waiter):
                     continue
                 if tried is not None and not waiter.wants_as(tried):
                     break  # if that attempt finds nothing, `_serve` tries this waiter

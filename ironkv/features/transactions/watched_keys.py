@@ -21,6 +21,11 @@ from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 
 KEY_BYTES: Final = 300
 """Bytes of memory for each watched key, in addition to the key's name."""
+VISITED_MAX: Final = 1_000
+"""Number of watched keys above which a flush or a swap fails all watches, without a look at their keys.
+
+Both are plain writes. A transaction of 1,000 SWAPDB would otherwise visit a million watched keys 1,000 times.
+"""
 
 
 class Watch:
@@ -123,6 +128,9 @@ class WatchedKeys(Observer):
             self.invalidate(lambda key: True)
         if keys_before is None:
             return  # `invalidate` also handles the slots that move away
+        if len(self._by_key) > VISITED_MAX:
+            self._invalidate_all()
+            return
         for key, watching in self._by_key.items():
             index, name = key
             if index not in keys_before:

@@ -15,6 +15,8 @@ from ironkv.state.commands.table import Args, Filled, Key, find
 ANY_NUMBER: Final = 1 << 30
 DIGITS_MAX: Final = 10
 """Digits of the longest database index. `int` raises ValueError for some thousand digits."""
+SWAPPED_MAX: Final = 1_000
+"""Maximum awaited keys that one SWAPDB visits. It is plain, so its cost must not grow with the clients."""
 
 
 def first_key(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
@@ -53,7 +55,12 @@ def moved(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
 
 
 def swapped(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
-    """Return the awaited keys of both databases of SWAPDB. No other command comes between their attempts."""
+    """Return the awaited keys of both databases of SWAPDB. No other command comes between their attempts.
+
+    With more than `SWAPPED_MAX` awaited keys it returns none, and the clients are served after the entry.
+    """
+    if len(awaited) > SWAPPED_MAX:
+        return {}
     both = {_number(word, db_index) for word in args[1:]}
     return {key: ANY_NUMBER for key in awaited if key[0] in both}
 

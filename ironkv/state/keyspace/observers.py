@@ -12,6 +12,9 @@ simulations check that after every entry. Two things are left out on purpose. Re
 group changes the group, but Redis does not count that as a change of the key. And on a shard, the keys of
 slots that it does not own do not exist for commands, so they do not exist for observers either.
 
+No trial measures an observer. So a notice must take about constant time, or remove what it visits. An
+observer that has more to do only notes the change, and does its work once after the entry.
+
 An observer belongs to one node. The offline tools have none, and a draft only those that `draft_begun` gives
 it. The one exception is the state machine's own `ChangeRecorder`, which follows the same two rules, and
 writes only after it has stopped observing:

@@ -165,15 +165,33 @@ class OverlaySortedDict(OverlayDict[K, V]):
 class OverlayList(MutableSequence[T]):
     """A list or array on top of another: a range of the base with some elements replaced, then a tail.
 
-    The cost of changes at both ends and of replacements does not depend on the length. An insertion or a
-    deletion elsewhere copies the whole list (without the elements), and the copy becomes the base.
+    The cost of changes at both ends and of replacements does not depend on the length. The first insertion or
+    deletion elsewhere copies the whole list (without the elements), and the copy becomes the base. Neither
+    the list nor an element is ever copied twice. Otherwise an XDEL of 5,000 ids, which is cheap on the
+    keyspace, could copy a block of 20 MB 5,000 times on a draft.
     """
 
-    __slots__ = ("_base", "_changed", "_copied", "_start", "_stop", "_tail")
+    __slots__ = ("_base", "_changed", "_copied", "_copies", "_owns_base", "_start", "_stop", "_tail")
 
     def __init__(self, base: MutableSequence[T], copied: Callable[[T], T] | None = None) -> None:
         self._copied = copied
+        self._copies: dict[int, T] = {}
+        """The results of `copied`, by identity."""
+        self._owns_base = False
         self._rest_on(base)
+
+    def _own_elements(self) -> MutableSequence[T]:
+        """Return all elements in a list or array that the caller may change, and must pass to `_rest_on`."""
+        if not self._owns_base:
+            elements = self[:]
+            self._owns_base = True
+            return elements
+        elements = self._base
+        for position, value in self._changed.items():
+            elements[position] = value
+        elements[self._stop :] = self._tail
+        del elements[: self._start]
+        return elements
 
     def _rest_on(self, base: MutableSequence[T]) -> None:
         self._base = base
@@ -207,8 +225,9 @@ class OverlayList(MutableSequence[T]):
         if position in self._changed:
             return self._changed[position]
         value = self._base[position]
-        if self._copied is not None:
+        if self._copied is not None and id(value) not in self._copies:
             value = self._changed[position] = self._copied(value)
+            self._copies[id(value)] = value
         return value
 
     def first(self) -> T:
@@ -241,7 +260,7 @@ class OverlayList(MutableSequence[T]):
     def __setitem__(self, index: slice, value: Any) -> None: ...
     def __setitem__(self, index: int | slice, value: Any) -> None:
         if isinstance(index, slice):
-            changed = self[:]
+            changed = self._own_elements()
             changed[index] = value
             self._rest_on(changed)
             return
@@ -263,7 +282,7 @@ class OverlayList(MutableSequence[T]):
             del self._tail[max(0, first - held) :]
             self._stop = min(self._stop, self._start + first)
         else:
-            changed = self[:]
+            changed = self._own_elements()
             del changed[index]
             self._rest_on(changed)
 
@@ -271,7 +290,7 @@ class OverlayList(MutableSequence[T]):
         if index == len(self):
             self._tail.append(value)
         else:
-            changed = self[:]
+            changed = self._own_elements()
             changed.insert(index, value)
             self._rest_on(changed)
 

@@ -150,7 +150,7 @@ class Indexing(Feature, Observer):
             extraction.check(clock.cpu_s())
 
     def table_changed(self, table: Table[Any]) -> None:
-        if self.indexer.indexes:
+        if INDEXES.of(self.keyspace).definitions:
             self.group.events.flush.subscribe(self._after_turn)
 
     # -- slices

@@ -339,10 +339,11 @@ class SharedKeys:
     passes on one key, which the indexes then index before the next one comes.
     """
 
-    __slots__ = ("_indexer", "_most_indexes", "_prefixes", "keys")
+    __slots__ = ("_indexer", "_most_indexes", "_prefixes", "_unfinished", "keys")
 
-    def __init__(self, indexer: Indexer) -> None:
+    def __init__(self, indexer: Indexer, unfinished: Unfinished) -> None:
         self._indexer = indexer
+        self._unfinished = unfinished
         self.keys: dict[bytes, bool] = {}
         """As `LocalIndex.dirty`."""
         self._prefixes: dict[bytes, IndexedPrefix] = {}
@@ -369,7 +370,7 @@ class SharedKeys:
         self._most_indexes = max(self._most_indexes, longest.count)
         if has_new_value or key not in self.keys:
             self.keys[key] = has_new_value
-        self._indexer.unfinished[self] = None
+        self._unfinished[self] = None
 
     def step(self) -> bool:
         """Make one key dirty in its indexes. Return whether any key is left."""
@@ -415,18 +416,39 @@ class Indexer(Observer):
     def __init__(self, keyspace: Keyspace) -> None:
         """Begin to observe a keyspace. Use `indexer_of`, because a keyspace must have only one indexer."""
         self._keyspace = keyspace
-        self.indexes: dict[bytes, LocalIndex] = {}
-        """By name: one for each definition in the state."""
-        self.shared = SharedKeys(self)
-        self.unfinished: Unfinished = {}
-        """The indexes that may have work, and `shared` if it may, in the order of their turns."""
+        self._indexes: dict[bytes, LocalIndex] = {}
+        self._unfinished: Unfinished = {}
+        self.shared = SharedKeys(self, self._unfinished)
         self._has_scanned = False
         """Whether a step has run since all scans began. Until then, the scans will find every change."""
-        self.covered = CoveredKeys(())
+        self._covered = CoveredKeys(())
+        self._is_outdated = False
+        """Whether the definitions may have changed since `_follow_definitions`."""
         self.free_bytes: Callable[[], int] | None = None
         """Measures the memory that one query may take. Only a running node has such a limit."""
         keyspace.derived.append(self)
-        self.table_changed(INDEXES)
+        self._follow_definitions()
+
+    @property
+    def indexes(self) -> dict[bytes, LocalIndex]:
+        """By name: one for each definition in the state."""
+        if self._is_outdated:
+            self._follow_definitions()
+        return self._indexes
+
+    @property
+    def unfinished(self) -> Unfinished:
+        """The indexes that may have work, and `shared` if it may, in the order of their turns."""
+        if self._is_outdated:
+            self._follow_definitions()
+        return self._unfinished
+
+    @property
+    def covered(self) -> CoveredKeys:
+        """The keys that any index covers."""
+        if self._is_outdated:
+            self._follow_definitions()
+        return self._covered
 
     def limit_queries(self, free_bytes: Callable[[], int]) -> None:
         """Refuse queries that need more bytes than `free_bytes` returns. Any thread may call it."""
@@ -435,38 +457,49 @@ class Indexer(Observer):
     # -- while an entry is applied
 
     def table_changed(self, table: Table[Any]) -> None:
+        """Only note the change. Following it takes time for all prefixes, and no trial measures that.
+
+        For example, one transaction may change an alias 3,000 times. No write is missed meanwhile, because a
+        new index begins with a scan.
+        """
+        self._is_outdated = True
+        keys = self._covered if self._indexes else None
+        self._keyspace.observers.add(self, keys=keys, tables=[INDEXES], drafts=True)
+
+    def _follow_definitions(self) -> None:
         """Begin the indexes that are new or altered, and forget those that were dropped."""
-        before = self.indexes
+        before = self._indexes
         indexes = {}
         for name, definition in INDEXES.of(self._keyspace).definitions.items():
             index = before.get(name)
             if index is None or index.definition is not definition:
-                index = LocalIndex(definition, self._keyspace.database(INDEXED_DATABASE), self.unfinished)
+                index = LocalIndex(definition, self._keyspace.database(INDEXED_DATABASE), self._unfinished)
             indexes[name] = index
-        self.indexes = indexes
+        self._indexes = indexes
         for name, index in before.items():
             if indexes.get(name) is not index:
-                self.unfinished.pop(index, None)
+                self._unfinished.pop(index, None)
                 index.free_later()
         if not indexes:
             self._forget_shared()
         self._observe_prefixes()
+        self._is_outdated = False
 
     def _forget_shared(self) -> None:
         """Forget the shared keys, because no index has any contents."""
         self.shared.clear()
-        self.unfinished.pop(self.shared, None)
+        self._unfinished.pop(self.shared, None)
         self._has_scanned = False
 
     def _observe_prefixes(self) -> None:
-        self.covered = CoveredKeys(self.indexes.values())
-        keys = self.covered if self.indexes else None
-        self._keyspace.observers.add(self, keys=keys, tables=[INDEXES], drafts=bool(self.indexes))
+        self._covered = CoveredKeys(self._indexes.values())
+        keys = self._covered if self._indexes else None
+        self._keyspace.observers.add(self, keys=keys, tables=[INDEXES], drafts=bool(self._indexes))
 
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
         if database.index != INDEXED_DATABASE or not self._has_scanned:
             return
-        longest = self.covered.longest_prefix(key)
+        longest = self._covered.longest_prefix(key)
         if longest is None:
             return
         has_new_value = event not in _DEADLINE_EVENTS
@@ -477,7 +510,7 @@ class Indexer(Observer):
 
     def keys_replaced(self, replacement: Replacement) -> None:
         if _concerns_indexes(replacement):
-            for index in self.indexes.values():
+            for index in self._indexes.values():
                 index.free_later()
                 index.restart()
             self._forget_shared()
@@ -505,7 +538,7 @@ class Indexer(Observer):
     @property
     def size_bytes(self) -> int:
         """Memory of the contents of all indexes."""
-        every = [index.contents for index in self.indexes.values()]
+        every = [index.contents for index in self._indexes.values()]
         return sum(contents.size_bytes for contents in every if contents is not None)
 
     @property

@@ -12,7 +12,7 @@ thread of a long script (`must_end_in_thread`). Unlike a read, such a handler ma
 because no step of it changes the keyspace below its draft (D1 in `state.keyspace.draft`). The draft is then
 discarded.
 
-A plain write is not measured. Its cost follows from its request (`add_requests`).
+A plain write is not measured here. Its cost follows from its request (`add_requests`).
 """
 
 from __future__ import annotations

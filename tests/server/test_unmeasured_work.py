@@ -1,0 +1,108 @@
+"""Work that no trial measures: that of observers, of waiting clients, and of plain writes on a draft.
+
+None of it may grow with the product of two numbers that clients choose.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from ironkv.features.blocking.waiter import Waiter
+from ironkv.features.transactions import watched_keys
+from ironkv.modules.search.state import indexer
+from ironkv.state.commands import fills
+from ironkv.state.types.overlay import OverlayList
+from tests.node.virtual import Maker, VirtualNode
+from tests.server.slow_writes import make_costly
+
+KEYS = " ".join(f"k{number}" for number in range(2_000))
+SWAPS = ["MULTI", *["SWAPDB 0 1"] * 21, "EXEC"]
+
+
+@pytest.fixture
+def node(make_cluster: Maker) -> VirtualNode:
+    return make_cluster(1).boot().elect()
+
+
+def counted(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> mock.Mock:
+    """Count the calls of a function or a method."""
+    calls = mock.Mock(wraps=getattr(owner, name))
+    monkeypatch.setattr(owner, name, lambda *arguments: calls(*arguments))
+    return calls
+
+
+def test_definitions_of_indexes_are_followed_once_for_an_entry(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = node.client()
+    client.ask(*(f"FT.CREATE i{number} PREFIX 1 a SCHEMA t TAG" for number in range(10)))
+    node.cluster.advance(200)
+    builds = counted(monkeypatch, indexer, "CoveredKeys")
+    changes = [(f"FT.ALIASUPDATE x i{n}", f"HSET a{n} t v", f"FT.DROPINDEX i{n - 1}") for n in range(1, 10)]
+    creation = "FT.CREATE j PREFIX 1 b SCHEMA t TAG", "HSET b t v"
+    client.ask("MULTI", *(line for lines in changes for line in lines), *creation, "EXEC")
+    assert builds.call_count == 1
+    node.cluster.advance(200)
+    assert [each[0] for each in client.ask("FT.SEARCH x @t:{v}", "FT.SEARCH j @t:{v}")] == [9, 1]
+
+
+def test_swaps_do_not_visit_many_watched_keys(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    watcher = node.client()
+    watcher.ask(f"WATCH {KEYS}")
+    visits = counted(monkeypatch, watched_keys, "slot_of")
+    node.client().ask(*SWAPS)
+    assert visits.call_count == 0
+    assert watcher.ask("MULTI", "SET a 1", "EXEC")[-1] is None
+
+
+def test_swaps_do_not_visit_many_awaited_keys(node: VirtualNode) -> None:
+    assert fills.swapped([b"SWAPDB", b"0", b"1"], 0, {(0, key) for key in KEYS.encode().split()}) == {}
+    waiting = node.client().send(f"BLPOP {KEYS} 0")
+    node.client().ask("SELECT 1", "RPUSH k7 job")
+    node.client().ask(*SWAPS)
+    assert waiting.take() == [[b"k7", b"job"]]
+
+
+def test_waiter_with_many_keys_is_examined_once(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    keys = " ".join(KEYS.split()[:500])
+    for side in ("LEFT", "RIGHT"):
+        node.client().ask(f"BLMPOP 0 501 {side} {keys} {side}")
+    comparisons = counted(monkeypatch, Waiter, "wants_as")
+    node.client().ask("SWAPDB 0 1")
+    assert comparisons.call_count <= 2
+
+
+def test_overlay_copies_its_list_and_each_element_once() -> None:
+    base = [[number] for number in range(1_000)]
+    copied = mock.Mock(wraps=list.copy)
+    overlay = OverlayList(base, copied)
+    del overlay[500]
+    own = overlay._base
+    for _ in range(100):
+        overlay[0].append(0)
+        overlay.append([])
+        del overlay[500]
+    assert (copied.call_count, len(overlay[0]), len(overlay)) == (1, 101, 999)
+    assert overlay._base is own
+    assert base == [[number] for number in range(1_000)]
+
+
+def test_slow_plain_writes_end_the_entry_of_a_trial(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_costly(monkeypatch, node, "LPOP", ms=60)
+    before = node.core.last_index
+    assert node.client().ask(*["LPOP l", "RPOP l"] * 6, "APPEND a x") == [None] * 12 + [1]
+    assert node.core.last_index - before >= 3
+
+
+def test_slow_plain_writes_end_a_tried_transaction(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_costly(monkeypatch, node, "LPOP", ms=1_000)
+    client = node.client()
+    assert "max_write_work_ms" in client.ask("MULTI", *["LPOP l"] * 20, "APPEND a x", "EXEC")[-1]
+    assert client.ask("EXISTS a") == [0]
