@@ -1883,7 +1883,7 @@ PLANTS: Final = (
         "an old snapshot is installed over a newer state",
         "raft/core.py",
         "if index <= self._log.commit or self._lead is not None:",
-        ":\n            self._lead.read(",
+        "if self._lead is not None:",
     ),
     Plant(
         "a snapshot is taken to fit a log of another term",

@@ -163,10 +163,12 @@ def test_the_guide(source: WatchedSource, cluster: Cluster) -> None:
 
         first.kill()
         primary = source.wait_for_successor(first)
+        # Sentinel may have promoted both replicas in turn. Until the other one is a replica again, the
+        # application can write there, and Redis itself loses these writes.
+        source.wait_until_ready()
         certain_from = more_writes(acknowledged)
         wait_until_following(cluster, primary)
         (replica,) = (each for each in others if each is not primary)
-        source.wait_until_ready()
 
         finished = succeeded(migrate(cluster, "--finish"))
         assert f"its replica {first.address} could not be reached" in finished
@@ -235,6 +237,7 @@ def test_failovers_there_and_back_with_lost_writes_and_lost_leaders(
         assert second.process is not None
         second.process.send_signal(signal.SIGSTOP)
         assert source.wait_for_successor(second) is first
+        source.wait_until_ready()
         certain_from = more_writes(acknowledged)
         wait_until_following(cluster, first)
         assert second.address in succeeded(migrate(cluster, "--finish"))
