@@ -41,6 +41,8 @@ FEWER_EXAMPLES: dict[str, Callable[[int], int]] = {
 """Number of examples of a profile, given the usual number."""
 SEEDS_PART = 4
 """These profiles run the first of so many parts of a test's parameter `seed`, if that is a range."""
+SWEEP_PART = 4
+"""Of a test with the mark `sweep`, one of so many cases runs by default. `tools/test --all` runs them all."""
 CHEAP = {"collect_garbage"}
 """Fixtures that each worker may start for itself."""
 
@@ -66,6 +68,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             fewer = FEWER_EXAMPLES[PROFILE](machine.settings.max_examples)
             machine.settings = settings(machine.settings, max_examples=fewer)
         deselect(config, items, has_later_seed)
+    mark_rest_of_sweeps(items)
     for item in items:
         if not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(tiers.time_limit_s(item, PROFILE)))
@@ -83,6 +86,22 @@ def deselect(
 ) -> None:
     config.hook.pytest_deselected(items=[item for item in items if is_unwanted(item)])
     items[:] = [item for item in items if not is_unwanted(item)]
+
+
+def mark_rest_of_sweeps(items: list[pytest.Item]) -> None:
+    """Give the mark `slow` to all but a part of the cases of each sweep.
+
+    The part lies on a diagonal. Every fourth case would always have the same last parameter in a grid whose
+    rows have two or four cases.
+    """
+    counts: Counter[object] = Counter()
+    for item in items:
+        if item.get_closest_marker("sweep"):
+            function = item.function  # type: ignore[attr-defined]
+            row, column = divmod(counts[function], SWEEP_PART)
+            counts[function] += 1
+            if column != row % SWEEP_PART:
+                item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_finish() -> None:

@@ -8,8 +8,9 @@ A test's tier says what the test depends on (docs/decisions/0060-tiers-of-tests.
     system   all other tests of real processes, sockets and other programs
     speed    measured time
 
-A file's `pytestmark` gives the tier of its tests, and a mark on a single test takes precedence. Two further
-marks say when a test runs: `slow` only with `tools/test --all`, and `nightly` only at night.
+A file's `pytestmark` gives the tier of its tests, and a mark on a single test takes precedence. Further
+marks say when a test runs: `slow` only with `tools/test --all`, and `nightly` only at night. A `sweep` takes
+the same code through many costly cases. A quarter of them runs by default, and the others count as `slow`.
 """
 
 from __future__ import annotations
