@@ -37,6 +37,7 @@ from ironkv.server.server import Server
 from ironkv.server.states import Gate, State
 from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.commands.traits import OwnTrait
 
 RESTORE: Final = "IRONKV|RESTORE"
 SETUP_MAX: Final = 40
@@ -45,6 +46,9 @@ FORMER_USERS_MAX: Final = 4
 PIECES_PER_TURN: Final = 4
 """Pieces after which other clients are served, so that a huge transaction does not stall the node."""
 _INVALID: Final = "ERR this is not the state of a connection"
+
+RESTORES_CONNECTION: Final = OwnTrait("restores_connection")
+"""LOCAL: whether IRONKV RESTORE accepts it, although it changes neither settings nor subscriptions."""
 
 
 class Restoring(State):
@@ -265,7 +269,11 @@ def sets_up(command: Command) -> bool:
     """Return whether a command may be part of a restoration without being queued."""
     if command.aborts_multi:
         return False
-    return command.changes_connection or command.changes_subscriptions or command.restores_connection
+    return (
+        command.changes_connection
+        or command.changes_subscriptions
+        or RESTORES_CONNECTION in command.own_traits
+    )
 
 
 def _refusal_of_guard(client: Client, command: Command, args: Args) -> CommandError | None:

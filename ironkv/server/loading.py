@@ -14,9 +14,13 @@ from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.table import LOCAL, Args, Command
+from ironkv.state.commands.traits import OwnTrait
 
 _NOT_BEFORE_USERS: Final = frozenset({"transaction", "pubsub"})
 """ACL categories of commands that change a connection's state, which would outlast the authentication."""
+
+REPORTS_ROLES: Final = OwnTrait("reports_roles")
+"""Whether a loading node serves this administrative command, because INFO reports the same."""
 
 
 class LoadingGate(Gate):
@@ -55,4 +59,4 @@ def _is_for_anybody(command: Command) -> bool:
         return False
     if command.name == "CLIENT|TRACKING":  # with BCAST, the client would get the names of all keys for good
         return False
-    return "admin" not in command.flags or command.reports_roles
+    return "admin" not in command.flags or REPORTS_ROLES in command.own_traits

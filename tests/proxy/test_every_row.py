@@ -28,7 +28,7 @@ def names_keys(row: Command) -> bool:
 
 
 def names_with(trait: str) -> set[str]:
-    return {row.name for row in every() if getattr(row, trait)}
+    return {row.name for row in every() if trait in row.own_traits or getattr(row, trait, False)}
 
 
 def test_rows_are_routed_by_the_table_of_the_guide() -> None:

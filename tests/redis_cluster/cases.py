@@ -7,6 +7,7 @@ from itertools import count
 from random import Random
 from typing import Final, NamedTuple
 
+from ironkv.state.commands.blocking import TIMEOUT_FIRST
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.slots import slot_of
 from tests.redis_cluster.sides import SHARDS, Target, shard_of
@@ -176,7 +177,7 @@ class Cases:
         if b"BLOCK" in args and row.blocks:
             args[args.index(b"BLOCK") + 1] = b"10"
         elif row.blocks and b"STREAMS" not in args:
-            args[1 if row.timeout_first else -1] = b"0.01"
+            args[1 if TIMEOUT_FIRST in row.own_traits else -1] = b"0.01"
         return args
 
     def _in_script(self, args: Args, declared: list[bytes]) -> Args:

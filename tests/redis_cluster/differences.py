@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.features.forwarding.follower import FOR_REPLICAS
 from ironkv.state.commands.table import Args
 from tests.redis_cluster.cases import CALL, Case
 from tests.state.commands import compare
@@ -84,7 +85,9 @@ def _shares_functions(replies: Replies) -> bool:
 def _refuses_to_change_the_script_cache(replies: Replies) -> bool:
     is_queued_at_replica = replies.case.target.is_replica and replies.theirs == b"QUEUED"
     return (
-        is_queued_at_replica and replies.case.row.for_replicas and replies.our_error.startswith("READONLY ")
+        is_queued_at_replica
+        and FOR_REPLICAS in replies.case.row.own_traits
+        and replies.our_error.startswith("READONLY ")
     )
 
 

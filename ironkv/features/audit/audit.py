@@ -27,6 +27,7 @@ from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.state.commands.table import Args, Command, every
+from ironkv.state.commands.traits import OwnTrait
 
 Record: TypeAlias = dict[str, object]
 
@@ -36,6 +37,9 @@ WORDS_MAX: Final = 64
 WORD_BYTES: Final = 128
 OMITTED_EVERY_S: Final = 10.0
 _CODE: Final = re.compile(r"[A-Z]{2,24}\b")
+
+AUDITS_ARGUMENTS: Final = OwnTrait("audits_arguments")
+"""Whether that record shows its arguments, up to `secrets_from`. They must not hold keys or values."""
 
 
 class Audit(Feature):
@@ -191,7 +195,7 @@ def _shown(command: Command, args: Args, database: int) -> Args:
             return args[first : first + 1]
         case "FLUSHDB":
             return [b"%d" % database]
-    return args[first : command.secrets_from or None] if command.audits_arguments else []
+    return args[first : command.secrets_from or None] if AUDITS_ARGUMENTS in command.own_traits else []
 
 
 def result_of(reply: object) -> str:

@@ -25,7 +25,7 @@ from ironkv.errors import SLOT_IS_MOVING, CommandError, NoRoom, NotAvailable, Re
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.claims import Claims
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
-from ironkv.features.blocking.waiter import Waiter
+from ironkv.features.blocking.waiter import MOVES_ELEMENT, Waiter
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.refusals import is_abandoned
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
@@ -245,7 +245,7 @@ class Blocking(Feature, Observer):
         """
         if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.in_session:
             return None
-        if type(reply) is list and not waiter.command.moves_element:
+        if type(reply) is list and MOVES_ELEMENT not in waiter.command.own_traits:
             key = reply[0]  # the reply of a pop begins with the key that had the element
         else:
             key = waiter.keys[0]
@@ -263,7 +263,9 @@ class Blocking(Feature, Observer):
             return False
         values = self.keyspace.database(waiter.database).values
         earlier = waiter.keys[: waiter.keys.index(filled)]
-        return waiter.command.moves_element or any(key in values[slot_of(key)] for key in earlier)
+        return MOVES_ELEMENT in waiter.command.own_traits or any(
+            key in values[slot_of(key)] for key in earlier
+        )
 
     def _first_filled(self, waiter: Waiter) -> bytes | None:
         return next((key for key in waiter.keys if self._available(waiter, key)), None)
@@ -514,7 +516,7 @@ class Blocking(Feature, Observer):
                 if waiter.command.name == "XREADGROUP" and not waiter.future.idle:
                     size = size or size_of(commands)
                     self._pacing.add(waiter, size)
-                if waiter.command.moves_element:
+                if MOVES_ELEMENT in waiter.command.own_traits:
                     onward = waiter.database, waiter.args[2]
                     if onward in self.queues:
                         pending.append((onward, 1))

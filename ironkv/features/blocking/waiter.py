@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from asyncio import TimerHandle
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ironkv.interruption import interruptible
 from ironkv.replication.batch import ReplyReceiver
@@ -15,12 +15,16 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.streams.stream_reads import ReadRequest, new_entries
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.items import Item
 from ironkv.state.types.value_types import VALUE_TYPES
 
 if TYPE_CHECKING:
     from ironkv.features.blocking.blocking import Blocking
+
+MOVES_ELEMENT: Final = OwnTrait("moves_element")
+"""Whether this blocking command waits for its first key only, and then fills its second key."""
 
 
 class Waiter(ReplyReceiver):
@@ -35,7 +39,7 @@ class Waiter(ReplyReceiver):
         self.database = client.db_index
         self.keys: list[bytes] = list(command.key_args(args))
         """Keys that the command waits for, without the destination key."""
-        if command.moves_element:
+        if MOVES_ELEMENT in command.own_traits:
             del self.keys[1:]
         self.type_name = next(
             name for name, each in VALUE_TYPES.items() if each.category in command.acl_categories

@@ -28,6 +28,7 @@ from ironkv.server.server import Server
 from ironkv.server.states import Gate, State, Verdict
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 
 SUBSCRIPTIONS_MAX: Final = 64
 """Maximum subscriptions of a client that has not logged in. Sentinel has about 40 kinds of events."""
@@ -36,6 +37,9 @@ _is_event: Final = re.compile(rb"[-+\[][-+\[\]a-z]{1,48}\*?|\*|switch-master").f
 
 Any other name gets NOAUTH. A subscriber that lacks its password must not wait in silence for ever.
 """
+
+FOR_DISCOVERY: Final = OwnTrait("for_discovery")
+"""LOCAL: whether clients send it to a Sentinel, so that it needs no login if discovery is open."""
 
 
 class NotLoggedIn(Gate):
@@ -102,7 +106,7 @@ class OpenDiscovery(Feature):
         """Return the step of a request that needs no login. Any other goes on to the `Guard`."""
         if command.name == "PING" and client.proto == 2 and client in self._subscribers:
             return _answer_subscriber
-        if command.for_discovery:
+        if FOR_DISCOVERY in command.own_traits:
             return self.server.loop.steps[command.name]
         has_shard_channels = command.name.startswith(("SSUB", "SUNSUB"))
         if command.changes_subscriptions and not has_shard_channels and all(map(_is_event, args[1:])):

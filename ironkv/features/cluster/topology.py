@@ -26,6 +26,7 @@ from ironkv.server.server import Server
 from ironkv.state.commands.acl.permissions import permissions_of
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.tables.users import DEFAULT_NAME
 
 WAIT_S: Final = 1.0
@@ -36,6 +37,9 @@ The members need up to `links.RETRY_MAX_S` to notice that the node has started.
 
 _CLUSTER_SLOTS: Final = [b"CLUSTER", b"SLOTS"]
 _decode_views: Final = unpacker_of(list[ShardView])
+
+SHOWS_TOPOLOGY: Final = OwnTrait("shows_topology")
+"""LOCAL: whether it shows all shards, which a loading node must first learn from another one."""
 
 
 class Topology(Feature):
@@ -54,7 +58,7 @@ class Topology(Feature):
         self._waiting: list[Client] = []
         self._may_wait = len(self.group.address_book.clients) > 1
         if self.settings.redirects:
-            self.route(self._run, lambda command: command.shows_topology)
+            self.route(self._run, lambda command: SHOWS_TOPOLOGY in command.own_traits)
             self.group.channel.on([messages.TOPOLOGY], self._on_message, while_loading=True)
             self.group.events.peer_connected.subscribe(self._send)
             self.group.events.role_changed.subscribe(self._on_role_changed)

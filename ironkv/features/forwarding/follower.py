@@ -53,9 +53,17 @@ from ironkv.state.commands.admin.config import sets_shared
 from ironkv.state.commands.costs.meter import ReadMeter
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import LOCAL, TABLE, WRITE, Args, Command, find
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.commands.transactions import Unlogged
 
 SETUSER: Final = "ACL|SETUSER"
+
+NEEDS_LEADER: Final = OwnTrait("needs_leader")
+"""LOCAL: whether only the leader can answer it."""
+FOR_REPLICAS: Final = OwnTrait("for_replicas")
+"""WRITE: whether replicas of Redis Cluster run it, so that a follower forwards it in `redirect` mode."""
+USES_CURSOR: Final = OwnTrait("uses_cursor")
+"""LOCAL: whether its third argument is the id of a cursor, which only one node has."""
 
 
 class _SendsToLeader(Feature):
@@ -131,7 +139,7 @@ class ReplicaForwarding(_SendsToLeader):
 
     def _forward_or_redirect(self, client: Client, command: Command, args: Args) -> bool:
         """Handle a request that only the leader can run. This is a `Step`."""
-        if command.for_replicas:
+        if FOR_REPLICAS in command.own_traits:
             return self._forward(client, command, args)
         return self.server.writes.redirect(client, command, args)
 
@@ -161,7 +169,11 @@ class Forwarding(_SendsToLeader):
         transactions.elsewhere.provide(self._take_transaction)
         self.wrap(
             self._run_local,
-            lambda command: command.needs_leader or command.uses_cursor or command.name == CONFIG_SET,
+            lambda command: (
+                NEEDS_LEADER in command.own_traits
+                or USES_CURSOR in command.own_traits
+                or command.name == CONFIG_SET
+            ),
         )
         transactions.unwatched.subscribe(_unwatch)
         server.clients.was_reset.subscribe(_unwatch)
@@ -169,8 +181,8 @@ class Forwarding(_SendsToLeader):
     def _needs_leader(self, command: Command, args: Args) -> bool:
         """Return whether a request is LOCAL, and only the leader can answer it."""
         # An aggregation in a request group or in a forwarded transaction has left its cursor at the leader.
-        return command.needs_leader or (
-            command.uses_cursor and self.server.reads.is_cursor_elsewhere.current(args)
+        return NEEDS_LEADER in command.own_traits or (
+            USES_CURSOR in command.own_traits and self.server.reads.is_cursor_elsewhere.current(args)
         )
 
     def _run_local(self, here: Step, client: Client, command: Command, args: Args) -> bool:

@@ -22,12 +22,16 @@ from ironkv.features.transactions.watched_keys import Watching
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.server import Server
 from ironkv.state.commands.table import LOCAL, TABLE, Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.tables.sessions import GROUP_MAX
 
 MULTI: Final = b"MULTI"
 REQUESTS_MAX: Final = GROUP_MAX
 """Maximum number of members of a group. The leader would divide a longer one, and refuse the rest."""
+
+HAS_PASSWORD: Final = OwnTrait("has_password")
+"""WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
 
 
 class Grouping:
@@ -113,7 +117,7 @@ def _may_join(command: Command) -> bool:
     """Return whether requests of a command can go to the leader as they are, behind other requests."""
     if command.route is LOCAL:  # this node answers it
         return False
-    if command.has_password:  # the password must be hashed before it leaves this node
+    if HAS_PASSWORD in command.own_traits:  # the password must be hashed before it leaves this node
         return False
     return not (command.blocks or command.name == "EXEC")
 

@@ -26,6 +26,7 @@ from ironkv.server.own_connection import OwnConnection
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import State
 from ironkv.state.commands.table import Args, RejectedName, meant_by
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.system import clock
 
 SETTINGS: Final = (
@@ -42,6 +43,9 @@ UNBOUNDED: Final = 1 << 60
 KNOWN_MAX: Final = 10_000
 """Maximum number of buckets. Full ones are dropped first, then the oldest."""
 LIMITED: Final = "LIMITED too many requests from this client or user, try again later"
+
+ALWAYS_ADMITTED: Final = OwnTrait("always_admitted")
+"""LOCAL: whether no rate limit refuses it, because the following requests would run in a wrong state."""
 
 
 class Allowance(Enum):
@@ -282,4 +286,4 @@ def _is_always_admitted(args: Args) -> bool:
     before the rest of the client's pipeline arrives, and those commands would run one by one.
     """
     command = meant_by(args)
-    return command is not None and command.always_admitted
+    return command is not None and ALWAYS_ADMITTED in command.own_traits

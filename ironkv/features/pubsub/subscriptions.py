@@ -11,6 +11,7 @@ from ironkv.server.client import Client
 from ironkv.server.states import Gate, State, Verdict
 from ironkv.state.commands.patterns import COMPILED_BYTES
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 
 Subscriber: TypeAlias = int | bytes
 """Identity under which a subscription is counted.
@@ -19,6 +20,9 @@ This is the id of a client on its node, or the name that a proxy uses for one of
 """
 NAME_BYTES: Final = 1_000
 """Approximate bytes for a subscription, without its name. Every other node needs almost as many."""
+
+FOR_SUBSCRIBERS: Final = OwnTrait("for_subscribers")
+"""Whether a RESP2 subscriber may send it. RESP2 cannot tell other replies from messages."""
 
 
 class SubscriptionKind(Enum):
@@ -87,7 +91,7 @@ class Subscriptions(Gate):
         return assigned
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        if client.proto == 3 or command.for_subscribers:
+        if client.proto == 3 or FOR_SUBSCRIBERS in command.own_traits:
             return command
         text = (
             f"Can't execute '{command.lower_name}': only "

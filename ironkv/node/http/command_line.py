@@ -12,9 +12,17 @@ from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import quoted
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.table import Args, Route, every, find
+from ironkv.state.commands.traits import OwnTrait
 
 LINE_MAX: Final = 32 << 10
 """Maximum bytes of a line."""
+
+HARMLESS: Final = OwnTrait("harmless")
+"""Whether it has no keys and changes nothing, so that it needs no token."""
+TEXT_REPLY: Final = OwnTrait("text_reply")
+"""Whether its reply is a text for people, which redis-cli prints without quotes."""
+NEEDS_CONNECTION: Final = OwnTrait("needs_connection")
+"""Whether it is useless without a connection that lasts."""
 
 
 class Unsuitable(Exception):
@@ -38,12 +46,12 @@ def check(words: Args, *, may_write: bool) -> None:
         command = find(words)
     except CommandError:
         return  # the node replies with the error
-    if command.needs_connection:
+    if NEEDS_CONNECTION in command.own_traits:
         raise Unsuitable(
             f"(error) {command.name.replace('|', ' ')} needs a connection that lasts: use redis-cli"
         )
     reads = command.route is Route.READ and "write" not in command.flags and not command.runs_lua
-    if not (may_write or reads or command.harmless):
+    if not (may_write or reads or HARMLESS in command.own_traits):
         name = command.name.replace("|", " ")
         raise Unsuitable(f"(error) {name} needs the setting http.token: without it, the console only reads")
 
@@ -51,7 +59,7 @@ def check(words: Args, *, may_write: bool) -> None:
 def is_raw(args: Args) -> bool:
     """Return whether redis-cli prints the reply to a command without quotes."""
     try:
-        return find(args).text_reply
+        return TEXT_REPLY in find(args).own_traits
     except CommandError:
         return False
 

@@ -18,11 +18,15 @@ from ironkv.state.commands.sorted_sets.sorted_sets import pop, zmpop, zset_at
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.strings import long_double
 from ironkv.state.commands.table import Args, Command, Route, command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.keyspace import Database
 
 BUT_LAST: Final = (1, -2, 1)
 """Keys of BLPOP key [key ...] timeout."""
 UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
+
+TIMEOUT_FIRST: Final = OwnTrait("timeout_first")
+"""Whether the timeout of this blocking command is its first argument instead of its last."""
 
 
 def timeout_ms(text: bytes) -> int:
@@ -46,7 +50,7 @@ def wait_ms(command: Command, args: Args) -> int | None:
     """Return the timeout of a checked command in milliseconds: 0 waits forever, None does not wait."""
     if "stream" in command.acl_categories:
         return parse_read(args).block_ms
-    return timeout_ms(args[1] if command.timeout_first else args[-1])
+    return timeout_ms(args[1] if TIMEOUT_FIRST in command.own_traits else args[-1])
 
 
 def with_less_time(command: Command, args: Args, waited_ms: float) -> Args:
@@ -66,7 +70,7 @@ def with_less_time(command: Command, args: Args, waited_ms: float) -> Args:
         streams = len(args) - 2 * len(parse_read(args).keys) - 1
         args[streams:streams] = b"BLOCK", b"%d" % left_ms
     else:
-        args[1 if command.timeout_first else -1] = b"%d.%03d" % divmod(left_ms, 1000)
+        args[1 if TIMEOUT_FIRST in command.own_traits else -1] = b"%d.%03d" % divmod(left_ms, 1000)
     return args
 
 
@@ -76,7 +80,7 @@ def same_request(command: Command, args: Args, other_command: Command, other_arg
         return False
     if command.keys == BUT_LAST:
         return True
-    if command.timeout_first:  # compare the side and the count
+    if TIMEOUT_FIRST in command.own_traits:  # compare the side and the count
         mine, other = (each[3 + len(command.key_args(each)) :] for each in (args, other_args))
     else:  # compare the destination and the sides
         mine = args[2:-1]

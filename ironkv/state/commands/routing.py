@@ -25,7 +25,11 @@ from ironkv.state.commands.slot_checks import (
     several_slots_in_script,
 )
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.slots import slot_of
+
+NOT_WITH_SHARDS: Final = OwnTrait("not_with_shards")
+"""Whether the proxy refuses it in front of shards, although a shard would serve a direct client."""
 
 
 class Reach(Enum):
@@ -76,7 +80,7 @@ def classify(
     """
     if (refusal := _refusal_of_shard(command, args)) is not None:
         return _refused(refusal)
-    if command.not_with_shards and not direct:
+    if NOT_WITH_SHARDS in command.own_traits and not direct:
         return _refused(not_in_cluster_mode(command.name))
     needs_all_shards = command.on_every_shard and not direct
     if in_transaction and (needs_all_shards or command.for_all_shards):
@@ -100,7 +104,9 @@ def classify(
 
 def always_has_one_slot(command: Command) -> bool:
     """Return whether `classify` gives the slot of the only key for each request outside a transaction."""
-    may_be_refused = command.not_with_shards or command.shard_refusal or "search" in command.acl_categories
+    may_be_refused = (
+        NOT_WITH_SHARDS in command.own_traits or command.shard_refusal or "search" in command.acl_categories
+    )
     return command.has_one_key and not may_be_refused
 
 

@@ -186,6 +186,7 @@ class Command(Traits):
         "name",
         "noop_args_min",
         "noop_check",
+        "own_traits",
         "route",
         "secrets_from",
         "shard_refusal",
@@ -224,7 +225,10 @@ class Command(Traits):
         counterparts: str = "",
     ) -> None:
         words = flags.split()
-        super().__init__(**{word[1:]: True for word in words if word[0] == "+"})
+        traits = frozenset(word[1:] for word in words if word[0] == "+")
+        super().__init__(**dict.fromkeys(traits.intersection(Traits.__slots__), True))
+        self.own_traits = traits.difference(Traits.__slots__)
+        """The traits that are not common, and belong to the parts that read them (`traits`)."""
         self.name = name
         """Name in upper case; `CONTAINER|SUB` for a subcommand."""
         self.wire_name = name.partition("|")[0].encode()

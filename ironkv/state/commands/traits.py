@@ -1,17 +1,33 @@
 """Traits: the facts about a command that Redis's flags do not express.
 
-A row names its traits among its flags, each with a leading `+`. They become attributes of the `Command`, so
-other code asks `command.after_pending` and never keeps a list of names. COMMAND INFO does not show them.
+A row names its traits among its flags, each with a leading `+`. So other code asks the row, and never keeps a
+list of names. COMMAND INFO does not show traits. There are two kinds:
+
+A *common* trait is read by several parts, or for every request. It is a field of `Traits`, and so an
+attribute of the row: `command.after_pending`.
+
+Any other trait belongs to the one part that reads it, and is declared and explained there. So a reader of GET
+need not learn about the console:
+
+    HARMLESS: Final = OwnTrait("harmless")
+
+    if HARMLESS in command.own_traits: ...
+
+`tests/state/commands/test_name_tables.py` finds a trait that nobody declares, such as a misspelled one.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import NewType
+
+OwnTrait = NewType("OwnTrait", str)
+"""Name of a trait that is declared where it is read."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False, repr=False)
 class Traits:
-    """Yes-or-no facts about a command."""
+    """The common traits."""
 
     # -- execution
     heavy: bool = False
@@ -28,8 +44,6 @@ class Traits:
     """
     ends_entry: bool = False
     """WRITE: whether it changes rules that hold for a whole entry, so no item may follow it there."""
-    during_migration: bool = False
-    """Container: whether clients may use its writes during a migration, because they change no keys."""
 
     # -- order and state of a connection
     after_pending: bool = False
@@ -38,18 +52,6 @@ class Traits:
     """WRITE: whether the reply waits until all reachable nodes have applied it."""
     needs_current_state: bool = False
     """Whether it may have to wait until the state is known to be current, although it is no READ."""
-    reports_roles: bool = False
-    """Whether a loading node serves this administrative command, because INFO reports the same."""
-    for_uploader: bool = False
-    """Whether the uploader that a node has started may send it (`modules.archive.node.archives`)."""
-
-    # -- users
-    for_every_user: bool = False
-    """Whether no ACL rule can forbid it, as with `no_auth`. But the client must have authenticated."""
-    for_discovery: bool = False
-    """LOCAL: whether clients send it to a Sentinel, so that it needs no login if discovery is open."""
-    reads_all_keys: bool = False
-    """Whether its user needs the right to read all keys, beside the rights to the keys that it names."""
 
     # -- transactions
     not_queued: bool = False
@@ -58,19 +60,11 @@ class Traits:
     """Whether it discards an open transaction."""
 
     # -- forwarding
-    needs_leader: bool = False
-    """LOCAL: whether only the leader can answer it."""
     any_node: bool = False
     """LOCAL: whether the leader may answer it in place of the client's node, as part of a transaction."""
-    for_replicas: bool = False
-    """WRITE: whether replicas of Redis Cluster run it, so that a follower forwards it in `redirect` mode."""
-    has_password: bool = False
-    """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
 
     heads_group: bool = False
     """LOCAL: whether the following requests must not run without it."""
-    always_admitted: bool = False
-    """LOCAL: whether no rate limit refuses it, because the following requests would run in a wrong state."""
 
     # -- shards
     for_all_shards: bool = False
@@ -79,22 +73,10 @@ class Traits:
     """Whether the proxy may divide its keys among the shards, and merge the replies (`commands.routing`)."""
     on_every_shard: bool = False
     """Whether it names no key, and the proxy must ask every shard."""
-    not_with_shards: bool = False
-    """Whether the proxy refuses it in front of shards, although a shard would serve a direct client."""
-    founds_shard: bool = False
-    """WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
-    needs_slots: bool = False
-    """Whether a lost shard refuses it though it names no key: it copies the state, or routes clients."""
-    shows_topology: bool = False
-    """LOCAL: whether it shows all shards, which a loading node must first learn from another one."""
-    shows_epoch: bool = False
-    """LOCAL: whether it waits while slots are handed over to this shard, which will then raise its epoch."""
 
     # -- the proxy
     changes_connection: bool = False
     """LOCAL: whether it sets something for the connection, which the proxy restores at the next leader."""
-    restores_connection: bool = False
-    """LOCAL: whether IRONKV RESTORE accepts it, although it changes neither settings nor subscriptions."""
     of_proxy: bool = False
     """LOCAL: whether the proxy sends it by itself, so that it does not use up the rate limits of clients."""
     is_poll: bool = False
@@ -103,8 +85,6 @@ class Traits:
     The statistics of commands leave it out, and no pause delays it. A shard that has stopped serving closes
     the connection, so that the proxy takes the node for lost.
     """
-    opens_subscription_link: bool = False
-    """LOCAL: whether it promises the proxy all published messages, which a stopped shard no longer gets."""
     not_repeated: bool = False
     """LOCAL: whether the proxy must not send it to the next leader if its reply is lost."""
     direct_only: bool = False
@@ -122,22 +102,10 @@ class Traits:
     """
     subscribes: bool = False
     """Whether it subscribes to all its arguments."""
-    takes_patterns: bool = False
-    """Whether it subscribes to patterns instead of channels."""
-    for_subscribers: bool = False
-    """Whether a RESP2 subscriber may send it. RESP2 cannot tell other replies from messages."""
     may_replicate: bool = False
     """Whether Redis replicates it without the flag `write`. It waits in a pause, and is not `no-writes`."""
 
-    # -- keys and blocking
-    reads_by_pattern: bool = False
-    """Whether its options can make it read keys that it does not name, as SORT's BY and GET do."""
-    moves_element: bool = False
-    """Whether this blocking command waits for its first key only, and then fills its second key."""
-    timeout_first: bool = False
-    """Whether the timeout of this blocking command is its first argument instead of its last."""
-
-    # -- search
+    # -- indexes
     uses_index: bool = False
     """Whether it names or creates a search index, so that its user needs access to the index's prefixes.
 
@@ -145,36 +113,13 @@ class Traits:
     """
     queries_index: bool = False
     """READ: whether it needs the contents of the index in its first argument, and so may wait for them."""
-    uses_cursor: bool = False
-    """LOCAL: whether its third argument is the id of a cursor, which only one node has."""
-    shows_progress: bool = False
-    """With `queries_index`: whether it waits only for dirty keys, and not for the index to be built."""
 
     # -- scripts
     runs_lua: bool = False
     """Whether it runs a script or a function."""
     runs_on_leader: bool = False
     """WRITE: whether the leader runs it once, on a draft of the state, and logs the effects."""
-    checks_first: bool = False
-    """WRITE: whether the handler begins with all checks that a script needs."""
-    counts_changes: bool = False
-    """WRITE: whether it often changes nothing, and `KeyspaceCounters.changes` counts all that it does change.
-
-    A script's call of it is logged only after a change. Any other write is logged whenever it succeeds.
-    """
-    describes_node: bool = False
-    """LOCAL: whether scripts may call it and its subcommands, because they only describe the node."""
 
     # -- the audit log
     audited: bool = False
     """Whether the audit log records it."""
-    audits_arguments: bool = False
-    """Whether that record shows its arguments, up to `secrets_from`. They must not hold keys or values."""
-
-    # -- the console's command line
-    harmless: bool = False
-    """Whether it has no keys and changes nothing, so that it needs no token."""
-    needs_connection: bool = False
-    """Whether it is useless without a connection that lasts."""
-    text_reply: bool = False
-    """Whether its reply is a text for people, which redis-cli prints without quotes."""

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.state.commands.acl.permissions import FOR_EVERY_USER
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.table import Args, Command, every
@@ -114,7 +115,7 @@ def requests_of(command: Command, victims: Victims) -> Iterator[Args]:
 
 
 def is_open_to_all(command: Command) -> bool:
-    return "no_auth" in command.flags or command.for_every_user
+    return "no_auth" in command.flags or FOR_EVERY_USER in command.own_traits
 
 
 def in_transaction(request: Args) -> list[Args]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +11,8 @@ import pytest
 
 import ironkv
 import ironkv.state.commands.registry
-from ironkv.state.commands.table import Command, Route, every
+from ironkv.state.commands.table import every
+from ironkv.state.commands.traits import Traits
 
 pytestmark = pytest.mark.lint
 
@@ -85,6 +87,12 @@ def test_each_form_of_a_table_is_found(source: str) -> None:
     assert list(tables(source)) == [1]
 
 
-def test_a_misspelled_trait_is_an_error() -> None:
-    with pytest.raises(TypeError, match="haevy"):
-        Command("X", 1, Route.READ, "+haevy", lambda *_: None)
+def test_each_trait_of_a_row_is_declared_once() -> None:
+    """A misspelled trait would silently have no effect."""
+    texts = (path.read_text() for path in PACKAGE.rglob("*.py") if path.name != "traits.py")
+    declared = [name for text in texts for name in re.findall(r'OwnTrait\("(\w+)"\)', text)]
+    assert sorted(declared) == sorted({name for row in every() for name in row.own_traits})
+
+
+def test_the_common_row_has_few_traits() -> None:
+    assert len(Traits.__slots__) <= 35, "declare a trait where it is read"

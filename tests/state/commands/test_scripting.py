@@ -13,7 +13,7 @@ from ironkv.resp.replies import Status, encode
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.scripting import eval, redis_call  # noqa: F401  (fills the table)
-from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.scripting.redis_call import CHECKS_FIRST, Context
 from ironkv.state.commands.table import every, find
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from tests.state.commands.local import Local
@@ -302,7 +302,7 @@ def test_commands_that_scripts_do_not_check_begin_with_their_check(monkeypatch: 
     def check(args: list[bytes]) -> None:
         raise Checked
 
-    marked = [row for row in every() if row.checks_first]
+    marked = [row for row in every() if CHECKS_FIRST in row.own_traits]
     assert marked
     for row in marked:
         assert row.check is not None

@@ -23,6 +23,7 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.storage.archive_evidence import Evidence
 from ironkv.storage.skips import lines_of, read_skips
 
@@ -31,6 +32,9 @@ REASON_MAX: Final = 500
 """Maximum bytes of a reason that the nodes keep."""
 EVIDENCE_MAX: Final = 500
 
+FOR_UPLOADER: Final = OwnTrait("for_uploader")
+"""Whether the uploader that a node has started may send it (`modules.archive.node.archives`)."""
+
 
 class UploaderGate(Gate):
     """Gate of the uploader that the node has started. It may read the data, but change nothing."""
@@ -38,7 +42,11 @@ class UploaderGate(Gate):
     survives_reset = True
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        return command if command.for_uploader else CommandError("NOPERM the uploader may not run this")
+        return (
+            command
+            if FOR_UPLOADER in command.own_traits
+            else CommandError("NOPERM the uploader may not run this")
+        )
 
 
 class Archives(Feature):

@@ -40,6 +40,7 @@ from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.slot_checks import refuse_during_move
 from ironkv.state.commands.table import TABLE, Args, Handler, Route, command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.hooks import FindHandler, WriteGuard
 from ironkv.state.rdb import payload
@@ -52,6 +53,9 @@ from ironkv.state.tables.views import NO_EXPIRY_MS
 log = logging.getLogger(__name__)
 
 SOURCE: Final = b"SOURCE"
+
+DURING_MIGRATION: Final = OwnTrait("during_migration")
+"""Container: whether clients may use its writes during a migration, because they change no keys."""
 
 
 class EffectKind(IntEnum):
@@ -289,7 +293,9 @@ def read_only(migration: Migration, find_handler: FindHandler, items: Sequence[A
 
     def find(name: bytes) -> Handler | None:
         command = TABLE.get(name)
-        is_allowed = name == effects.EFFECTS or (command is not None and command.during_migration)
+        is_allowed = name == effects.EFFECTS or (
+            command is not None and DURING_MIGRATION in command.own_traits
+        )
         return find_handler(name) if is_allowed else _refuse
 
     return find

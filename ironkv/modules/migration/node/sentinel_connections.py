@@ -21,6 +21,7 @@ import re
 from typing import Final
 
 from ironkv.errors import CommandError, ReplyError
+from ironkv.features.pubsub.subscriptions import FOR_SUBSCRIBERS
 from ironkv.modules.migration.state.migration import MIGRATION
 from ironkv.resp.replies import Verbatim
 from ironkv.server.client import Client
@@ -44,7 +45,7 @@ class FromSentinel(Gate):
         if command.publishes:
             return _drop_message
         concerns_connection = "connection" in command.acl_categories and "admin" not in command.flags
-        if concerns_connection or command.for_subscribers or command.not_queued:
+        if concerns_connection or FOR_SUBSCRIBERS in command.own_traits or command.not_queued:
             return command
         return CommandError(REFUSED)
 

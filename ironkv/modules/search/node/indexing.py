@@ -35,6 +35,7 @@ from ironkv.server.server import Fields, Server
 from ironkv.server.states import State
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.table import Table
 from ironkv.system import clock
@@ -66,6 +67,9 @@ TIMEOUT_MS: Final = 30_000
 
 Redis's default of 500 ms would fail every query in the first seconds after a restart.
 """
+
+SHOWS_PROGRESS: Final = OwnTrait("shows_progress")
+"""With `queries_index`: whether it waits only for dirty keys, and not for the index to be built."""
 
 
 class IndexStatus(NamedTuple):
@@ -278,7 +282,7 @@ class Indexing(Feature, Observer):
             definition = catalog.get(args[1]) if command.queries_index else None
             if definition is not None:
                 index = self.indexer.indexes[definition.name]
-                if command.shows_progress and not index.is_built:
+                if SHOWS_PROGRESS in command.own_traits and not index.is_built:
                     continue
                 if not self._is_ready(index):
                     self._suspend(client, request, definition.name, _timeout_ms(args))

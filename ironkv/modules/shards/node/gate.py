@@ -31,6 +31,7 @@ from ironkv.state.commands.keys.scan import ROUTED_SCAN, slot_of_cursor
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.slot_checks import CROSS_SLOT, NO_OWNER, NOT_IN_TRANSACTION, ONE_DATABASE
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.slot_ranges import bits_of, table_of
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 
@@ -40,6 +41,13 @@ HOLD_MS: Final = 3_000.0
 After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
 """
 OTHER_MAP: Final = NotAvailable("TRYAGAIN this shard has another version of the map than the proxy")
+
+NEEDS_SLOTS: Final = OwnTrait("needs_slots")
+"""Whether a lost shard refuses it though it names no key: it copies the state, or routes clients."""
+SHOWS_EPOCH: Final = OwnTrait("shows_epoch")
+"""LOCAL: whether it waits while slots are handed over to this shard, which will then raise its epoch."""
+OPENS_SUBSCRIPTION_LINK: Final = OwnTrait("opens_subscription_link")
+"""LOCAL: whether it promises the proxy all published messages, which a stopped shard no longer gets."""
 
 
 class SlotGate(Gate):
@@ -123,7 +131,7 @@ class SlotGate(Gate):
             return CommandError(ONE_DATABASE)
         if command.for_all_shards:
             return command if client.state(TransactionQueue) is None else NOT_IN_TRANSACTION
-        if command.shows_epoch and self._awaits_slots:
+        if SHOWS_EPOCH in command.own_traits and self._awaits_slots:
             return None
         if command.changes_subscriptions and not command.subscribes:
             return command  # a subscription ends on the node that has it, whatever its slot
@@ -153,7 +161,9 @@ class SlotGate(Gate):
             return partial(self._discard, error)
         if command.is_poll:
             return partial(_end_poll, error)
-        if command.opens_subscription_link:  # the messages of its shard are published elsewhere now
+        if (
+            OPENS_SUBSCRIPTION_LINK in command.own_traits
+        ):  # the messages of its shard are published elsewhere now
             return error
         if needs_slots(command, args) or command.for_all_shards or command.route is WRITE:
             return error
@@ -221,7 +231,7 @@ def _end_poll(error: NotAvailable, client: Client, command: Command, args: Args)
 
 def needs_slots(command: Command, args: Args) -> bool:
     """Return whether a node that serves no slot must refuse a request."""
-    if command.needs_slots or keys_of(command, args):
+    if NEEDS_SLOTS in command.own_traits or keys_of(command, args):
         return True
     # DBSIZE stays allowed, because the tools send it to wait until a node has a current state.
     # `ironkv shards add` lists the change feeds of a cluster before that cluster has any slots.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.attachment import is_routed
@@ -33,6 +33,7 @@ from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.slot_ranges import format_ranges
 from ironkv.state.slots import SLOTS, slot_of
@@ -48,6 +49,9 @@ if TYPE_CHECKING:
     from ironkv.state.commands.acl.users import Accounts
 
 log = logging.getLogger(__name__)
+
+FOUNDS_SHARD: Final = OwnTrait("founds_shard")
+"""WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
 
 
 class Neighbours(NamedTuple):
@@ -84,7 +88,7 @@ class Shards(Feature, Observer):
         neighbours.stale_logins.add_doubt(lambda: self.node is not None and self.node.contact.is_late())
         self.keyspace.observers.add(self, tables=[SHARDING])
         self.group.events.serving_changed.subscribe(self._follow)
-        self.route(self._run_founding, lambda command: command.founds_shard)
+        self.route(self._run_founding, lambda command: FOUNDS_SHARD in command.own_traits)
         self.route(self._run_disabling, lambda command: command.name == "SHARDS|DISABLE")
         self.wrap(self._run_shared, lambda command: command.for_all_shards)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
+from ironkv.features.cluster.topology import SHOWS_TOPOLOGY
 from ironkv.modules.shards.node.gate import needs_slots
 from ironkv.modules.shards.node.stopped_links import stop_if_routed
 from ironkv.modules.shards.state.former_sharding import FORMER_SHARDING
@@ -63,7 +64,9 @@ class Unjoined(Gate):
             )
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        if command.shows_topology:  # another member may have sent a map. Without one, the handler refuses
+        if (
+            SHOWS_TOPOLOGY in command.own_traits
+        ):  # another member may have sent a map. Without one, the handler refuses
             return command
         if needs_slots(command, args) and self.refuses:
             return stop_if_routed(client, NO_OWNER)

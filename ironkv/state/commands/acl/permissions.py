@@ -13,12 +13,22 @@ from ironkv.state.commands.acl.rules import matches
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses
 from ironkv.state.commands.patterns import beginning, matcher
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.users import READ, WRITE, Selector, User
 
 USERS_KNOWN: Final = 256
 """Number of cached permissions. A changed user takes a new place."""
 _CHANGES: Final = frozenset({"insert", "delete", "update"})
+
+FOR_EVERY_USER: Final = OwnTrait("for_every_user")
+"""Whether no ACL rule can forbid it, as with `no_auth`. But the client must have authenticated."""
+READS_ALL_KEYS: Final = OwnTrait("reads_all_keys")
+"""Whether its user needs the right to read all keys, beside the rights to the keys that it names."""
+TAKES_PATTERNS: Final = OwnTrait("takes_patterns")
+"""Whether it subscribes to patterns instead of channels."""
+READS_BY_PATTERN: Final = OwnTrait("reads_by_pattern")
+"""Whether its options can make it read keys that it does not name, as SORT's BY and GET do."""
 
 
 class Reason(Enum):
@@ -77,7 +87,7 @@ class Rules:
         self._channels = [matcher(pattern) for pattern in selector.channels]
 
     def allows(self, command: Command, args: Args) -> bool:
-        if "no_auth" in command.flags or command.for_every_user:
+        if "no_auth" in command.flags or FOR_EVERY_USER in command.own_traits:
             return True
         known = self._commands.get(command.name, ...)
         if known is ... or known is None:
@@ -184,7 +194,7 @@ class Permissions:
         if (
             command.keys != (1, 1, 1)
             or len(specs) != 1
-            or command.reads_by_pattern
+            or READS_BY_PATTERN in command.own_traits
             or "not_key" in specs[0].flags
         ):
             return ()
@@ -212,9 +222,13 @@ class Permissions:
             if index is not None:
                 key = max(key, index)
                 continue
-            if command.reads_all_keys and not rules.reads_all_keys():
+            if READS_ALL_KEYS in command.own_traits and not rules.reads_all_keys():
                 continue
-            index = rules.forbidden_channel(channels, patterns=command.takes_patterns) if channels else None
+            index = (
+                rules.forbidden_channel(channels, patterns=TAKES_PATTERNS in command.own_traits)
+                if channels
+                else None
+            )
             if index is None:
                 return None
             channel = max(channel, index)
@@ -249,7 +263,7 @@ class Permissions:
         denial = self.denial(command, args)
         if denial is not None:
             return denial.error(), denial
-        if command.reads_by_pattern and not self._may_sort_by_any_key(command, args):
+        if READS_BY_PATTERN in command.own_traits and not self._may_sort_by_any_key(command, args):
             for option in _names_keys(args):
                 return CommandError(
                     f"ERR {option} option of SORT denied due to insufficient ACL permissions."

@@ -41,6 +41,7 @@ from ironkv.state.commands.slot_checks import (
     several_slots_in_script,
 )
 from ironkv.state.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.views import SlotOwnership
@@ -69,6 +70,16 @@ POLL_S: Final = 0.001
 
 Item: TypeAlias = Any
 """A command, or the index of the database for the following commands."""
+
+CHECKS_FIRST: Final = OwnTrait("checks_first")
+"""WRITE: whether the handler begins with all checks that a script needs."""
+COUNTS_CHANGES: Final = OwnTrait("counts_changes")
+"""WRITE: whether it often changes nothing, and `KeyspaceCounters.changes` counts all that it does change.
+
+A script's call of it is logged only after a change. Any other write is logged whenever it succeeds.
+"""
+DESCRIBES_NODE: Final = OwnTrait("describes_node")
+"""LOCAL: whether scripts may call it and its subcommands, because they only describe the node."""
 
 
 class ScriptInterrupt(BaseException):
@@ -386,7 +397,11 @@ class ScriptCommands:
                     return self._read(command, args)
                 handler = command.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
-            if command.is_checked and not command.checks_first and len(args) != command.unchecked_size:
+            if (
+                command.is_checked
+                and CHECKS_FIRST not in command.own_traits
+                and len(args) != command.unchecked_size
+            ):
                 command.verify(args, self.db.keyspace)
             args[0] = command.wire_name
             self._may_add = True
@@ -514,7 +529,9 @@ class ScriptCommands:
         answer = _OF_THE_CONNECTION.get(command.name)
         if answer is not None:
             return answer(self, args)
-        describes_node = command.describes_node or TABLE[command.wire_name].describes_node
+        describes_node = (
+            DESCRIBES_NODE in command.own_traits or DESCRIBES_NODE in TABLE[command.wire_name].own_traits
+        )
         if self._context.env is not None and describes_node:
             return self._context.env.describe(self._context.client, command, args)
         raise _not_allowed()
@@ -569,7 +586,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
         meter.release(command, db, args)
     if draft.packing_due:
         draft.pack_oldest()
-    if draft.counters.changes != before or not command.counts_changes:
+    if draft.counters.changes != before or COUNTS_CHANGES not in command.own_traits:
         context.changed(db.index, draft.logged_form or args)
     return reply
 
