@@ -21,9 +21,9 @@ this table:
 Only the reasons of Redis are listed, by their codes. So a refusal with a new code is safe from the start.
 An unknown outcome counts as another reason, too.
 
-**The client of a blocking command may have left.** Workers give up during a failover, and TCP shows their
-`close()` only as the end of their input. Sent to the next leader, their BLPOPs would take jobs that nobody
-receives (`is_abandoned`).
+**The client of a blocking command may have left.** Workers give up during a failover or a pause, and TCP
+shows their `close()` only as the end of their input. Their BLPOPs would take jobs that nobody receives. So no
+blocking command begins once that end has arrived, whatever has delayed the command (`is_abandoned`).
 
 `ironkv.repetition` limits the number of leaders that one request may reach. Decision 64 gives the reasons.
 """
@@ -153,16 +153,19 @@ def may_wait(command: Command, args: Args) -> bool:
 class Requester(Protocol):
     """What the rule for blocking commands needs to know of a client's connection."""
 
-    ending: bool
-    """Whether the input has ended. The client may have left, or may only have closed its sending side."""
-    is_delayed: bool
-    """Whether one of the open requests has met a change of leader, a broken link, a move or a pause."""
+    def has_input_ended(self) -> bool:
+        """Return whether the end of the input has arrived, even if it is not read yet.
+
+        The client may have left, or may only have closed its sending side.
+        """
 
 
-def is_abandoned(client: Requester, command: Command, args: Args) -> bool:
-    """Return whether a request that has not happened must not run. The connection then closes in its place.
+def is_abandoned(client: Requester, command: Command, args: Args, *, has_waited: bool = False) -> bool:
+    r"""Return whether a request that has not happened must not run. The connection then closes in its place.
 
-    An attempt whose outcome is open must be resumed first, and a kept reply is delivered. Without any delay
-    the command runs, because `printf 'BLPOP jobs 0\\r\\n' | nc` gets a waiting job from Redis, too.
+    An attempt whose outcome is open must be resumed first, and a kept reply is delivered.
+
+    WAIT and WAITAOF take nothing, and `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies. So
+    they are abandoned only with `has_waited`: if they were sent before, or have waited for a leader.
     """
-    return client.ending and client.is_delayed and may_wait(command, args)
+    return (command.blocks or has_waited) and may_wait(command, args) and client.has_input_ended()

@@ -85,7 +85,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "server": {
         "config.settings", "errors", "histogram", "interruption", "repetition", "replication", "resp",
-        "state", "system.clock", "system.keepalive", "system.open_files", "system.tls",
+        "state", "system.clock", "system.hangup", "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
         "config", "errors", "histogram", "interruption", "message_pack", "raft", "refusals", "repetition",

@@ -204,7 +204,6 @@ class ProxyClient(ClientPart):
             else:
                 if self._proxy.subscribing:
                     self._proxy.end_subscribing(self)
-                socket.is_delayed = False
                 self._queue.stuck_move = None
                 self._client.is_at_rest = self._client.passes_unseen
                 return

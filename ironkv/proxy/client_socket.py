@@ -22,6 +22,7 @@ from typing import Final, Protocol, cast
 from ironkv.proxy.core import ProxyCore
 from ironkv.resp.parser import Parser
 from ironkv.state.commands.table import Args
+from ironkv.system.hangup import has_hung_up
 
 log = logging.getLogger(__name__)
 
@@ -118,7 +119,7 @@ class ClientSocket(asyncio.Protocol):
 
     __slots__ = (
         "_buffered", "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress_at", "_pushes",
-        "_transport", "address", "closing", "ending", "is_delayed", "is_half_closed", "is_local", "is_slow",
+        "_transport", "address", "closing", "ending", "is_half_closed", "is_local", "is_slow",
         "owner", "parser", "partial", "proxy", "slow_since",
     )  # fmt: skip
 
@@ -159,8 +160,6 @@ class ClientSocket(asyncio.Protocol):
         # The end of the connection.
         self.ending = False
         """Whether no more requests are accepted. The connection closes after the last reply."""
-        self.is_delayed = False
-        """Whether an open request has met a change of leader, a broken link or a move (`ironkv.refusals`)."""
         self.is_half_closed = False
         """Whether the client itself has ended its input. TCP does not show whether it still reads."""
         self.closing = False
@@ -222,6 +221,10 @@ class ClientSocket(asyncio.Protocol):
     def has_input(self) -> bool:
         """Whether chunks are waiting to be parsed."""
         return bool(self._input)
+
+    def has_input_ended(self) -> bool:
+        """Return whether the end of the input has arrived. Unlike `ending`, it need not be read yet."""
+        return self.ending or has_hung_up(self._transport)
 
     def set_trusted(self, is_trusted: bool) -> None:
         """Allow or forbid large requests. As in Redis, a client must log in before it may send them."""

@@ -39,10 +39,8 @@ class Dispatcher(ClientPart):
         """Send the first requests, or get a link for them. Return True if there is more to do now."""
         backend = self._backends.current
         if backend.link is not None and backend.link.is_ended:
-            # `leave_blocked` has half-closed the link, so it takes no further request. That is no failure.
-            was_delayed = self._socket.is_delayed
+            # `leave_blocked` has half-closed the link, so it takes no further request.
             backend.drop_link()
-            self._socket.is_delayed = was_delayed
             return True
         if not backend.is_ready and backend.is_busy:
             # Only this shard can tell what the open group has done, whoever owns its slots now.
@@ -72,7 +70,7 @@ class Dispatcher(ClientPart):
         command = command_of(args)
         if command is None or self._state.transaction is not None:
             return False
-        return is_abandoned(self._socket, command, args)
+        return is_abandoned(self._socket, command, args, has_waited=self._queue.is_blocked)
 
     def _present_choice(self) -> RoutingChoice:
         table = self._proxy.shards.table
@@ -163,8 +161,6 @@ class Dispatcher(ClientPart):
 
         After the failover timeout, fail the first requests instead, and return True.
         """
-        if self._backends.current.shard.tracker.leader is None:
-            self._queue.note_delay()
         if self._is_out_of_time():
             self._fail_first_requests()
             return True

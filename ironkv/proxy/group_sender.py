@@ -29,6 +29,7 @@ from ironkv.proxy.requests import (
 )
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.router import GroupPlan, shard_for_read
+from ironkv.refusals import is_abandoned
 from ironkv.repetition import NOT_REPEATED
 from ironkv.state.commands.table import Args, Command
 
@@ -154,6 +155,9 @@ class GroupSender(ClientPart):
             # The proxy needs every reply to know which requests are done, and drops the unwanted ones itself.
             # The leader still gets a CLIENT REPLY, so that it checks the user's permission.
             args = [*args[:2], b"ON"]
+        elif is_abandoned(self._socket, command, args):  # the dispatcher sees only an end that has been read
+            self._socket.close()
+            return False
         elif "blocking" in command.flags:
             lookup = last_entries_request(command, args)
             if lookup is not None and not self._queue.is_blocked:
@@ -206,9 +210,11 @@ class GroupSender(ClientPart):
         link = self._backends.current.link
         if link is not None and link.end_requests():
             return
-        # A link with TLS cannot be half-closed. Until the node says that the command waits, a reply may come.
-        # After that, it may take an element at any moment, so the next link must ask for its outcome.
-        if not self._backends.current.is_running:
+        # A link with TLS cannot be half-closed. So it is closed, and the next link asks for the outcome. That
+        # cannot wait for the notice that the command is blocked, because a paused node sends none. Only a
+        # client that is known to read gets that time: one that has begun to, or one of a proxy that stops.
+        may_have_left = self._socket.is_half_closed and self._socket.partial is None
+        if may_have_left or not self._backends.current.is_running:
             self._backends.current.drop_link()
 
 

@@ -184,10 +184,6 @@ class LinkKeeper(ClientPart):
         self._borrower.leave(backend)
         self._client.wait_for_tick()
         self._backends.followed = 0
-        if backend is self._backends.current or (
-            self._client.wave is not None and self._client.wave.uses(backend)
-        ):
-            self._queue.note_delay()
         if self._client.wave is not None and in_flight_s > SETTLED_S:
             self._client.wave.restart_deadline(backend)
         if self._client.wave is not None or backend is not self._backends.current:

@@ -94,8 +94,3 @@ class RequestQueue:
         self.held_at = None
         self.stuck_at = None
         self.waiting_choice = None
-
-    def note_delay(self) -> None:
-        """Record that the requests so far have met a change of leader, a broken link or a move."""
-        if self.requests or self._socket.has_input:
-            self._socket.is_delayed = True

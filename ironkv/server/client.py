@@ -138,7 +138,6 @@ class Client(RequestSender):
         "is_amid_reply",
         "is_confirmed",
         "is_current",
-        "is_delayed",
         "is_intercepted",
         "is_running",
         "is_tls",
@@ -211,8 +210,6 @@ class Client(RequestSender):
         """Reason why the client is suspended, or None."""
         self.is_running = False
         """Whether the request loop is taking requests from the queue."""
-        self.is_delayed = False
-        """Whether an open request has met a change of leader, a move or a pause (`ironkv.refusals`)."""
         self.later = 0
         """Number of requests at the end of the queue that are left for a later `turn`."""
         self.is_confirmed = False
@@ -353,12 +350,14 @@ class Client(RequestSender):
         """Whether a new request could run at once."""
         return not (self._queue or self.closing) and self.waits_for is None and self.output_bytes <= OUT_SLICE
 
+    def has_input_ended(self) -> bool:
+        """Return whether the end of the input has arrived. Unlike `ending`, it need not be read yet."""
+        return self.ending
+
     def enqueue(self, requests: Sequence[Args], size: int) -> bool:
         """Append requests of `size` bytes to the queue. Return whether the caller should run them now."""
         queue = self._queue
         is_first = not queue and self.waits_for is None
-        if self.is_delayed and is_first and not self.pending:
-            self.is_delayed = False
         queue += requests
         self.queue_bytes += size
         if not is_first and (len(queue) > PENDING_MAX or self.queue_bytes > QUEUE_BYTES):
@@ -414,7 +413,6 @@ class Client(RequestSender):
         self.waits_for = reason
         if isinstance(reason, Gate):
             self.clients.held[self] = None
-            self.is_delayed = True
 
     def hold(self, reason: object) -> None:
         """Suspend the client for a reason that may last, in front of a request that has not run.

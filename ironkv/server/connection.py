@@ -16,6 +16,7 @@ from ironkv.server.backpressure import CHUNK_MAX
 from ironkv.server.client import HELD, OUT_SLICE, PENDING_MAX, Client
 from ironkv.server.read_ahead import ReadAhead
 from ironkv.server.server import Server
+from ironkv.system.hangup import has_hung_up
 from ironkv.system.keepalive import keep_alive
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
@@ -186,11 +187,15 @@ class Connection(Client, asyncio.Protocol):
         self.ending = True
         for state in self.states:
             state.on_end_of_input(self)
-        if self.future is not None and self.future.idle:
-            self.close_while_blocked()
+        if self.future is not None and self.future.on_end_of_input is not None:
+            self.future.on_end_of_input()
         if self.transport.get_extra_info("sslcontext") is not None:
             return False  # a TLS connection cannot be half-closed
         return not self.is_finished or READ_AHEAD in self._pauses
+
+    def has_input_ended(self) -> bool:
+        has_socket = self.fd >= 0
+        return self.ending or (has_socket and has_hung_up(self.transport))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = self.closing = True

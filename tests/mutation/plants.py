@@ -1150,8 +1150,29 @@ PLANTS: Final = (
     Plant(
         "the proxy repeats the BLPOP of a client that has left",
         "proxy/dispatcher.py",
-        "return is_abandoned(self._socket, command, args)",
+        "return is_abandoned(self._socket, command, args, has_waited=self._queue.is_blocked)",
         "return False",
+        REFUSALS,
+    ),
+    Plant(
+        "a node runs the BLPOP of a client whose close it has not read yet",
+        "server/connection.py",
+        "self.ending or (has_socket and has_hung_up(self.transport))",
+        "self.ending",
+        REFUSALS,
+    ),
+    Plant(
+        "the proxy keeps the TLS link of a client that has left during a pause",
+        "proxy/group_sender.py",
+        "if may_have_left or not",
+        "if not",
+        REFUSALS,
+    ),
+    Plant(
+        "an attempt that is not proposed yet takes an element for a client that has left",
+        "features/blocking/waiter.py",
+        "self._blocking.group.proposals.cancel(self, self.item)",
+        "pass",
         REFUSALS,
     ),
     Plant(

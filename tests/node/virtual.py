@@ -45,6 +45,7 @@ from ironkv.state.commands.scripting.redis_call import IN_LUA, STATE
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
+from ironkv.system.hangup import has_hung_up
 from tests import versions
 from tests.node.exceptions import Planted, Unexpected
 
@@ -570,6 +571,8 @@ class Transport:
         self.stuck = False
         """Set while the client does not read: written data stays in the buffer."""
         self.buffered = 0
+        self.is_hung_up = False
+        """Whether the end of the client's input has arrived. The node may not have read it."""
 
     def get_extra_info(self, name: str) -> Any:
         known = {"socket": Socket(), "peername": self.peer, "sockname": ("10.0.0.1", 7000)}
@@ -613,6 +616,9 @@ class Transport:
 
     def abort(self) -> None:
         self.aborted = True
+
+
+has_hung_up.register(Transport, lambda transport: transport.is_hung_up)
 
 
 class Client:

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from ironkv.system.hangup import has_hung_up
 from tests.node.virtual import Socket
 
 Post = Callable[[Callable[[], None]], None]
@@ -91,6 +92,10 @@ class End:
 
     # -- reading
 
+    def is_hung_up(self) -> bool:
+        """Return whether the end of the stream waits behind the unread chunks."""
+        return not (self.is_cut or all(self._arriving))
+
     def pause_reading(self) -> None:
         self._is_reading = False
 
@@ -134,6 +139,9 @@ class End:
     def _has_eof(self, data: bytes | None) -> bool:
         """Tell the protocol of the end of the stream. Return whether the connection stays open."""
         return bool(self.protocol.eof_received()) and data is not None
+
+
+has_hung_up.register(End, End.is_hung_up)
 
 
 def joined(one: End, other: End) -> None:

@@ -12,7 +12,6 @@ from tests.proxy.virtual import Application, VirtualProxy
 PIPELINES = [
     (["INCR n", "BLPOP none 0", "INCR n"], [1]),
     (["INCR n", "XREAD BLOCK 0 STREAMS none $", "INCR n"], [1]),
-    (["RPUSH l a", "BLPOP l 0", "INCR n", "BLPOP l 0"], [1, [b"l", b"a"], 1]),
 ]
 
 
@@ -69,7 +68,9 @@ def test_an_element_reaches_a_half_closed_client_through_a_failover(
 ) -> None:
     app.ask("RPUSH l a")
     proxy.mute(proxy.cluster.leader().id)
-    app.send("BLPOP l 0").end.write_eof()
+    app.send("BLPOP l 0")
+    proxy.cluster.settle()
+    app.end.write_eof()
     proxy.cluster.settle()
     proxy.fail_over()
     assert (app.take(), app.is_closed) == ([[b"l", b"a"]], True)

@@ -19,8 +19,9 @@ from ironkv.state.commands.table import Args, Command, RejectedName, every, find
 from tests.modules.shards.node.conftest import shards  # noqa: F401
 from tests.modules.shards.node.virtual import Shards
 from tests.node.exceptions import Planted
-from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.node.virtual import Client, Cluster, Maker, VirtualNode, encode
 from tests.proxy.sharded import RoutingProxy
+from tests.proxy.sockets import End
 from tests.proxy.test_shards import CROSS_SLOT, A, Stage
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -51,6 +52,17 @@ class Caller:
         else:
             self._client.end.write_eof()
         self._cluster.settle()
+
+    def send_and_close(self, *commands: str) -> None:
+        """Send requests and the end of the stream, so that both have arrived before either is read."""
+        client = self._client
+        if isinstance(client, Client):
+            client.transport.is_hung_up = True
+            client.send(*commands)
+            client.node.loop.call_soon(client.half_close)
+        else:
+            client.end.write(b"".join(encode(each.split()) for each in commands))
+            client.end.write_eof()
 
     @property
     def is_closed(self) -> bool:
@@ -419,25 +431,81 @@ def test_a_worker_that_leaves_during_a_failover_takes_no_job(way: Way, moment: s
     assert cluster.leader().client().ask(*JOBS) == [5, 3, b"1-1"]  # the producer has nothing to resume
     if way.proxy is None:  # a node's own clients depend on it, but the proxy does not
         cluster.heal(lose=True)
+    elif earlier:
+        cluster.advance(1_200)  # this is the first attempt of WAIT, which gets up to two seconds
     check_that_no_job_is_taken(workers, cluster, len(earlier))
 
 
-def test_a_worker_that_leaves_during_a_pause_takes_no_job(way: Way) -> None:
-    workers = workers_of(way)
+def workers_that_take(way: Way) -> dict[str, Caller]:
+    return {request: worker for request, worker in workers_of(way).items() if "WAIT" not in request}
+
+
+@pytest.fixture(params=["plain", "TLS"])
+def links(request: pytest.FixtureRequest, way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run a test also with links that the proxy cannot half-close."""
+    monkeypatch.setattr(End, "can_write_eof", lambda end: request.param == "plain")
+
+
+@pytest.mark.usefixtures("links")
+@pytest.mark.parametrize("earlier", [[], ["LREM {a}busy 1 job"]], ids=["alone", "behind a write"])
+def test_a_worker_that_leaves_during_a_pause_takes_no_job(way: Way, earlier: list[str]) -> None:
+    workers = workers_that_take(way)
     way.ask_leader(*JOBS, "CLIENT PAUSE 500 ALL")
+    if way.name == "follower" and not earlier:
+        del workers["XREAD BLOCK 0 STREAMS {a}stream 0"]  # the follower itself has the entries
     for request, worker in workers.items():
-        if not (way.name == "follower" and request.startswith("XREAD ")):  # the follower itself has entries
-            worker.ask(request, "INCR {a}later")
+        worker.ask(*earlier, request, "INCR {a}later")
         worker.end_input()
-    workers = {request: worker for request, worker in workers.items() if not request.startswith("WAIT")}
+    check_that_no_job_is_taken(workers, way.cluster, len(earlier))
+
+
+@pytest.mark.parametrize("earlier", [[], ["LREM {a}busy 1 job"]], ids=["alone", "behind a write"])
+def test_a_worker_that_has_left_before_its_request_is_read_takes_no_job(way: Way, earlier: list[str]) -> None:
+    """That is how a node or a proxy finds its sockets after it was stopped for a while."""
+    workers = workers_that_take(way)
+    way.ask_leader(*JOBS)
+    for request, worker in workers.items():
+        worker.send_and_close(*earlier, request, "INCR {a}later")
+    check_that_no_job_is_taken(workers, way.cluster, len(earlier))
+
+
+@pytest.mark.usefixtures("links")
+def test_a_worker_that_leaves_while_the_leader_is_stopped_takes_no_job(way: Way) -> None:
+    """The leader keeps its term, and finds the request and the notice of its end together."""
+    workers = workers_that_take(way)
+    del workers["XREAD BLOCK 0 STREAMS {a}stream 0"]  # it is answered as soon as it is read
+    way.ask_leader(*JOBS)
+    leader = way.cluster.leader()
+    leader.pause()
+    for request, worker in workers.items():
+        worker.ask(request, "INCR {a}later")
+        worker.end_input()
+    leader.resume()
     check_that_no_job_is_taken(workers, way.cluster, 0)
+
+
+def test_a_job_goes_to_the_next_worker_if_the_first_one_has_left_unnoticed(make_cluster: Maker) -> None:
+    leader = make_cluster(1).boot().elect()
+    first = leader.client()
+    second = leader.client()
+    assert first.ask("BLPOP jobs 0") == second.ask("BLPOP jobs 0") == []
+    first.transport.is_hung_up = True
+    assert leader.client().ask("RPUSH jobs 1") == [1]
+    assert (first.take(), first.transport.closed, second.take()) == ([], True, [[b"jobs", b"1"]])
+
+
+def test_a_client_that_leaves_during_wait_is_closed(way: Way) -> None:
+    caller = way.caller()
+    caller.send_and_close("INCR a", "WAIT 9 0", "INCR a")
+    way.cluster.advance(2_500)
+    assert (caller.take(), caller.is_closed) == ([1], True)
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_worker_that_leaves_during_a_move_takes_no_job(shards: Shards, is_cancelled: bool) -> None:  # noqa: F811
     stage = Stage(shards)
     way = Way("proxy with shards", stage.second, stage.proxy)
-    workers = {request: worker for request, worker in workers_of(way).items() if "WAIT" not in request}
+    workers = workers_that_take(way)
     way.ask_leader(*JOBS)
     stage.freeze(A, stage.first)
     for request, worker in workers.items():
@@ -452,15 +520,13 @@ def test_a_worker_that_leaves_during_a_move_takes_no_job(shards: Shards, is_canc
     check_that_no_job_is_taken(workers, stage.second if is_cancelled else stage.first, 0)
 
 
-def test_a_half_closed_client_gets_its_jobs_once_a_failover_is_over(way: Way) -> None:
+def test_a_half_closed_client_gets_the_job_that_its_command_has_taken(way: Way) -> None:
     caller = way.caller()
-    way.ask_leader("CLIENT PAUSE 100 ALL")
-    assert caller.ask("RPUSH {a}list 1 2", ms=200) == [2]
-    way.cluster.elect(way.cluster.followers()[-1].id)
-    way.cluster.advance(1_000)
+    way.ask_leader("RPUSH {a}list 1 2")
     way.cluster.automatic_disk = False
-    caller.ask("INCR a", "BLPOP {a}list 0", "BLPOP {a}list 0")
+    assert caller.ask("BLPOP {a}list 0", "INCR a", "BLPOP {a}list 0") == []
     caller.end_input()
     way.cluster.automatic_disk = True
     way.cluster.advance(300)
-    assert caller.take() == [1, [b"{a}list", b"1"], [b"{a}list", b"2"]]
+    assert (caller.take(), caller.is_closed) == ([[b"{a}list", b"1"], 1], True)
+    assert way.ask_leader("LLEN {a}list") == [1]

@@ -83,16 +83,9 @@ class Blocking(Feature, Observer):
         self.route(self._run_read, lambda each: each.blocks and each.route is READ)
         self.group.events.stepped_down.subscribe(self._give_up)
         self.group.events.state_suspect.subscribe(self._give_up)
-        self.group.events.role_changed.subscribe(self._note_delays)
         self.group.cron.every(1.0, self._give_up_if_removed)
 
     # -- start waiting
-
-    def _note_delays(self) -> None:
-        """Mark the clients with open requests. A BLPOP may wait behind a GET for the whole failover."""
-        for client in self.server.clients.all:
-            if client.busy:
-                client.is_delayed = True
 
     def _begin(self, client: Client, command: Command, args: Args) -> bool:
         """Try an admitted command and suspend its client. Return False if it does not ask to wait."""
@@ -141,8 +134,6 @@ class Blocking(Feature, Observer):
         waiter.suspend_client()
         if try_it:
             self._attempt(waiter)
-        elif waiter.client.ending:
-            waiter.client.close_while_blocked()
         else:
             self._enqueue(waiter)
 
@@ -156,7 +147,6 @@ class Blocking(Feature, Observer):
         group = self.group
         admission = self.server.admission
         if waiter.reading is not None:
-            waiter.future.idle = False
             group.defer(
                 waiter,
                 Deferred(waiter.args, partial(self._read_in_batch, waiter), reads=True),
@@ -175,7 +165,6 @@ class Blocking(Feature, Observer):
         is_full = group.proposals.open_batch.work >= FOLLOWING_NS
         if follows and (not isinstance(cost, Cost) or (cost.work and is_full)):
             return
-        waiter.future.idle = False
         if isinstance(cost, Cost):
             waiter.item = args
             group.submit(waiter, [args], cost, waiter.database)
@@ -284,7 +273,6 @@ class Blocking(Feature, Observer):
             waiter.future.cancel()
             waited_ms = self.group.scheduler.steady_ms() - waiter.began_ms
             client.put_back(with_less_time(waiter.command, waiter.resolved_args, waited_ms))
-            client.is_delayed = True
             client.resume()
         else:
             waiter.future.resolve(reply)
@@ -294,8 +282,11 @@ class Blocking(Feature, Observer):
         self.group.scheduler.report(self._attempt, error)
         waiter.interrupt(reply_for(error))
 
-    def _denied(self, waiter: Waiter) -> bool:
-        """Return whether the user has lost the permission while waiting. If so, the client gets the error."""
+    def _drops_out(self, waiter: Waiter) -> bool:
+        """End the waiting of a client that has left or has lost the permission. Return whether it has."""
+        if waiter.client.has_input_ended():
+            waiter.client.close_while_blocked()
+            return True
         refusal = self._authorizer.refusal(waiter.client, waiter.command, waiter.args)
         if refusal is not None:
             self.resolve(waiter, refusal)
@@ -304,7 +295,6 @@ class Blocking(Feature, Observer):
     # -- queues
 
     def _enqueue(self, waiter: Waiter) -> None:
-        waiter.future.idle = True
         if waiter.claim_ms is not None:
             self._claims.watch(waiter)
         if waiter.queued:
@@ -359,7 +349,7 @@ class Blocking(Feature, Observer):
             self._postponed.clear()
 
     def _claim(self, waiter: Waiter) -> None:
-        if not self._denied(waiter):
+        if not self._drops_out(waiter):
             self._attempt(waiter)
 
     def _give_up(self) -> None:
@@ -430,14 +420,14 @@ class Blocking(Feature, Observer):
                     elif waiter.reading is not None:
                         self._read(waiter)
                     elif waiter.type_name == b"stream":
-                        if self._has_news(waiter, key) and not self._denied(waiter):
+                        if self._has_news(waiter, key) and not self._drops_out(waiter):
                             sizes = Sizes(self.keyspace.database(index), UNKNOWN)
                             self._pacing.add(waiter, unread_bytes(sizes, waiter.args))
                             self._attempt(waiter)
                     elif available := self._available(waiter, key):
                         if left is None:
                             left = available
-                        if left > 0 and not self._denied(waiter):
+                        if left > 0 and not self._drops_out(waiter):
                             if self._first_filled(waiter) == key:  # else it pops from an earlier key
                                 left -= 1
                             self._attempt(waiter)
@@ -470,7 +460,7 @@ class Blocking(Feature, Observer):
             return
         except CommandError as error:
             found = error
-        if found is not None and not self._denied(waiter):
+        if found is not None and not self._drops_out(waiter):
             self._pacing.add(waiter, size_of(found))
             self.resolve(waiter, found)
 
@@ -504,7 +494,7 @@ class Blocking(Feature, Observer):
                     break  # `_serve` tries it, and nobody behind it may come first
                 if len(waiter.args) > SHORT_REQUEST:
                     seen.add(waiter)
-                if self._denied(waiter):
+                if self._drops_out(waiter):
                     continue
                 if tried is not None and not waiter.wants_as(tried):
                     break  # if that attempt finds nothing, `_serve` tries this waiter
@@ -513,7 +503,7 @@ class Blocking(Feature, Observer):
                 elif self._pacing.holds_back(waiter) or db_key in self._postponed:
                     continue  # `_serve` tries it later, when the size of all new entries is known
                 self._attempt(waiter, follows=True)
-                if waiter.command.name == "XREADGROUP" and not waiter.future.idle:
+                if waiter.command.name == "XREADGROUP" and waiter.pending > 0:
                     size = size or size_of(commands)
                     self._pacing.add(waiter, size)
                 if MOVES_ELEMENT in waiter.command.own_traits:

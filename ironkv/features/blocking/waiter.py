@@ -75,8 +75,20 @@ class Waiter(ReplyReceiver):
     def suspend_client(self) -> None:
         """Let the client wait for this command. From now on, `future` must be resolved or cancelled."""
         self.future.on_cancel = lambda: self._blocking.leave(self)
+        self.future.on_end_of_input = self._withdraw
         self.future.interrupt = self.interrupt
         self.client.wait_for(self.future)
+
+    def _withdraw(self) -> None:
+        """End the waiting of a client that may have left.
+
+        An attempt that can no longer be cancelled may take an element, which the client must get if it still
+        reads. So the reply to the attempt decides. A cancelled attempt finds nothing.
+        """
+        if self.pending:
+            self._blocking.group.proposals.cancel(self, self.item)
+        else:
+            self.client.close_while_blocked()
 
     def deliver(self, replies: list[Reply]) -> None:
         self.pending -= len(replies)

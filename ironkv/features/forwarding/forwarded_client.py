@@ -22,6 +22,7 @@ from ironkv.features.forwarding.requests import (
     QueuedReplies,
 )
 from ironkv.features.tracking.tracked_client import ForwardedReads
+from ironkv.refusals import may_wait
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
@@ -106,6 +107,12 @@ class RequestGroup:
         return len(self.requests) == 1 and isinstance(first, ForwardedCommand) and first.command.blocks
 
     @property
+    def may_wait(self) -> bool:
+        """Whether this is a request that may wait for any time. Unlike `blocks`, this includes WAIT."""
+        first = self.requests[0]
+        return isinstance(first, ForwardedCommand) and may_wait(*first.commands[0])
+
+    @property
     def watch(self) -> Command | None:
         """The command WATCH if that is the group's request, which is then alone in its group."""
         first = self.requests[0]
@@ -174,7 +181,7 @@ class ForwardedClient(State):
 
     def on_end_of_input(self, client: Client) -> None:
         """Tell the leader, so that a blocked command takes no element for a client that may have left."""
-        if self.request_group is not None and self.request_group.blocks and self.number:
+        if self.request_group is not None and self.request_group.may_wait and self.number:
             self._send(self.peer, [messages.EOF, self.number])
 
     def on_drain(self, client: Client) -> None:

@@ -108,18 +108,16 @@ class Forwarder:
 
     def _ask_leader(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
         """Resume a group that may have happened, and send any other. Without a leader, the group waits."""
-        self.waiting.pop(forwarded, None)
+        has_waited = self.waiting.pop(forwarded, None) is not None
         may_have_happened = request_group.ticket is not None
         if request_group.unblocked is not None and not may_have_happened:
             self._finish(forwarded, request_group, *request_group.unblocked)
             return
         client = forwarded.client
         leader = self._reachable_leader()
-        if leader is None:
-            client.is_delayed = True
         first = request_group.requests[0]
         is_unsent_command = not may_have_happened and isinstance(first, ForwardedCommand)
-        if is_unsent_command and is_abandoned(client, *first.commands[0]):
+        if is_unsent_command and is_abandoned(client, *first.commands[0], has_waited=has_waited):
             client.close_instead()
         elif leader is None:
             self.waiting[forwarded] = request_group
@@ -290,7 +288,6 @@ class Forwarder:
             request_group.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
         request_group.term = 0
         request_group.is_done = False
-        forwarded.client.is_delayed = True
         self.waiting[forwarded] = request_group
 
     def _release_ticket(self, request_group: RequestGroup) -> None:
@@ -340,7 +337,7 @@ class Forwarder:
             self._close(forwarded)
             if request_group is None:
                 return
-            if request_group.blocks and forwarded.client.ending and not request_group.passed_bytes:
+            if request_group.may_wait and forwarded.client.ending and not request_group.passed_bytes:
                 forwarded.client.close_while_blocked()
             else:  # the leader would have closed a client of its own, too
                 forwarded.client.kill()
@@ -387,7 +384,6 @@ class Forwarder:
                 self._release_ticket(request_group)
             request_group.term = 0
             request_group.is_running = False
-            forwarded.client.is_delayed = True
             self.waiting[forwarded] = request_group
 
     def _once_applied(

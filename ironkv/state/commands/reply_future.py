@@ -18,17 +18,17 @@ class WouldBlock(Exception):
 class ReplyFuture:
     """Future reply, which a LOCAL handler returns. The connection is suspended until `resolve`."""
 
-    __slots__ = ("_on_reply", "done", "idle", "interrupt", "memory", "on_cancel", "waits")
+    __slots__ = ("_on_reply", "done", "interrupt", "memory", "on_cancel", "on_end_of_input", "waits")
 
     def __init__(self, on_cancel: Callable[[], None] | None = None) -> None:
         self.on_cancel = on_cancel
         """Called if the client disconnects before the reply."""
+        self.on_end_of_input: Callable[[], None] | None = None
+        """Called if the client ends its input before the reply. The client may still read."""
         self._on_reply: Callable[[Reply], None] | None = None
         self.done = False
         self.interrupt: Callable[[Reply], None] | None = None
         """Ends the wait with a reply, for CLIENT UNBLOCK. None if the wait cannot be interrupted."""
-        self.idle = False
-        """Whether no work is in progress for it: a client that disconnects now loses nothing."""
         self.memory = 0
         """Approximate bytes that the wait holds. They count for `maxmemory-clients`."""
         self.waits = True
@@ -59,6 +59,7 @@ class ReplyFuture:
         self.done = True
         self._on_reply = None
         self.on_cancel = None
+        self.on_end_of_input = None
         self.interrupt = None
 
 

@@ -414,12 +414,8 @@ def test_half_closed_client_is_closed_once_it_blocks(leader: VirtualNode) -> Non
     quick.send("BLPOP j 0")
     quick.half_close()
     leader.cluster.settle()
-    assert quick.take() == [[b"j", b"1"]]
-    slow = leader.client()
-    slow.send("BLPOP j 0")
-    slow.half_close()
-    leader.cluster.settle()
-    assert slow.transport.closed or slow.transport.aborted
+    assert (quick.take(), quick.transport.closed) == ([], True), "its attempt was not proposed yet"
+    assert leader.client().ask("LLEN j") == [1]
 
 
 def served(client: Client) -> list[bytes]:

@@ -40,6 +40,7 @@ class Wire(Transport):
 
     def send(self, data: bytes) -> None:
         self._requests.append(data)
+        self.is_hung_up |= not data
         process = self._computer.process
         if self._is_accepted and process is not None and process.late_reads is not None:
             process.late_reads.append(self._read)

@@ -3,7 +3,8 @@
 A worker leaves as with TCP: its node or proxy sees only the end of the input, and a later reply resets the
 connection. These are the checks (`ironkv.refusals`):
 
-    - No blocking command is sent again once its node or proxy has seen the end of the input.
+    - No node or proxy begins or repeats a blocking command once the end of the input has arrived there,
+      whether or not it has read that far.
     - After the storm, no such connection is still open.
 """
 
@@ -22,7 +23,6 @@ from ironkv.features.forwarding.forwarded_client import ForwardedClient, Request
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.group_sender import GroupSender
-from ironkv.refusals import Requester
 from tests.sim.checks import must
 from tests.sim.whole.callers import encode
 
@@ -51,8 +51,7 @@ class Workers:
         self._chance = chance = proxies.cluster.knobs.chance("workers")
         self._patience_ms = chance.choice((100, 400, 1_000))
         self._count = 0
-        self._sent: set[bytes] = set()
-        """Keys of the commands that have had an attempt."""
+        self._by_key: dict[bytes, Worker] = {}
         self._through_proxy: list[ProxyClient] = []
 
     def go_on(self) -> None:
@@ -65,7 +64,10 @@ class Workers:
         self._count += 1
         texts = chance.choice(EARLIER), chance.choice(BLOCKING)
         commands = [text.replace("#", str(self._count)).encode().split() for text in texts if text]
-        worker = Worker(self._proxies, commands, chance.uniform(0, self._patience_ms))
+        leaves_at_once = chance.random() < 0.2  # as it seems to a process that was stopped meanwhile
+        patience_ms = 0 if leaves_at_once else chance.uniform(0, self._patience_ms)
+        worker = Worker(self._proxies, commands, patience_ms)
+        self._by_key[b"{worker%d}jobs" % self._count] = worker
         if running and chance.random() < 0.6:
             self._proxies.connect_to(chance.choice(running), worker)
         else:
@@ -79,20 +81,20 @@ class Workers:
         block = Blocking._block
 
         def from_proxy(sender: GroupSender, wire: bytes, *others: Any, **options: Any) -> None:
-            self._note_attempt("the proxy", sender._socket, wire)
+            self._note_attempt("the proxy", wire)
             send(sender, wire, *others, **options)
 
         def from_follower(
             forwarder: Forwarder, forwarded: ForwardedClient, request_group: RequestGroup, **options: Any
         ) -> Any:
             if request_group.blocks:
-                self._note_attempt("a follower", forwarded.client, b" ".join(request_group.commands[0][1]))
+                self._note_attempt("a follower", b" ".join(request_group.commands[0][1]))
             return run_message(forwarder, forwarded, request_group, **options)
 
         def at_node(blocking: Blocking, waiter: Waiter, *others: Any, **options: Any) -> None:
             client = waiter.client
             if not (client.origin_node or client.is_proxied):  # otherwise its sender has counted the attempt
-                self._note_attempt("its node", client, b" ".join(waiter.args))
+                self._note_attempt("its node", b" ".join(waiter.args))
             block(blocking, waiter, *others, **options)
 
         with (
@@ -102,12 +104,10 @@ class Workers:
         ):
             yield
 
-    def _note_attempt(self, sender: str, client: Requester, request: bytes) -> None:
+    def _note_attempt(self, sender: str, request: bytes) -> None:
         if found := _find_key(request):
-            key = found[0]
-            is_for_nobody = client.ending and key in self._sent
-            must(not is_for_nobody, f"{sender} waits for {key.decode()} again, after the worker has left")
-            self._sent.add(key)
+            is_for_nobody = self._by_key[found[0]].is_known_to_have_left
+            must(not is_for_nobody, f"{sender} waits for {found[0].decode()}, after the worker has left")
 
     def check(self) -> None:
         sockets = [client.socket for client in self._through_proxy]
@@ -133,7 +133,15 @@ class Worker(asyncio.Protocol):
         self._cluster.tell(f"a worker sends {self._commands}")
         self._transport = transport
         transport.write(b"".join(map(encode, self._commands)))
-        self._cluster.world.after(self._patience_ms, self._leave)
+        if self._patience_ms:
+            self._cluster.world.after(self._patience_ms, self._leave)
+        else:
+            self._leave()
+
+    @property
+    def is_known_to_have_left(self) -> bool:
+        """Whether the end of the input has reached the machine of the node or proxy."""
+        return self._has_left and not self._transport.peer.is_cut
 
     def _leave(self) -> None:
         if self._transport.is_open:
