@@ -19,7 +19,8 @@ this table:
       any other EXEC                       the transaction ends      the transaction ends
 
 Only the reasons of Redis are listed, by their codes. So a refusal with a new code is safe from the start.
-An unknown outcome counts as another reason, too.
+An unknown outcome counts as another reason, too. So do users that may be out of date: a node gives WRONGPASS
+or NOPERM to such a request only once it knows that its users are current (`features.acl.stale_denials`).
 
 **The client of a blocking command may have left.** Workers give up during a failover or a pause, and TCP
 shows their `close()` only as the end of their input. Their BLPOPs would take jobs that nobody receives. So no
@@ -119,6 +120,11 @@ def is_relied_on(command: Command) -> bool:
             return True
         case _:
             return command.changes_connection
+
+
+def depends_on_reason(command: Command) -> bool:
+    """Return whether the consequence of refusing a command can depend on whose reason it is."""
+    return command.name in ("WATCH", "MULTI") or command.aborts_multi or is_relied_on(command)
 
 
 def _is_of_redis(command: Command | None, error: bytes, is_cluster_client: bool) -> bool:

@@ -22,6 +22,7 @@ from typing import Final
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard, PermissionDenied
+from ironkv.features.admin.connection_commands import login_of_auth
 from ironkv.features.audit.audit import Audit
 from ironkv.features.limits.rate_limits import LIMITED, Allowance, RateLimits
 from ironkv.features.scripts.busy import BusyScript
@@ -85,6 +86,7 @@ class Restoration(Feature):
         audit: Audit,
     ) -> None:
         super().__init__(server)
+        self._authorizer = authorizer
         self._accounts = authorizer.accounts
         self._transactions = transactions
         self._rate_limits = rate_limits
@@ -188,6 +190,8 @@ class Restoration(Feature):
             raise verdict
         is_for_leader = command.needs_current_state and self.group.leading and client.authenticated
         if is_for_leader and not self.server.reads.is_exact_for(client):
+            return False
+        if command.name == "AUTH" and self._authorizer.holds_login(client, *login_of_auth(args)):
             return False
         if command.name == "MULTI" and not self._rate_limits.has_left(client, Allowance.QUEUED):
             raise CommandError(LIMITED)

@@ -106,6 +106,7 @@ WRAPPERS: Final = (
     ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
     SessionManager,  # a message that is part of a request group is logged
     ConfigCommands,  # CONFIG SET waits for changes of users
+    ConnectionCommands,  # a login that fails waits until the users are known to be current
 )
 """Features that wrap the steps of some commands, outermost first. A request meets them after the gates."""
 

@@ -31,15 +31,20 @@ class Confirmations:
         group.events.role_changed.subscribe(self._ask)
         group.cron.every(0.0, self._ask)
 
-    def request(self) -> int:
-        """Return a number for `has`, which stands for all that the cluster has acknowledged until now."""
+    @property
+    def is_needless(self) -> bool:
+        """Whether this node leads with a lease, and so knows without a round that its state is current."""
         group = self._group
         # `Group.has_lease` would also set the time of the keyspace, and an entry may be half applied.
-        if group.leading and group.scheduler.steady_ms() < group.driver.readable_until:
+        return group.leading and group.scheduler.steady_ms() < group.driver.readable_until
+
+    def request(self) -> int:
+        """Return a number for `has`, which stands for all that the cluster has acknowledged until now."""
+        if self.is_needless:
             return 0
         self._requested += 1
         if not self._is_scheduled:  # all requests of this loop turn share a round
-            group.scheduler.call_soon(self._ask)
+            self._group.scheduler.call_soon(self._ask)
             self._is_scheduled = True
         return self._requested
 

@@ -13,6 +13,7 @@ by the driver, whose guard would end the process, and then the next leader would
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TypeAlias
 
 from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
@@ -22,7 +23,7 @@ from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
-from ironkv.server.extension_point import SecondOwner
+from ironkv.server.extension_point import ExtensionPoint, SecondOwner
 from ironkv.server.read_timer import ReadInterrupted
 from ironkv.server.reads import ENCODED_FROM, Reads
 from ironkv.server.shortcut import RUN_MIN, Shortcut
@@ -70,6 +71,10 @@ class RequestLoop:
         self.handlers: dict[str, LocalHandler] = {each.name: each.handler for each in commands}
         """Handler of each LOCAL command, by `Command.name`."""
         self._served: set[str] = set()
+        self.refuse = ExtensionPoint[Callable[[ReplyError, Client, Command, Args], bool]](
+            "RequestLoop.refuse"
+        )
+        """`Step` for a request that a gate has refused, with the error first. `features.acl` provides it."""
         self.filters: list[Filter] = []
         self.shortcut = Shortcut(clients, writes, backpressure, self.steps, self.filters)
 
@@ -133,8 +138,10 @@ class RequestLoop:
                     if verdict is None:
                         client.hold(gate)
                         step = _wait
+                    elif isinstance(verdict, ReplyError):
+                        step = partial(self.refuse.current, verdict)
                     else:
-                        step = _refusal(verdict) if isinstance(verdict, ReplyError) else verdict
+                        step = verdict
                     break
                 # 3. The step: a read, a write or a command of this node.
                 if not step(client, command, args):
@@ -275,11 +282,3 @@ class RequestLoop:
 
 def _wait(client: Client, command: Command, args: Args) -> bool:
     return False
-
-
-def _refusal(error: ReplyError) -> Step:
-    def refuse(client: Client, command: Command, args: Args) -> bool:
-        client.refuse(command, args, error)
-        return True
-
-    return refuse

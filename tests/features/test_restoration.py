@@ -52,8 +52,9 @@ def test_what_it_runs_needs_no_step_of_its_own(leader: VirtualNode) -> None:
     loop = leader.server.loop
     special = {each.name for each in every() if restoration.sets_up(each)}
     # It confirms the state before WATCH, and writes the audit log for MONITOR. The step of CLIENT SETNAME
-    # only recognizes Sentinel, which connects to the nodes themselves.
-    known = {"WATCH", "MONITOR", "CLIENT|SETNAME"}
+    # only recognizes Sentinel, which connects to the nodes themselves. A failed login must be confirmed: it
+    # does that for AUTH, and the proxy sends no password with HELLO.
+    known = {"WATCH", "MONITOR", "CLIENT|SETNAME", "AUTH", "HELLO"}
     assert {name for name in special if loop.steps[name] != loop.run_local} <= known
 
 

@@ -1127,6 +1127,13 @@ PLANTS: Final = (
         REFUSALS,
     ),
     Plant(
+        "a node that lags answers WRONGPASS to a valid user",
+        "features/acl/stale_denials.py",
+        "return not self._group.loading and (client.is_confirmed or self._confirmations.is_needless)",
+        "return True",
+        REFUSALS,
+    ),
+    Plant(
         "requests run behind a refused SELECT or AUTH",
         "refusals.py",
         'command.name == "MULTI" or is_relied_on(command)',

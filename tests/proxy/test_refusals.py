@@ -329,6 +329,83 @@ def test_whether_redis_has_a_reason_depends_on_the_command(
     assert consequence_of(command, error.wire, None, is_cluster_client=False) is consequence
 
 
+# -- denials by users that are out of date
+
+GRANTS = {
+    "AUTH": ("ACL SETUSER app on >pw +@all ~app:*", "AUTH app pw"),
+    "HELLO": ("ACL SETUSER app on >pw +@all ~app:*", "HELLO 2 AUTH app pw"),
+    "AUTH without a user": ("ACL SETUSER default resetpass >pw", "AUTH pw"),
+    "SELECT": ("ACL SETUSER old +select", "SELECT 1"),
+    "MULTI": ("ACL SETUSER old +multi", "MULTI"),
+    "WATCH": ("ACL SETUSER old +watch", "WATCH a"),
+}
+"""Changes of users, each with a request that fails without the change."""
+
+
+def client_of_lagging_node(make_cluster: Maker, grant: str, *, has_noticed: bool) -> Client:
+    """Return a client of a follower that has missed an acknowledged change, and is still cut off."""
+    cluster = make_cluster(on_follower_write="forward").boot()
+    admin = cluster.elect().client()
+    assert admin.ask("ACL SETUSER old on >pw +@all ~* -select -multi -watch") == [OK]
+    follower = cluster.followers()[0]
+    client = follower.client()
+    assert client.ask("AUTH old pw") == [OK]
+    cluster.isolate(follower.id)
+    if not has_noticed:
+        follower.pause()
+    assert Caller(cluster, admin).ask(grant, ms=6_000) == [OK]
+    return client
+
+
+@pytest.mark.parametrize("name", GRANTS)
+def test_a_node_that_lags_unnoticed_catches_up_before_it_denies(make_cluster: Maker, name: str) -> None:
+    grant, request = GRANTS[name]
+    client = client_of_lagging_node(make_cluster, grant, has_noticed=False)
+    client.send(request)
+    client.node.resume()
+    client.node.cluster.heal(lose=True)
+    client.node.cluster.advance(1_000)
+    assert [*map(is_error, client.take())] == [False]
+
+
+@pytest.mark.parametrize("name", GRANTS)
+def test_nothing_relies_on_the_denial_of_a_node_without_a_leader(make_cluster: Maker, name: str) -> None:
+    grant, request = GRANTS[name]
+    client = client_of_lagging_node(make_cluster, grant, has_noticed=True)
+    refusal, *later = client.ask(request, "PING")
+    assert refusal.startswith("-CLUSTERDOWN this node does not know")
+    assert (later, client.transport.closed) == (([b"PONG"], False) if name == "WATCH" else ([], True))
+
+
+def test_nothing_runs_behind_a_transaction_with_an_unconfirmed_denial(make_cluster: Maker) -> None:
+    client = client_of_lagging_node(make_cluster, GRANTS["AUTH"][0], has_noticed=True).node.client()
+    assert len(client.ask("MULTI", "AUTH app pw", "EXEC", "PING")) == 3
+    assert client.transport.closed
+
+
+def test_a_wrong_password_is_logged_once_and_before_the_round(make_cluster: Maker) -> None:
+    cluster = make_cluster().boot()
+    cluster.elect()
+    follower = cluster.followers()[0]
+    client = follower.client().send("AUTH nobody x")
+    denied = follower.features.authorizer.accounts.log.denied
+    assert (client.take(), sum(denied.values())) == ([], 1)
+    cluster.settle()
+    assert (client.take()[0][:10], sum(denied.values())) == ("-WRONGPASS", 1)
+
+
+def test_a_leader_without_leases_tells_the_proxy_of_a_revoked_password(make_cluster: Maker) -> None:
+    cluster = make_cluster(reads="read_index").boot()
+    admin = cluster.elect().client()
+    proxy = VirtualProxy(cluster)
+    assert admin.ask("ACL SETUSER app on >pw +@all ~*") == [OK]
+    caller = Caller(cluster, proxy.client())
+    assert caller.ask("AUTH app pw", ms=100) == [OK]
+    assert admin.ask("ACL SETUSER app resetpass >new") == [OK]
+    proxy.fail_over()
+    assert (caller.ask("PING", ms=500), caller.is_closed) == ([], True)
+
+
 # -- the checks of a queued command hold at EXEC
 
 

@@ -14,9 +14,11 @@ from typing import Any, Final
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.acl_file import read_users
+from ironkv.features.acl.stale_denials import StaleDenials
 from ironkv.features.acl.stale_logins import StaleLogins
 from ironkv.features.admin.host_info import fingerprint
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
+from ironkv.refusals import depends_on_reason
 from ironkv.replication.events import Event
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
@@ -106,6 +108,10 @@ class _GavePassword(State):
     """State of a client that has authenticated while the node was loading."""
 
 
+class _FailureLogged(State):
+    """State of a client whose login has failed, and is tried again once the users are known to be current."""
+
+
 class Authorizer(Feature, Observer):
     """Sets the user of each client, and its guard."""
 
@@ -117,6 +123,7 @@ class Authorizer(Feature, Observer):
         self.stale_logins = StaleLogins(server, self.accounts)
         self.keyspace.observers.add(self, tables=[Tables.users])
         self._is_loading = self.group.loading
+        self.stale_denials = StaleDenials(server)
         self.login_changed: Event[[Client]] = Event()
         """A client has got its first user or another one, or is no longer logged in."""
         self.login_failed: Event[[Client, bytes]] = Event()
@@ -128,6 +135,7 @@ class Authorizer(Feature, Observer):
         server.clients.connected.subscribe(self._reset_user)
         server.clients.was_reset.subscribe(self._reset_user)
         server.clients.refused.subscribe(self._on_refusal)
+        server.loop.refuse.provide(self._refuse)
         server.reads.check_index_access.provide(self.check_index_access)
         self.group.events.serving_changed.subscribe(self._on_serving_changed)
         server.live_settings.apply_and_watch(self._configure, "limits.acllog_max_len", "server.requirepass")
@@ -172,6 +180,18 @@ class Authorizer(Feature, Observer):
         """Log a new or reset client in as the default user, if that user needs no password."""
         self._become(client, DEFAULT_NAME, self.accounts.open)
 
+    def holds_login(self, client: Client, name: bytes, password: bytes) -> bool:
+        """Return whether a login must wait, because the users that reject it may be out of date.
+
+        The failure is logged at once. A correct password does not wait, so a client could otherwise guess
+        without a trace: it would close each connection on which the reply is late.
+        """
+        if self.accounts.accepts(name, password) or not self.stale_denials.holds(client):
+            return False
+        self._log_failed_login(client, name)
+        client.enter(_FailureLogged())
+        return True
+
     def authenticate(self, client: Client, name: bytes, password: bytes) -> bool:
         """Switch to this user if the password is correct, and return whether it is. A failure is logged."""
         accepted = self.accounts.accepts(name, password)
@@ -182,8 +202,14 @@ class Authorizer(Feature, Observer):
         if accepted:
             self._become(client, name, True, password)
         else:
-            self._log_denial(client, Denial(name, Reason.AUTH, b"AUTH"))
+            self._log_failed_login(client, name)
+        client.leave(_FailureLogged)
         return accepted
+
+    def _log_failed_login(self, client: Client, name: bytes) -> None:
+        if client.state(_FailureLogged) is None:
+            self._log_denial(client, Denial(name, Reason.AUTH, b"AUTH"))
+            self.login_failed(client, name)
 
     def _become(
         self, client: Client, name: bytes, authenticated: bool, password: bytes | None = None
@@ -250,6 +276,15 @@ class Authorizer(Feature, Observer):
             client.close_after_replies()
         else:
             client.kill()
+
+    def _refuse(self, error: ReplyError, client: Client, command: Command, args: Args) -> bool:
+        """Give a request the error of a gate, unless that is a denial which must be confirmed first."""
+        if type(error) is PermissionDenied and depends_on_reason(command):
+            if self.stale_denials.holds(client):
+                return False
+            error = self.stale_denials.error_for(client, error)
+        client.refuse(command, args, error)
+        return True
 
     # -- requests that have passed the guard before
 

@@ -4,25 +4,30 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import LOADING, CommandError, NotAvailable, NotInteger, SyntaxFault
+from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.no_touch import NoTouch
 from ironkv.features.cluster.discovery import may_discover
-from ironkv.features.cluster.status import is_master, raft_status
+from ironkv.features.cluster.status import is_master
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, PONG, Reply, Status
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.server.states import Step
 from ironkv.state.commands.admin.modules import described_modules
 from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.slot_checks import ONE_DATABASE
-from ironkv.state.commands.table import Args
+from ironkv.state.commands.table import Args, Command
 from ironkv.state.tables.users import DEFAULT_NAME
 
 _WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
+_NO_PASSWORD: Final = (
+    "ERR AUTH <password> called without any password configured for the default user. "
+    "Are you sure your configuration is correct?"
+)
 _RESET: Final = Status(b"RESET")
 _HELLO_FIRST: Final = (
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
@@ -39,6 +44,7 @@ class ConnectionCommands(Feature):
     def __init__(self, server: Server, authorizer: Authorizer) -> None:
         super().__init__(server)
         self._authorizer = authorizer
+        self.wrap(self._run_login, lambda command: command.name in ("AUTH", "HELLO"))
 
     @serves("PING")
     def ping(self, client: Client, args: Args) -> Reply:
@@ -53,23 +59,9 @@ class ConnectionCommands(Feature):
     def hello(self, client: Client, args: Args) -> Reply:
         """HELLO [protover [AUTH username password] [SETNAME clientname]]."""
         proto = _protocol(args[1]) if len(args) > 1 else client.proto
-        user: tuple[bytes, bytes] | None = None
-        name: bytes | None = None
-        position = 2
-        while position < len(args):
-            option = args[position].upper()
-            more = len(args) - 1 - position
-            if option == b"AUTH" and more >= 2:
-                user = args[position + 1], args[position + 2]
-                position += 3
-            elif option == b"SETNAME" and more >= 1:
-                name = _checked_name(args[position + 1])
-                position += 2
-            else:
-                text = decode_text(args[position])
-                raise CommandError(f"ERR Syntax error in HELLO option '{text}'")
-        if user is not None:
-            self._authenticate(client, *user)
+        login, name = _options_of_hello(args)
+        if login is not None:
+            self._authenticate(client, *login)
         if not client.authenticated and not may_discover(client):
             raise CommandError(_HELLO_FIRST)
         if name is not None:
@@ -93,29 +85,35 @@ class ConnectionCommands(Feature):
         """AUTH [username] password."""
         if len(args) > 3:
             raise CommandError("ERR syntax error")
-        default = self._authorizer.accounts.user(DEFAULT_NAME)
-        if len(args) == 2 and default is not None and default.nopass:
-            raise CommandError(
-                "ERR AUTH <password> called without any password configured for the default user. "
-                "Are you sure your configuration is correct?"
-            )
-        self._authenticate(client, args[1] if len(args) == 3 else DEFAULT_NAME, args[-1])
+        if self._lacks_default_password(args):
+            raise self._authorizer.stale_denials.error_for(client, CommandError(_NO_PASSWORD))
+        self._authenticate(client, *login_of_auth(args))
         return OK
+
+    def _lacks_default_password(self, auth: Args) -> bool:
+        """Return whether an AUTH names no user, although the default user has no password."""
+        default = self._authorizer.accounts.user(DEFAULT_NAME)
+        return len(auth) == 2 and default is not None and default.nopass
 
     def _authenticate(self, client: Client, user: bytes, password: bytes) -> None:
         if not self._authorizer.authenticate(client, user, password):
-            self._authorizer.login_failed(client, user)
-            if self._users_may_be_old():
-                raise NotAvailable(str(LOADING))
-            raise CommandError(_WRONG_PASSWORD)
+            raise self._authorizer.stale_denials.error_for(client, CommandError(_WRONG_PASSWORD))
 
-    def _users_may_be_old(self) -> bool:
-        """Return whether this node has not yet caught up with the committed log since its start.
+    def _run_login(self, step: Step, client: Client, command: Command, args: Args) -> bool:
+        """Run AUTH or HELLO, unless users that may be out of date would refuse it. This is a `Wrapper`."""
+        return not self._must_wait(client, command, args) and step(client, command, args)
 
-        It may then not know a new password. A client that gets WRONGPASS would give up for good.
-        """
-        raft = raft_status(self.group)
-        return self.group.loading or raft.last_leader is None or raft.applied < raft.commit
+    def _must_wait(self, client: Client, command: Command, args: Args) -> bool:
+        if command.name == "HELLO":
+            try:
+                login, _ = _options_of_hello(args)
+            except CommandError:  # the handler gives this error
+                return False
+        elif self._lacks_default_password(args):
+            return self._authorizer.stale_denials.holds(client)
+        else:
+            login = login_of_auth(args)
+        return login is not None and self._authorizer.holds_login(client, *login)
 
     @serves("SELECT")
     def select(self, client: Client, args: Args) -> Reply:
@@ -224,6 +222,31 @@ def _checked_name(name: bytes) -> bytes:
     if not _is_printable(name):
         raise CommandError(f"ERR Client names {_NAME_REFUSED}")
     return name
+
+
+def login_of_auth(args: Args) -> tuple[bytes, bytes]:
+    """Return the user and the password of an AUTH."""
+    return args[1] if len(args) == 3 else DEFAULT_NAME, args[-1]
+
+
+def _options_of_hello(args: Args) -> tuple[tuple[bytes, bytes] | None, bytes | None]:
+    """Return (user, password) and the client's name, each None if not given. Raises CommandError."""
+    login: tuple[bytes, bytes] | None = None
+    name: bytes | None = None
+    position = 2
+    while position < len(args):
+        option = args[position].upper()
+        more = len(args) - 1 - position
+        if option == b"AUTH" and more >= 2:
+            login = args[position + 1], args[position + 2]
+            position += 3
+        elif option == b"SETNAME" and more >= 1:
+            name = _checked_name(args[position + 1])
+            position += 2
+        else:
+            text = decode_text(args[position])
+            raise CommandError(f"ERR Syntax error in HELLO option '{text}'")
+    return login, name
 
 
 def _protocol(text: bytes) -> int:
