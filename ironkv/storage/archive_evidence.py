@@ -36,11 +36,8 @@ class Evidence(msgspec.Struct, frozen=True):
     def proves(self, end: LogPoint) -> bool:
         """Return whether the end of the folder is a point of this log.
 
-        An end before `reached` remains if objects were lost. An end between `reached` and `offered` proves
-        nothing: a copy may have written it while this cluster could not reach the store.
+        Only a point that was noted counts, with its term and its timestamp. That another end comes before or
+        between these proves nothing: the folder may have been emptied and begun anew by a copy, or a copy may
+        have continued it while this cluster could not reach the store.
         """
-        if self.lacks is not None:
-            return False
-        if self.reached is not None and all(a <= b for a, b in zip(end, self.reached, strict=True)):
-            return True
-        return end == self.offered
+        return self.lacks is None and end in (self.reached, self.offered)

@@ -47,6 +47,7 @@ OFFLINE = {
     "cluster status": "", "cluster test": "", "cluster logs": "n1",
     "archive run": "file:///dev/null/archive --once", "archive list": "file:///dev/null/archive",
     "archive verify": "file:///dev/null/archive", "archive delete": "file:///dev/null/archive --history 1 -y",
+    "archive accept": "file:///dev/null/archive --history 1",
     "config print": "junk", "config convert": "junk new",
 }  # fmt: skip
 LINES = {name: f"{words} -p {{port}}" for name, words in ONLINE.items()} | OFFLINE

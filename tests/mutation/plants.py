@@ -2268,6 +2268,41 @@ PLANTS: Final = (
         COPIES,
     ),
     Plant(
+        "archive: an earlier end than the evidence counts as proven",
+        "storage/archive_evidence.py",
+        "end in (self.reached, self.offered)",
+        "(end == self.offered or end <= (self.reached or ()))",
+        COPIES,
+    ),
+    Plant(
+        "archive: any entries may follow the snapshot of a range",
+        "modules/archive/store/objects.py",
+        "frame.after_ms in (0, *times)",
+        "True",
+        COPIES,
+    ),
+    Plant(
+        "archive: a refusal leaves no trace in the store",
+        "modules/archive/store/uploader.py",
+        "self.archive.put_refusal(end)",
+        "pass",
+        COPIES,
+    ),
+    Plant(
+        "archive: retention goes on after a refusal",
+        "modules/archive/store/maintenance.py",
+        " or catalog.refusals:",
+        ":",
+        COPIES,
+    ),
+    Plant(
+        "archive: maintenance changes a folder beyond the proof",
+        "modules/archive/store/maintenance.py",
+        "if not self._wait_for_proof(archive, catalog.end.entry):",
+        "if False:",
+        COPIES,
+    ),
+    Plant(
         "archive: a refusal ends when the journal is trimmed",
         "modules/archive/store/uploader.py",
         "Evidence(self.archive.branch, lacks=end)",
@@ -2298,8 +2333,8 @@ PLANTS: Final = (
     Plant(
         "archive: a new uploader does not notice an emptied bucket",
         "modules/archive/store/uploader.py",
-        "uploaded = max(uploaded, self.maintenance.uploaded)",
-        "uploaded = self.maintenance.uploaded",
+        "uploaded = max(uploaded, self._uploaded)",
+        "uploaded = self._uploaded",
         LINEAGES,
     ),
     Plant(

@@ -15,7 +15,7 @@ from ironkv.admin.client.connection import Argument, ErrorReply, encode
 from ironkv.modules.archive.store import histories, maintenance, uploader
 from ironkv.modules.archive.store.bucket import Bucket, Unavailable
 from ironkv.modules.archive.store.maintenance import RetentionPolicy
-from ironkv.modules.archive.store.objects import Archive
+from ironkv.modules.archive.store.objects import Archive, stamp_of
 from ironkv.modules.archive.store.source import Source, WrongCluster
 from ironkv.modules.archive.store.uploader import Uploader
 from ironkv.storage import archive_evidence
@@ -160,9 +160,109 @@ def test_refusal_outlasts_forget_trimming_and_restarts(shop: Shop) -> None:
         shop.trim()
         with shop.stopped():
             pass
-    assert shop.objects() == before
+    (added,) = shop.objects().items() - before.items()
+    assert added[0].startswith("refusals/")
     shop.upload(f"{shop.url}-staging")
+    assert ironkv("archive", "accept", shop.url, "--history", *shop.histories()).status == 0
+    assert shop.objects() == before
     assert shop.restored() == b"order"
+
+
+def refuse_original(shop: Shop) -> None:
+    """Start the copy first, so that it continues the folder. The original runs in the end."""
+    shop.copy_disks()
+    shop.swap()
+    shop.write("staging", 10)
+    shop.upload()
+    shop.swap()
+    shop.write("order", 3)
+    with pytest.raises(WrongCluster, match="If these nodes are the original"):
+        shop.upload()
+
+
+def test_refusal_is_reported_and_needs_a_choice(shop: Shop) -> None:
+    refuse_original(shop)
+    verified = ironkv("archive", "verify", shop.url, "-q")
+    assert (verified.status, "was refused" in verified.out) == (70, True)
+    assert shop.restored_by_choice() == {b"staging"}
+    assert ironkv("archive", "delete", shop.url, "--history", *shop.histories(), "--yes").status == 0
+    shop.upload()
+    assert shop.restored() == b"order"
+
+
+def test_retention_deletes_nothing_after_a_refusal(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(maintenance, "DAY_MS", 0)
+    refuse_original(shop)
+    shop.swap()
+    snapshots = {name for name in shop.objects() if name.startswith("snapshots/")}
+    with closing(shop.uploader()) as copy:
+        for _ in range(2):
+            catch_up(copy)
+            assert copy.maintenance.do_chores(1 << 42) == []
+    assert snapshots < {name for name in shop.objects() if name.startswith("snapshots/")}
+
+
+def begin_anew_behind_a_copy(shop: Shop) -> None:
+    """Let the original begin the folder anew, at an earlier entry and time than the copy has archived."""
+    shop.copy_disks()
+    shop.write("staging", 10)
+    shop.swap()  # both have begun one term since the copy
+    shop.write("order", 3)
+    shop.upload(f"{shop.url}-anew")
+    shop.swap()
+    for _ in range(2):
+        shop.write("staging")
+        shop.upload()
+    shutil.move(shop.path / "archive", shop.path / "of-copy")
+    shutil.move(shop.path / "archive-anew", shop.path / "archive")
+
+
+def test_earlier_end_than_a_copy_has_reached_proves_nothing(shop: Shop) -> None:
+    begin_anew_behind_a_copy(shop)
+    shop.upload()
+    assert shop.restored_by_choice() == {b"order", b"staging"}
+
+
+def test_entries_of_a_copy_behind_a_snapshot_are_not_restored(shop: Shop) -> None:
+    begin_anew_behind_a_copy(shop)
+    archive = Archive(Bucket(shop.url))
+    end = archive.catalog().end
+    assert end is not None
+    own, *later = LeaderSource(shop.cluster).read(end.entry).entries
+    archive.put_entries(end, stamp_of(own), later)  # as version 0.4.0 did
+    verified = ironkv("archive", "verify", shop.url, "-q")
+    assert (verified.status, "diverged copy" in verified.out) == (70, True)
+    assert "diverged copy" in restore(shop.url, shop.path / "new").err
+    assert shop.restored("--at", end.entry) == b"order"
+
+
+@pytest.mark.parametrize("was_running", [False, True])
+def test_maintenance_leaves_a_folder_without_proof_alone(shop: Shop, was_running: bool) -> None:
+    with closing(shop.uploader()) as running:
+        if was_running:
+            catch_up(running)
+        shop.copy_disks()
+        shop.swap()
+        shop.write("other", 3)
+        shop.upload()
+        shop.swap()
+        shop.write("own", 10)
+        shop.trim()
+        before = shop.objects()
+        if not was_running:
+            running.upload()  # this decides on a branch, which only the next round enters
+        assert running.maintenance.do_chores(1 << 42) == []
+    assert {name: size for name, size in shop.objects().items() if "branches/" not in name} == before
+
+
+def test_refused_copy_does_not_mark_the_folder_as_encrypted(shop: Shop) -> None:
+    start_copy_after_orders(shop)
+    with closing(shop.uploader()) as copy:
+        copy.archive.recipients = ["a key"]
+        with pytest.raises(WrongCluster):
+            copy.upload()
+    shop.swap()
+    shop.upload()
 
 
 @pytest.mark.smoke
@@ -268,7 +368,7 @@ def test_original_without_evidence_resumes(shop: Shop, has_mark: bool) -> None:
     assert shop.restored("--history", shop.histories()[-1]) == b"last"
 
 
-def mix(shop: Shop, kind: str) -> None:
+def mix(shop: Shop, kind: str, running: Uploader | None = None) -> None:
     """Add the copy's objects to the archive, as version 0.4.0 did. The original runs in the end."""
     staging = shop.path / "staging"
     shop.copy_disks()
@@ -282,7 +382,10 @@ def mix(shop: Shop, kind: str) -> None:
     shop.swap()
     for _ in range(4 if kind == "overtaken" else 1):
         shop.write("order", 5)
-        shop.upload()
+        if running is None:
+            shop.upload()
+        else:
+            catch_up(running)
     shutil.copytree(staging, shop.path / "archive", dirs_exist_ok=True)
 
 
@@ -307,7 +410,7 @@ def test_no_side_of_a_mixture_is_joined_or_deleted(
     monkeypatch.setattr(maintenance, "DAY_MS", 0)
     with closing(shop.uploader()) as running:
         catch_up(running)
-        mix(shop, kind)
+        mix(shop, kind, running)
         before = shop.objects()
         for _ in range(2):
             assert running.maintenance.do_chores(1 << 42) == []

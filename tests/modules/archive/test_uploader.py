@@ -343,7 +343,7 @@ def test_empty_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_pat
                 True,
                 True,
             )
-            assert Bucket(url).sizes() == before
+            assert {name: size for name, size in Bucket(url).sizes().items() if size} == before
 
         write(1)
         assert once(url, node).status == 0
@@ -537,16 +537,16 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
     rival.cluster_id = "0123456789abcdef"
     with closing(uploader_of(url, node)) as uploader:
         archive = uploader.archive
-        describe = archive.describe
+        describe = Archive.describe
         create = archive.bucket.create
-        enter = archive.enter
+        entered = Archive.entered
 
-        def enter_second(*arguments: Any) -> None:
+        def enter_second(*arguments: Any) -> Archive:
             rival.describe(0)
-            enter(*arguments)
+            return entered(*arguments)
 
         def describe_second(*arguments: Any) -> None:
-            rival.describe(0)
+            describe(rival, 0)
             describe(*arguments)
 
         def create_second(name: str, data: bytes) -> None:
@@ -555,9 +555,9 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
             create(name, data)
 
         if rival_comes == "before the listing":
-            monkeypatch.setattr(archive, "enter", enter_second)
+            monkeypatch.setattr(Archive, "entered", enter_second)
         elif rival_comes == "after the listing":
-            monkeypatch.setattr(archive, "describe", describe_second)
+            monkeypatch.setattr(Archive, "describe", describe_second)
         else:
             monkeypatch.setattr(archive.bucket, "create", create_second)
         with pytest.raises(Unavailable, match="has just begun"):

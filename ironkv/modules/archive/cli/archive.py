@@ -59,6 +59,11 @@ It reads every object, replays the log from each snapshot to the next, and compa
 digest that the cluster had there. Then it restores the newest point into a temporary directory in TMPDIR. \
 This needs as much memory as a node."""
 
+ACCEPT_EPILOG = """\
+A history records that it has refused a copy of the cluster's disks. Until that record is removed, `verify` \
+fails, `restore` needs --history, and no old objects are deleted. First stop the refused cluster, or give it \
+another URL. Otherwise it writes the record again."""
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
@@ -70,10 +75,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     verifying = add_command(actions, "verify", "Check that an archive restores the cluster's data", verify)
     forgetting = add_command(actions, "forget", "Make the nodes forget an archive and its errors", forget)
     deleting = add_command(actions, "delete", "Delete one history of an archive", delete)
-    for each in (running, listing, verifying, forgetting, deleting):
+    accepting = add_command(actions, "accept", "Confirm that a history is right after a refusal", accept)
+    for each in (running, listing, verifying, forgetting, deleting, accepting):
         each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
     running.epilog = RUN_EPILOG
     verifying.epilog = VERIFY_EPILOG
+    accepting.epilog = ACCEPT_EPILOG
     defaults = RetentionPolicy()
     running.add_argument(
         "--node", type=_address, action="append", default=[], metavar="HOST:PORT",
@@ -97,13 +104,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     verifying.add_argument(
         "--latest", action="store_true", help="begin at the snapshot before the newest, which takes less time"
     )
-    for each in (listing, verifying, deleting):
+    for each in (listing, verifying, deleting, accepting):
         backups.add_identities(each)
     arguments.add_quiet(verifying)
     backups.add_history(verifying, "verify only this history (default: all)")
-    backups.add_history(deleting, "the history, as `ironkv archive list` names it", required=True)
+    for each in (deleting, accepting):
+        backups.add_history(each, "the history, as `ironkv archive list` names it", required=True)
     deleting.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
-    for each in (parser, listing, verifying, forgetting, deleting):
+    for each in (parser, listing, verifying, forgetting, deleting, accepting):
         arguments.add_json(each)
     for each in (running, forgetting):
         connection_options.add_options(each)
@@ -174,6 +182,18 @@ def delete(options: argparse.Namespace) -> int:
         archive.bucket.delete(name)
     text = f"{options.archive}: deleted the history {history.id}"
     output.result(options, text, url=options.archive, history=history.id, objects=len(objects))
+    return 0
+
+
+def accept(options: argparse.Namespace) -> int:
+    archive = backups.named(backups.listed(options.archive, backups.identities(options)), options.history)
+    refusals = archive.catalog().refusals
+    for refusal in refusals:
+        archive.bucket.delete(refusal.name)
+    text = (
+        f"{options.archive}: removed {counted(len(refusals), 'refusal')} from the history {options.history}"
+    )
+    output.result(options, text, url=options.archive, history=options.history, refusals=len(refusals))
     return 0
 
 
@@ -251,7 +271,7 @@ def show(options: argparse.Namespace) -> int:
 
 
 def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> dict[str, Any]:
-    problems = catalog.problems() + _mixture(archive)
+    problems = catalog.problems() + _divergence(archive, catalog)
     is_encrypted = bool(archive.description and archive.description.encrypted)
     if not options.json:
         contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}{', encrypted' * is_encrypted}"
@@ -326,7 +346,7 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
             (written,) = write_shards([NewShard("verify", {"node1": Path(folder) / "node1"}, newest)], report)
             manifest = written.manifest
             is_shard = written.sharding is not None
-    problems = verdict.problems + _mixture(archive)
+    problems = verdict.problems + _divergence(archive, catalog)
     if not options.json:
         _print_flaws(catalog, problems)
         if problems or manifest is None:
@@ -343,15 +363,21 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
     return {**_facts(archive, catalog, problems), "compared": verdict.compared, **state}, is_shard
 
 
-def _mixture(archive: Archive) -> list[str]:
-    """Return the problem of an archive that is one side of a mixture, or nothing."""
-    if archive.side is None:
-        return []
-    return [
-        f"{archive.bucket.url} is a mixture: copies of the cluster have written different entries, and "
-        f"{archive.history_id} is one side. `ironkv restore` needs --history to choose a side, and "
-        "`ironkv archive delete` removes the wrong one"
+def _divergence(archive: Archive, catalog: Catalog) -> list[str]:
+    """Return the problems of an archive that may have the writes of a copy of the cluster."""
+    problems = [
+        f"{refusal}. Either that cluster or the history {archive.history_id} is of a copy of the disks. If "
+        "the history is right, confirm it with `ironkv archive accept`. Otherwise remove it with `ironkv "
+        "archive delete`. Until then, `ironkv restore` needs --history"
+        for refusal in catalog.refusals[:1]
     ]
+    if archive.side is not None:
+        problems.append(
+            f"{archive.bucket.url} is a mixture: copies of the cluster have written different entries, and "
+            f"{archive.history_id} is one side. `ironkv restore` needs --history to choose a side, and "
+            "`ironkv archive delete` removes the wrong one"
+        )
+    return problems
 
 
 def _print_flaws(catalog: Catalog, problems: list[str]) -> None:

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from ironkv.modules.archive.node.marks import load_by_name
 from ironkv.replication import messages
 from ironkv.replication.group import Group
 from ironkv.replication.lineage import Lineage
@@ -33,7 +34,7 @@ class EvidenceKeeper:
         self._group = group
         self._lineage = lineage
         self._file = group.persistence.directory.path / FILE
-        self._by_name = self._load()
+        self._by_name = load_by_name(self._file, dict[str, Evidence], "an archive may begin a new history")
         self._is_saved = True
         self._is_saving = False
         group.channel.on((messages.ARCHIVE_EVIDENCE,), self._on_message)
@@ -80,15 +81,6 @@ class EvidenceKeeper:
             if is_newer and evidence.cluster_id == self._lineage.cluster_id:
                 self._keep(name, evidence)
         self._save()
-
-    def _load(self) -> dict[str, Evidence]:
-        try:
-            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, Evidence])
-        except FileNotFoundError:
-            return {}
-        except (OSError, msgspec.MsgspecError) as error:
-            log.warning("%s cannot be read, so an archive may begin a new history: %s", self._file, error)
-            return {}
 
     def _save(self) -> None:
         if self._is_saved or self._is_saving:

@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -40,6 +41,8 @@ NOTHING: Final = -1
 READ_BYTES: Final = 1 << 20
 READ_ENTRIES: Final = 4_096
 """Maximum bytes and entries of one read, which then takes a few milliseconds."""
+
+T = TypeVar("T")
 
 
 class Mark(msgspec.Struct):
@@ -74,6 +77,17 @@ class ArchiveStatus(NamedTuple):
     """Whether `archive.url` names it."""
 
 
+def load_by_name(file: Path, shape: type[dict[str, T]], consequence: str) -> dict[str, T]:
+    """Return what a JSON file has for each archive. An unreadable file is logged with its consequence."""
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=shape)
+    except FileNotFoundError:
+        return {}
+    except (OSError, msgspec.MsgspecError) as error:
+        log.warning("%s cannot be read, so %s: %s", file, consequence, error)
+        return {}
+
+
 class ArchiveMarks:
     """Marks of this node, by the names of their archives."""
 
@@ -86,22 +100,13 @@ class ArchiveMarks:
         self._own_failure = ""
         self._is_own_failure_lasting = False
         self._file = group.persistence.directory.path / FILE
-        self.marks = self._load()
+        self.marks = load_by_name(self._file, dict[str, Mark], "no archive is known until it reports")
         self._saved = msgspec.json.encode(self.marks)
         group.persistence.limit_trimming(self._may_trim_to)
         group.channel.on((messages.ARCHIVED,), lambda peer, message: self._set(*message[1:]))
         group.channel.on((messages.ARCHIVE_TROUBLE,), lambda peer, message: self._set_trouble(*message[1:]))
         group.cron.every(SAVE_EVERY_S, self._save)
         group.cron.every(1.0, self._count_silence)
-
-    def _load(self) -> dict[str, Mark]:
-        try:
-            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, Mark])
-        except FileNotFoundError:
-            return {}
-        except (OSError, msgspec.MsgspecError) as error:
-            log.warning("%s cannot be read, so no archive is known until it reports: %s", self._file, error)
-            return {}
 
     def _save(self) -> None:
         data = msgspec.json.encode(self.marks)

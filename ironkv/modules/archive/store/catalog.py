@@ -4,6 +4,7 @@
     log/FIRST-LAST-TERM-TIME                              a segment: the entries from FIRST to LAST
     snapshots/INDEX-TERM-TIME-KIND-TOKEN/NUMBER-of-COUNT  a part of a backup file with the state at INDEX
     skips/INDEX-TERM-CHECKSUM-ITEM                        an empty object for each use of `ironkv skip`
+    refusals/INDEX-TERM-TIME                              an empty object: a refused cluster lacks this entry
     claim-CLUSTER-TOKEN                                   an empty object, while a cluster takes the folder
 
 TERM and TIME are those of the last entry. KIND is `start` if the archive began or began again there, and else
@@ -32,9 +33,11 @@ BRANCHES: Final = "branches/"
 """Folder with the histories of the same cluster id that could not continue this one."""
 CLAIM: Final = "claim-"
 SKIPS: Final = "skips/"
+REFUSALS: Final = "refusals/"
 UNLIMITED: Final = 1 << 62
 
 _SEGMENT: Final = re.compile(r"log/(\d{16})-(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)", re.ASCII)
+_REFUSAL: Final = re.compile(rf"{REFUSALS}(\d{{16}})-([1-9]\d*|0)-([1-9]\d{{0,12}}|0)", re.ASCII)
 _OF_SHARD: Final = re.compile(rf"{SHARDS}[^/]+/[0-9a-f]{{16}}/.")
 _OF_HISTORY: Final = re.compile(rf"{HISTORIES}([0-9a-f]{{16}})/.")
 _OF_BRANCH: Final = re.compile(rf"{BRANCHES}([0-9a-f]{{16}})/.")
@@ -72,6 +75,21 @@ class Point(NamedTuple):
     def precedes(self, other: Point) -> bool:
         """Return whether one log could have this point and, at the same index or later, the other one."""
         return self.entry <= other.entry and self.term <= other.term and self.time_ms <= other.time_ms
+
+
+class Refusal(NamedTuple):
+    """Record that a cluster with the folder's id was refused. That cluster or the folder is of a copy."""
+
+    lacked: Point
+    """End of the folder at that time, which the cluster's log did not have."""
+
+    @property
+    def name(self) -> str:
+        entry, term, time_ms = self.lacked
+        return f"{REFUSALS}{entry:016}-{term}-{time_ms}"
+
+    def __str__(self) -> str:
+        return f"a cluster with the same id was refused, because its log lacks {self.lacked}"
 
 
 class Segment(NamedTuple):
@@ -171,6 +189,7 @@ class Catalog:
         """All snapshots, including those that lack parts."""
         self.skips: list[Skip] = []
         """What the cluster has removed from its log. The segments may still have it."""
+        self.refusals: list[Refusal] = []
         self.foreign: list[str] = []
         """Names that no uploader writes."""
         self._read(sizes)
@@ -197,6 +216,8 @@ class Catalog:
                 snapshots.setdefault(snapshot, snapshot).sizes[int(found[6])] = size
             elif name.startswith(SKIPS) and (skip := Skip.named(name.removeprefix(SKIPS))):
                 self.skips.append(skip)
+            elif found := _REFUSAL.fullmatch(name):
+                self.refusals.append(Refusal(Point(*map(int, found.groups()))))
             elif name != DESCRIPTION and size:  # some stores show folders as empty objects
                 self.foreign.append(name)
         self.snapshots = sorted(snapshots)

@@ -10,6 +10,7 @@ So histories cannot mix, and retention cannot touch the points of another histor
 
 A folder, its branches and the sides of a mixture (`mixtures`) all have one cluster id. Nothing tells which of
 them is the original and which a copy, so a restore never chooses among them by itself (DESIGN.md).
+For the same reason, a restore takes a folder that has refused a cluster with that id only if it is named.
 """
 
 from __future__ import annotations
@@ -237,6 +238,7 @@ def deletions(histories: Sequence[History], doomed: Archive) -> Iterator[tuple[A
                 yield archive, name
         if not other_sides:
             yield from ((archive, SKIPS + skip.name) for skip in catalog.skips)
+            yield from ((archive, refusal.name) for refusal in catalog.refusals)
             yield archive, DESCRIPTION
 
 
@@ -253,20 +255,23 @@ def choose(
     candidates = [each for each in histories if each.id in named]
     if not candidates:
         candidates = of_same_log(histories, _in_use(histories, index, time_ms).archive)
-    chosen = _only(candidates, "")
+    chosen = _only(candidates, named, "")
     shards = []
     for folder in {each.archive.log_url: each for each in chosen.shards}.values():
         rivals = of_same_log(chosen.shards, folder.archive)
         wanted = [each for each in rivals if each.archive.history_id in named]
-        shards.append(_only(wanted or rivals, f" of {folder.name}"))
+        shards.append(_only(wanted or rivals, named, f" of {folder.name}"))
     return History(chosen.archive, chosen.catalog, shards)
 
 
-def _only(candidates: Sequence[Listed], owner: str) -> Listed:
+def _only(candidates: Sequence[Listed], named: Collection[str], owner: str) -> Listed:
+    ids = ", ".join(each.archive.history_id for each in candidates)
     if len(candidates) > 1:
-        ids = ", ".join(each.archive.history_id for each in candidates)
         raise ChoiceNeeded(f"the histories {ids}{owner} may be of different copies of the cluster")
-    return candidates[0]
+    (only,) = candidates
+    if only.catalog.refusals and only.archive.history_id not in named:
+        raise ChoiceNeeded(f"the history {ids}{owner} may be that of a copy ({only.catalog.refusals[0]})")
+    return only
 
 
 def _in_use(histories: Sequence[History], index: int, time_ms: int) -> History:

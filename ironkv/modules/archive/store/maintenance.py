@@ -3,23 +3,25 @@
 Once a minute, the thread lists the archive. It notices lost objects, joins small segments, takes a snapshot
 if one is due, and deletes what the retention policy no longer needs. Each step is safe if the process is
 killed, or if another uploader does the same.
+
+The thread changes a folder only once the uploader has proven that the folder's end is in the nodes' log.
+Otherwise a copy of the disks could add its snapshot to the original's history, or delete objects there.
 """
 
 from __future__ import annotations
 
-import copy
 import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.errors import Fault
 from ironkv.modules.archive.store import mixtures
 from ironkv.modules.archive.store.bucket import BucketError, Missing
-from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Segment, Snapshot
+from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point, Segment, Snapshot
 from ironkv.modules.archive.store.objects import OBJECT_BYTES, Archive, Frame
 from ironkv.modules.archive.store.source import NodeError, Source
 
@@ -47,6 +49,13 @@ class RetentionPolicy:
     """Days for which every point can be restored; 0: for ever."""
 
 
+class Proof(NamedTuple):
+    """A folder, and its newest point that the uploader has written or has found in the nodes' log."""
+
+    archive: Archive
+    point: Point
+
+
 class Stopped(Exception):
     """The process was asked to stop during a long task."""
 
@@ -67,19 +76,16 @@ def persistently(request: Callable[[], None], stopping: threading.Event) -> None
 class ArchiveMaintenance:
     """The periodic tasks of one archive, and their thread."""
 
-    def __init__(
-        self, archive: Archive, source: Source, policy: RetentionPolicy, stopping: threading.Event
-    ) -> None:
-        self._archive = archive
+    def __init__(self, source: Source, policy: RetentionPolicy, stopping: threading.Event) -> None:
         self.source = source
         self._policy = policy
         self._stopping = stopping
-        self.uploaded = 0
-        """Newest entry that the uploader takes for uploaded."""
+        self.proof: Proof | None = None
+        """The folder to maintain. The uploader sets it; None while no folder is known to be the nodes'."""
         self.in_doubt = threading.Event()
         """Set if the archive may not be as the uploader has left it. The uploader then looks at it again."""
         self.wait_for_entries: Callable[[], object] = self._pause
-        """Lets `uploaded` advance. Without the thread, that is the uploader's own step."""
+        """Lets `proof` advance. Without the thread, that is the uploader's own step."""
         self._damaged: set[Segment | Snapshot] = set()
         self._whole: Snapshot | None = None
         """Last snapshot that was read without a fault."""
@@ -87,8 +93,8 @@ class ArchiveMaintenance:
         self._error: BaseException | None = None
 
     def start(self) -> None:
-        """Start the thread, unless it was started before."""
-        if self._thread.ident is None:
+        """Start the thread, unless it was started before or has no folder yet."""
+        if self._thread.ident is None and self.proof is not None:
             self._thread.start()
 
     def close(self) -> None:
@@ -121,16 +127,27 @@ class ArchiveMaintenance:
             self._error = error
 
     def _probe(self) -> None:
+        if (proof := self.proof) is None:
+            return
         described = None
         with suppress(BucketError):
-            described = self._archive.read_description()
-        if described is None or described.cluster_id != self._archive.cluster_id:
+            described = proof.archive.read_description()
+        if described is None or described.cluster_id != proof.archive.cluster_id:
             self.in_doubt.set()
+
+    def _wait_for_proof(self, archive: Archive, entry: int) -> bool:
+        """Wait until a folder is proven up to an entry. Return False if the uploader leaves the folder."""
+        while (proof := self.proof) is not None and proof.archive is archive:
+            if proof.point.entry >= entry:
+                return True
+            self.wait_for_entries()
+        return False
 
     def do_chores(self, now_ms: int) -> list[Exception]:
         """Do all that is due at this Unix time. Return the errors of the bucket and of the nodes."""
-        archive = self._archive
-        uploaded = self.uploaded
+        if (proof := self.proof) is None:
+            return []
+        archive, proven = proof
         try:
             catalog = archive.catalog()
             is_mixed = bool(mixtures.sides(archive, catalog))
@@ -139,26 +156,27 @@ class ArchiveMaintenance:
             return [error]
         described = archive.description
         is_ours = described is not None and described.cluster_id == archive.cluster_id
-        if not is_ours or catalog.end is None or catalog.end.entry < uploaded:
-            log.error("%s has lost objects, or another cluster writes to it", self._archive.bucket.url)
+        if not is_ours or catalog.end is None or catalog.end.entry < proven.entry:
+            log.error("%s has lost objects, or another cluster writes to it", archive.bucket.url)
             self.in_doubt.set()
             return []
         if is_mixed:  # joining or deleting would destroy one of the sides
             self.in_doubt.set()
             return []
-        if catalog.end.entry > self.uploaded:  # another uploader has gone on, possibly that of a copy
-            self.in_doubt.set()
+        if catalog.end.entry > (self.proof or proof).point.entry:
+            self.in_doubt.set()  # another uploader has gone on, possibly that of a copy
+        if not self._wait_for_proof(archive, catalog.end.entry):
+            return []
         errors: list[Exception] = []
         for chore in (self._describe, self._join_segments, self._take_snapshot, self._delete_old):
             try:
-                chore(catalog, now_ms)
+                chore(archive, catalog, now_ms)
             except (BucketError, NodeError) as error:  # a user that may not delete still needs snapshots
                 errors.append(error)
         return errors
 
-    def _describe(self, catalog: Catalog, now_ms: int) -> None:
+    def _describe(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
         """Record the newest entry, and the other histories that exist now (`History.ran_beside`)."""
-        archive = self._archive
         has_entry = catalog.ranges[-1].end.entry
         archive.describe(has_entry)
         whole = catalog if archive.bucket.url == archive.root.url else Catalog(archive.root.sizes())
@@ -179,14 +197,13 @@ class ArchiveMaintenance:
 
     # -- small segments
 
-    def _join_segments(self, catalog: Catalog, now_ms: int) -> None:
+    def _join_segments(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
         """Replace the segments of each past minute by one, and later those of each past hour."""
-        archive = copy.copy(self._archive)  # the uploader may move on to a branch between a read and a write
         for run in self._runs(catalog, max(now_ms, catalog.ranges[-1].end.time_ms)):
             replaced = catalog.within(run[0].first, run[-1].end.entry)
             if self._stopping.is_set():
                 raise Stopped
-            if replaced and (frames := self._frames_of(run)):
+            if replaced and (frames := self._frames_of(archive, run)):
                 if len(run) > 1:
                     archive.put_joined(run, frames)
                 for segment in replaced:
@@ -213,13 +230,13 @@ class ArchiveMaintenance:
             if run:
                 yield run
 
-    def _frames_of(self, run: list[Segment]) -> list[Frame]:
+    def _frames_of(self, archive: Archive, run: list[Segment]) -> list[Frame]:
         """Return the frames of adjacent segments without needless ones; none if a segment cannot be read."""
         frames: list[Frame] = []
         reached = 0
         for segment in run:
             try:
-                for frame in self._archive.segment_frames(segment):
+                for frame in archive.segment_frames(segment):
                     if (last := int(frame.place[1])) > reached:
                         frames.append(frame)
                         reached = last
@@ -233,7 +250,7 @@ class ArchiveMaintenance:
 
     # -- snapshots
 
-    def _take_snapshot(self, catalog: Catalog, now_ms: int) -> None:
+    def _take_snapshot(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
         """Upload a snapshot if the newest one is old, or if a restore would have much to replay after it."""
         newest = catalog.ranges[-1].snapshots[-1]
         end = catalog.ranges[-1].end
@@ -253,22 +270,23 @@ class ArchiveMaintenance:
         with file:
             self.source.switch()  # a node that is cut off would offer the same old state for ever
             # A snapshot beyond the segments would look as if these were lost.
-            while self.uploaded < point.entry:
-                self.wait_for_entries()
-            current = self._archive.catalog().ranges[-1:]
+            if not self._wait_for_proof(archive, point.entry):
+                return
+            current = archive.catalog().ranges[-1:]
             if current and current[0].snapshots[-1].point.entry < point.entry <= current[0].end.entry:
-                for write in self._archive.snapshot_parts(point, file, is_start=False):
+                for write in archive.snapshot_parts(point, file, is_start=False):
                     persistently(write, self._stopping)
                 log.info("uploaded a snapshot of %s", point)
 
     # -- retention
 
-    def _delete_old(self, catalog: Catalog, now_ms: int) -> None:
+    def _delete_old(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
         """Delete all that precedes the newest snapshot from which every point of the kept days follows.
 
-        The days end with the newest entry at the latest, so a clock that jumps ahead deletes nothing.
+        The days end with the newest entry at the latest, so a clock that jumps ahead deletes nothing. After
+        a refusal, the old objects may be all that the original has in the archive.
         """
-        if not self._policy.keep_days:
+        if not self._policy.keep_days or catalog.refusals:
             return
         horizon_ms = min(now_ms, catalog.ranges[-1].end.time_ms) - self._policy.keep_days * DAY_MS
         old = [each for one in catalog.ranges for each in one.snapshots if each.point.time_ms <= horizon_ms]
@@ -281,18 +299,18 @@ class ArchiveMaintenance:
             for number in sorted(snapshot.sizes, reverse=True)  # without its last part, it is unfinished
         ]
         names += [segment.name for segment in catalog.segments if segment.end.entry <= base]
-        if names and self._is_whole(old[-1]):
+        if names and self._is_whole(archive, old[-1]):
             for name in names:
-                self._archive.bucket.delete(name)
+                archive.bucket.delete(name)
             log.info("deleted %d objects: the archive now begins with %s", len(names), old[-1].point)
 
-    def _is_whole(self, snapshot: Snapshot) -> bool:
+    def _is_whole(self, archive: Archive, snapshot: Snapshot) -> bool:
         """Read a snapshot, because the objects before it are the only other way to its points."""
         if snapshot == self._whole:  # a store that denies deletions must not send it every minute
             return True
         try:
             for number in sorted(snapshot.sizes):
-                self._archive.part_frame(snapshot, number)
+                archive.part_frame(snapshot, number)
         except Fault as fault:
             log.error("%s. Older objects are kept in its place", fault)
             self._damaged.add(snapshot)

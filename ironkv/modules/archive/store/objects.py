@@ -29,9 +29,11 @@ from ironkv.modules.archive.store.catalog import (
     BRANCHES,
     CLAIM,
     DESCRIPTION,
+    REFUSALS,
     SKIPS,
     Catalog,
     Point,
+    Refusal,
     Segment,
     Snapshot,
 )
@@ -112,13 +114,18 @@ class Archive:
         """Names of the objects of one side of a mixture, to which `catalog` is limited; None for all."""
         self._side_number = 0
 
-    def enter(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...], branch: str = "") -> None:
-        """Use the folder of a cluster's log, or a branch in that folder, from now on. Call `catalog` next."""
-        self.bucket = Bucket(f"{folder.url}/{BRANCHES}{branch}", create=True) if branch else folder
-        self.branch = branch
-        self.cluster_id = cluster_id
-        self.origins = origins
-        self.description = None
+    def entered(self, folder: Bucket, cluster_id: str, origins: tuple[Origin, ...], branch: str) -> Archive:
+        """Return a writer for the folder of a cluster's log, or for a branch there. Call its `catalog` next.
+
+        This archive keeps its folder, because the thread of the maintenance may be using it.
+        """
+        other = copy.copy(self)
+        other.bucket = Bucket(f"{folder.url}/{BRANCHES}{branch}", create=True) if branch else folder
+        other.branch = branch
+        other.cluster_id = cluster_id
+        other.origins = origins
+        other.description = None
+        return other
 
     @property
     def log_url(self) -> str:
@@ -166,7 +173,11 @@ class Archive:
         if self.side is not None:
             sizes = self.bucket.sizes()
             return Catalog(
-                {name: sizes[name] for name in sizes if name in self.side or name.startswith(SKIPS)}
+                {
+                    name: sizes[name]
+                    for name in sizes
+                    if name in self.side or name.startswith((SKIPS, REFUSALS))
+                }
             )
         known = description.has_entry if description else 0
         catalog = Catalog(self.bucket.sizes(), known)
@@ -255,6 +266,11 @@ class Archive:
         for skip in skips:
             if skip not in known:
                 self.bucket.put(SKIPS + skip.name, b"")
+
+    def put_refusal(self, lacked: Point) -> None:
+        """Record that a cluster was refused. A refused uploader keeps trying, and one record is enough."""
+        if not self.catalog().refusals:
+            self.bucket.put(Refusal(lacked).name, b"")
 
     def put_joined(self, run: Sequence[Segment], frames: Sequence[Frame]) -> None:
         """Write the frames of adjacent segments as one."""
@@ -349,10 +365,13 @@ class Archive:
         """Yield the entries after the index `after`, up to `last`, without what the cluster has skipped."""
         previous: Entry | None = None
         relisted_at = -1
+        starts = [each.point for each in catalog.snapshots if each.is_start and not each.missing]
         while after < last:
             try:
                 for segment in catalog.chain(after):
                     for frame in self.segment_frames(segment):
+                        if previous is None and not _continues_start(frame, after, starts):
+                            raise _diverged(self.bucket.where(segment.name), after)
                         for entry in self._entries_of(frame, segment, after, previous):
                             yield after_skips(entry, catalog.skips)
                             previous = entry
@@ -390,10 +409,21 @@ class Archive:
         if previous is not None:
             fits = entries[overlap - 1] == previous if overlap else frame.after_ms in (0, stamp_of(previous))
             if not fits:
-                raise Fault(
-                    f"{where} does not continue entry {after}: it is of a diverged copy of the cluster"
-                )
+                raise _diverged(where, after)
         return entries[overlap:]
+
+
+def _continues_start(frame: Frame, after: int, starts: Sequence[Point]) -> bool:
+    """Return False if a range begins at entry `after`, and the frame follows another entry with that index.
+
+    No replay leads to the snapshot with which a range begins, so only its time ties it to the log behind it.
+    """
+    times = [each.time_ms for each in starts if each.entry == after]
+    return not times or frame.place[0] != after + 1 or frame.after_ms in (0, *times)
+
+
+def _diverged(where: str, after: int) -> Fault:
+    return Fault(f"{where} does not continue entry {after}: it is of a diverged copy of the cluster")
 
 
 def _shown(frame: Frame) -> str:

@@ -7,7 +7,7 @@ A copy of the nodes' disks has the same cluster id. So the uploader continues a 
 the folder's last entry is in the nodes' log (DESIGN.md):
 
     the node has that entry, or its evidence names it      continue
-    the node has another entry there, or had one before    refuse
+    the node has another entry there, or had one before    refuse, and record that in the folder
     neither is known, or a copy has written to the folder  begin a new history, in a branch of the folder
 """
 
@@ -30,6 +30,7 @@ from ironkv.modules.archive.store.bucket import BucketError, Unavailable
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point
 from ironkv.modules.archive.store.maintenance import (
     ArchiveMaintenance,
+    Proof,
     RetentionPolicy,
     Stopped,
     persistently,
@@ -72,7 +73,7 @@ class Uploader:
         self.archive = archive
         self.source = make_source()
         self.stopping = threading.Event()
-        self.maintenance = ArchiveMaintenance(archive, make_source(), policy, self.stopping)
+        self.maintenance = ArchiveMaintenance(make_source(), policy, self.stopping)
         self.position: Point | None = None
         """Newest point of the archive; None if it has none."""
         self.has_resumed = False
@@ -86,10 +87,13 @@ class Uploader:
         """Monotonic time at which `FINISH_S` ends; 0 until the request to stop was noticed."""
         self._trusted_until = 0.0
         """Monotonic time at which `TRUSTED_S` ends."""
-        self._proven: Point | None = None
-        """Newest point of the folder that this uploader has written, or has found in the nodes' log."""
         self._checked = 0
         """Number of the last connection whose node was found to have the archive's log."""
+
+    @property
+    def _uploaded(self) -> int:
+        """Newest entry that this uploader takes for uploaded."""
+        return self.position.entry if self.position else 0
 
     def run(self, interval_s: float = INTERVAL_S) -> None:
         """Upload until `stopping` is set. Raises WrongCluster, a rejected login, or any unexpected error."""
@@ -197,16 +201,16 @@ class Uploader:
 
     def _resume(self) -> None:
         """Continue from the end of the nodes' history in the archive, or prepare a folder for it."""
-        archive = self.archive
         source = self.source
         source.read(UNLIMITED)
         # The node is asked before the bucket is listed, because another uploader may advance both.
         uploaded, origins = source.ask_about(self._name)
-        uploaded = max(uploaded, self.maintenance.uploaded)
+        uploaded = max(uploaded, self._uploaded)
         evidence = source.evidence(self._name)
         if evidence is not None and evidence.reached is None and evidence.branch:
             uploaded = 0  # the mark is still that of the folder which the cluster has left
-        catalog = self._enter_history(origins, archive.branch if evidence is None else evidence.branch)
+        catalog = self._enter_history(origins, self.archive.branch if evidence is None else evidence.branch)
+        archive = self.archive
         url = archive.bucket.url
         described = archive.description
         if described is not None and described.encrypted and not archive.recipients:
@@ -220,7 +224,8 @@ class Uploader:
             loss = f"{url} has lost objects: it had entry {uploaded}, and now {left}"
             log.error("%s", loss)
             source.tell(self._name, "LOST", loss)
-        archive.describe(described.has_entry if described else 0, source.map_id)
+        if described is None or described.cluster_id != source.cluster_id:
+            archive.describe(0, source.map_id)  # this takes the folder, unless a rival was faster
         is_news = catalog.end != self.position
         self._move_to(catalog.end)
         self.has_resumed = True
@@ -228,12 +233,12 @@ class Uploader:
         if is_news or self.position is None:
             for problem in catalog.problems():
                 log.error("%s: %s", url, problem)
-        if self._proven is None and self.position is not None:
+        if self.maintenance.proof is None and self.position is not None:
             log.info("continuing %s after %s", url, self.position)
         return None
 
     def _enter_history(self, origins: tuple[Origin, ...], branch: str) -> Catalog:
-        """Let the archive use the folder of the nodes' history, and list that. Raises WrongCluster."""
+        """Let `archive` be the folder of the nodes' history, and list that. Raises WrongCluster."""
         archive = self.archive
         cluster_id = self.source.cluster_id
         catalog = archive.catalog()
@@ -242,15 +247,19 @@ class Uploader:
             archive.cluster_id = cluster_id
             return catalog
         folder, origins = histories.folder_for(archive.root, cluster_id, origins, archive.recipients)
-        archive.enter(folder, cluster_id, origins, branch)
-        self._proven = None
-        return archive.catalog()
+        self.maintenance.proof = None
+        self.archive = archive.entered(folder, cluster_id, origins, branch)
+        return self.archive.catalog()
+
+    def _update_description(self) -> None:
+        """Record whether the objects are encrypted, and the map of a cluster that has become a shard."""
+        if (described := self.archive.description) is not None:
+            self.archive.describe(described.has_entry, self.source.map_id)
 
     def _move_to(self, position: Point | None, stamp_ms: int = 0) -> None:
         self.position = position
         self._stamp_ms = stamp_ms
         self._trusted_until = time.monotonic() + TRUSTED_S
-        self.maintenance.uploaded = position.entry if position else 0
 
     def _copy_entries(self, position: Point) -> bool | None:
         """Upload the entries after `position`, as `upload` does.
@@ -273,12 +282,13 @@ class Uploader:
             self._note(position)
             # A node records a skip only while it is stopped, so it is enough to ask each new connection.
             self.archive.put_skips(source.skips(self._name))
-            self._proven = position
+            self.maintenance.proof = Proof(self.archive, position)
             self._checked = source.connections
             self._stamp_ms = next(map(stamp_of, source.read(position.entry).entries), 0)
         elif reading.entries and time.monotonic() > self._trusted_until:
             self.has_resumed = False
             return False
+        self._update_description()
         entries: list[Entry] = []
         more = reading.entries
         size = 0
@@ -290,18 +300,14 @@ class Uploader:
             more = source.read(entries[-1].index + 1).entries
         if entries:
             self._note(position, offered=end_of(position, entries))
-            self.has_resumed = (
-                False  # after an error, only a listing can tell whether the segment has arrived
-            )
-            position = self.archive.put_entries(position, self._stamp_ms, entries)
+            # After a failover, an entry can have an earlier timestamp than its point. A reader compares both.
+            after_ms = self._stamp_ms if self._stamp_ms == position.time_ms else 0
+            # After an error, only a listing can tell whether the segment has arrived.
+            self.has_resumed = False
+            position = self.archive.put_entries(position, after_ms, entries)
             self.has_resumed = True
-            self._proven = position
+            self.maintenance.proof = Proof(self.archive, position)
             self._move_to(position, stamp_of(entries[-1]))
-        if (described := self.archive.description) is not None and source.map_id not in (
-            "",
-            described.map_id,
-        ):
-            self.archive.describe(described.has_entry, source.map_id)  # the cluster has become a shard
         self._report(position.entry)
         if not reading.is_current:  # it may be cut off, and would then have nothing new for ever
             raise NodeError(f"{source.address} does not reach a leader")
@@ -346,13 +352,17 @@ class Uploader:
 
     def _leave(self, end: Point) -> bool:
         """Leave a folder whose end is not in the nodes' log. Raises WrongCluster unless a branch begins."""
-        if self._proven is not None and self._has(self._proven):  # this cluster was there first
+        proof = self.maintenance.proof
+        if proof is not None and self._has(proof.point):  # this cluster was there first
             return self._begin_branch(f"a copy of this cluster has continued it up to {end}")
         self.source.note(self._name, Evidence(self.archive.branch, lacks=end))
+        # This cluster may be the original, if a copy was started first. Whoever restores must learn that.
+        self.archive.put_refusal(end)
         raise WrongCluster(
             f"the log of {self.source.address} does not have {end}, with which the archive ends. "
             "Are the nodes' disks a copy, or were they set back? Such a cluster needs a new prefix in "
-            "archive.url, or a history of its own, which `ironkv recover` gives it"
+            "archive.url, or a history of its own, which `ironkv recover` gives it. If these nodes are the "
+            "original, stop the copy, and remove its history with `ironkv archive delete`"
         )
 
     def _begin_branch(self, reason: str) -> bool:
@@ -372,7 +382,7 @@ class Uploader:
         return False
 
     def _report(self, needed: int) -> None:
-        self.source.call("IRONKV", "ARCHIVED", self._name, self.maintenance.uploaded, needed)
+        self.source.call("IRONKV", "ARCHIVED", self._name, self._uploaded, needed)
 
     def _begin(self) -> bool:
         """Begin the archive with a snapshot, or begin it again after a gap."""
@@ -386,6 +396,7 @@ class Uploader:
                 "exceeded journal.max_archive_backlog or the disk. Beginning again with a snapshot",
                 before,
             )
+        self._update_description()
         self._report(reading.applied)
         point, file = self.source.snapshot()
         with file:
@@ -400,7 +411,7 @@ class Uploader:
                     write_part()
         log.info("%s can be restored from %s on", self.archive.bucket.url, point)
         self._move_to(point)
-        self._proven = point
+        self.maintenance.proof = Proof(self.archive, point)
         self._report(point.entry)
         return False
 
