@@ -94,7 +94,7 @@ class MeteredRequest(NeedsState):
         if watched:
             # The watch has ended. An eviction that makes room spares the watched keys, but its records still
             # change a recorded stream.
-            ids = [] if draft.recording is None else draft.recording.last_ids(watched)
+            ids = [] if draft.tables.recording is None else draft.tables.recording.last_ids(watched)
             if self.recorded_ids not in (None, ids):
                 return RefusedWrite(original, NULL_ARRAY)
             self.recorded_ids = ids

@@ -151,7 +151,7 @@ def test_one_fact_makes_one_finding(facts: dict[str, str], level: Level, subject
         ({"raft_behind_seconds": "node2=0,node3=40"}, "followers", "node3 lacks the writes of the last 40 s"),
         ({"raft_unapplied_seconds": "7"}, "writes", "have waited at node1 for 7 s"),
         ({"migration_state": "stopped", "migration_error": "no room"}, "migration", "has stopped: no room"),
-        ({"migration_state": "following", "migration_lag_seconds": "?"}, "checks", "migration_checks failed"),
+        ({"migration_state": "following", "migration_lag_seconds": "?"}, "checks", "migration.checks failed"),
     ],
 )
 def test_one_fact_of_the_leader_makes_one_error(facts: dict[str, str], subject: str, said: str) -> None:

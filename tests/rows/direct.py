@@ -74,7 +74,7 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
         row.key_flags_of(args)
     if row.find_prefixes is not None:
         with suppress(CommandError):
-            row.find_prefixes(data.keyspace.tables.indexes, args)
+            row.find_prefixes(data.keyspace.tables, args)
     classify(row, args)  # it calls `shard_refusal`, for requests that nothing has checked
     if row.fills is not None:
         row.fills(args, 0, {(0, b"list"), (1, b"list")})

@@ -141,6 +141,6 @@ class CountedMemory:
                 getsizeof(each) if type(each) is bytes else footprint(each, SAMPLES) for each in values
             )
             total += DEADLINE_BYTES * sum(map(len, filter(None, database.deadlines)))
-        for derived in self._keyspace.derived:
+        for derived in self._keyspace.observers.derived:
             total += derived.size_bytes
         return total

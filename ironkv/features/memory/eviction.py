@@ -351,6 +351,6 @@ def _size_of(database: Database, key: bytes) -> int:
     deadlines = database.deadlines[slot]
     deadline = DEADLINE_BYTES if deadlines and key in deadlines else 0
     size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
-    for derived in database.keyspace.derived:
+    for derived in database.keyspace.observers.derived:
         size += derived.bytes_for(database.index, key)
     return KEY_BYTES + getsizeof(key) + deadline + size

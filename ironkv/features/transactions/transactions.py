@@ -341,7 +341,7 @@ class Transactions(Feature):
             watched = item.watched = {name for _, name in watching.watch.keys}
             # `may_touch` parses other clients' commands, and may raise an exception. So it comes before
             # `hand_over`, while the client still owns the watch.
-            is_contended = may_touch(group.proposals.unresolved(), watched, self.keyspace.recording)
+            is_contended = may_touch(group.proposals.unresolved(), watched, self.keyspace.tables.recording)
             item.queued = None
             decision = partial(self._decide, watching.hand_over(client), item)
             if not is_contended:

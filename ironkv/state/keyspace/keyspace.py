@@ -21,12 +21,12 @@ from ironkv.state.keyspace.accesses import Accesses
 from ironkv.state.keyspace.counters import KeyspaceCounters
 from ironkv.state.keyspace.database import Database, ExpiryNotLogged
 from ironkv.state.keyspace.garbage import Garbage
-from ironkv.state.keyspace.observers import Cause, DerivedData, Observers, Replacement
+from ironkv.state.keyspace.observers import Cause, Observers, Replacement
 from ironkv.state.slot_ranges import ALL_SLOTS, bits_of, ranges_of
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table
-from ironkv.state.tables.views import NO_EXPIRY_MS, Recording, SlotOwnership, Upstream
+from ironkv.state.tables.views import NO_EXPIRY_MS, SlotOwnership, Upstream
 from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX
 from ironkv.state.types.values import Value
 from ironkv.state.types.write_limits import WriteLimits
@@ -63,7 +63,7 @@ class Keyspace:
 
     __slots__ = (
         "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "counters", "databases",
-        "derived", "for_others", "garbage", "limits", "logged_form", "now_ms", "observers",
+        "for_others", "garbage", "limits", "logged_form", "now_ms", "observers",
         "outdated_members", "packing_due", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables",
         "unpacked",
     )  # fmt: skip
@@ -72,7 +72,6 @@ class Keyspace:
     feature_level = _shorthand(Tables.feature_level)
     slot_ownership = cast("SlotOwnership | None", property(attrgetter("tables.slot_ownership")))
     upstream = cast("Upstream | None", property(attrgetter("tables.upstream")))
-    recording = cast("Recording | None", property(attrgetter("tables.recording")))
 
     def __init__(self, tables: Tables | None = None, read_rng: random.Random | None = None) -> None:
         """Create an empty keyspace. The arguments are for a draft, which takes them from its keyspace."""
@@ -105,7 +104,6 @@ class Keyspace:
 
         # -- the parts of this node that follow the state
         self.observers = Observers()
-        self.derived: list[DerivedData] = []
         self.counters = KeyspaceCounters()
         self.before_write: Callable[[dict[bytes, Value]], None] | None = None
         """Callback of the snapshot in progress. It gets the values of a slot before their first change."""
@@ -161,7 +159,7 @@ class Keyspace:
 
     def recorded_streams(self, index: int) -> set[bytes]:
         """Return the streams of a database to which entries append by themselves. Eviction spares them."""
-        return set() if self.recording is None else self.recording.streams_in(index)
+        return set() if self.tables.recording is None else self.tables.recording.streams_in(index)
 
     def leave_upstream(self) -> None:
         """Forget the upstream, so that writes are accepted. Only drafts and offline tools may do that."""

@@ -156,9 +156,10 @@ O = TypeVar("O", bound=Observer)  # noqa: E741
 class Observers:
     """The observers of one keyspace. Its reporting methods have the names of those of `Observer`."""
 
-    __slots__ = ("_keys_of", "_tables_of", "key_changed", "keys", "want_drafts", "want_keys")
+    __slots__ = ("_keys_of", "_tables_of", "derived", "key_changed", "keys", "want_drafts", "want_keys")
 
     def __init__(self) -> None:
+        self.derived: list[DerivedData] = []
         self._tables_of: dict[Observer, Container[Table[Any]]] = {}
         """All observers, and the tables that each has asked for."""
         self._keys_of: dict[Observer, ObservedKeys] = {}
@@ -282,7 +283,7 @@ class _SeveralObservers:
 
 
 class DerivedData(Protocol):
-    """Memory that an observer holds for keys, such as an index. It belongs in `Keyspace.derived`.
+    """Memory that an observer holds for keys, such as an index. It belongs in `Observers.derived`.
 
     Otherwise eviction would underestimate what it frees, and remove more keys than necessary.
     """

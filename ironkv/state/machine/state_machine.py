@@ -125,7 +125,7 @@ class StateMachine:
             # in a tool, and a client can fill and flush databases faster than the timer frees them.
             keyspace.sweep(SWEEP_SLOTS)
         recorder = None
-        if keyspace.recording is not None:
+        if keyspace.tables.recording is not None:
             (recorder_class,) = _RECORDERS
             recorder = recorder_class(keyspace)
             recorder.purge(PURGE_MAX)

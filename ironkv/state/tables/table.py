@@ -38,7 +38,7 @@ class Table(ABC, Generic[T]):
     """Returns the contents in a keyspace, without a call of Python code."""
 
     view: ClassVar[Literal["slot_ownership", "upstream", "recording"] | None] = None
-    """Attribute of the keyspace through which the core reads `as_view` of this table (`views`)."""
+    """Attribute of `Tables` through which the core reads `as_view` of this table (`views`)."""
 
     for_all_shards: ClassVar[bool] = False
     """Whether the first shard decides about the contents, and all other shards hold a copy.

@@ -2,7 +2,7 @@
 
 Most tables concern only their own commands. But a few change how all commands behave: a key may belong to
 another shard, or may not expire. The core must know such a fact, but not the module behind it. So a table
-names the view that it fills (`Table.view`), and the keyspace offers that view as an attribute. It is None in
+names the view that it fills (`Table.view`), and `Tables` offers that view as an attribute. It is None in
 a plain cluster, and reading it calls no function:
 
     ownership = keyspace.slot_ownership

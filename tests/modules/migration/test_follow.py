@@ -165,7 +165,7 @@ def test_snapshot_keeps_position_and_deadlines(replica: Replica) -> None:
     replica.follow()
     replica.stream(100, 120, f"SET a 1 PXAT {NOW - 5}")
     copy = slot_codec.reread(replica.keyspace)
-    assert copy.migration == replica.keyspace.tables.migration
+    assert copy.tables.migration == replica.keyspace.tables.migration
     copy.advance(NOW)
     assert copy.database(0).find(b"a") == b"1"
     assert slot_codec.digest_of_keyspace(copy) == slot_codec.digest_of_keyspace(replica.keyspace)
@@ -180,7 +180,7 @@ def test_the_log_holds_a_sealed_password(replica: Replica) -> None:
     assert args == logged, "the leader checks a forwarded request again"
     assert b"source-password" not in b" ".join(args)
     replica.run(args)
-    state = slot_codec.reread(replica.keyspace).migration
+    state = slot_codec.reread(replica.keyspace).tables.migration
     assert state is not None
     assert state.is_sealed
     password = sealed_password.unseal(state.password, [b"a newer secret", secret])
@@ -198,7 +198,7 @@ def test_the_password_of_the_sentinels_is_sealed_and_resealed(replica: Replica, 
     replica.run(args)
     replica.source(EffectKind.RESEAL, 1, args[-1], sealed_password.seal(b"their-password", b"newer"))
     replica.source(EffectKind.CONTACT, 1, 10_000)
-    state = slot_codec.reread(replica.keyspace).migration
+    state = slot_codec.reread(replica.keyspace).tables.migration
     assert state is not None
     assert state == replica.keyspace.tables.migration
     assert state.lost_at_ms == NOW - 10_000

@@ -26,7 +26,7 @@ def progress(**link: Any) -> Any:
         **link,
     )
     importer: Any = SimpleNamespace(
-        keyspace=SimpleNamespace(migration=state),
+        keyspace=SimpleNamespace(tables=SimpleNamespace(migration=state)),
         group=group,
         _link_of=lambda state: link_so_far,
         _trouble="",

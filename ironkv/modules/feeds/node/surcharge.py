@@ -38,7 +38,7 @@ class RecordSurcharge(Feature, Observer):
             self._follow_rules()
 
     def _follow_rules(self) -> None:
-        if self._coming_rules or self.keyspace.recording is not None:
+        if self._coming_rules or self.keyspace.tables.recording is not None:
             self.server.admission.add_surcharge(self)
         else:
             self.server.admission.remove_surcharge(self)

@@ -426,7 +426,7 @@ class Indexer(Observer):
         """Whether the definitions may have changed since `_follow_definitions`."""
         self.free_bytes: Callable[[], int] | None = None
         """Measures the memory that one query may take. Only a running node has such a limit."""
-        keyspace.derived.append(self)
+        keyspace.observers.derived.append(self)
         self._follow_definitions()
 
     @property

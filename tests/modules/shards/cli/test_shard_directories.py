@@ -122,7 +122,7 @@ class Pair:
             for key in values
         }
         assert stored == {("one", b"b"): (b"stays", None), (owner, b"{a}kept"): (b"new", LATER_MS)}
-        one, two = (state.sharding for state in states.values())
+        one, two = (state.tables.sharding for state in states.values())
         assert one is not None
         assert two is not None
         assert (one.map, one.map.moves, one.is_first) == (two.map, (), True)
@@ -261,7 +261,7 @@ def test_one_shard_alone_needs_a_decision(pair: Pair, tmp_path: Path) -> None:
         assert not (new / made).exists()
         assert tool("--unsharded").status == 0
         state = state_of(new / made)
-        assert (state.sharding, [*state.database(0).keys()]) == (None, [b"b"])
+        assert (state.tables.sharding, [*state.database(0).keys()]) == (None, [b"b"])
 
 
 def test_shard_rejoins_only_with_the_slots_that_the_cluster_expects(pair: Pair) -> None:
