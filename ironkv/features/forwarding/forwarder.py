@@ -310,6 +310,7 @@ class Forwarder:
         if forwarded.request_group is not None:
             self._release_ticket(forwarded.request_group)
             forwarded.request_group.held.clear()
+            forwarded.request_group = None  # its `finished` may refer to `forwarded`, which would be a cycle
 
     # -- messages from the leader
 
