@@ -36,6 +36,8 @@ TOO_COSTLY: Final = ("limits.max_write_work_ms allows", "limits.max_read_work_ms
 """Parts of the errors for an estimate beyond a tight limit. Later replies show that nothing was done."""
 SIZE_LIMIT: Final = "limits.max_json_document_bytes"
 """Setting that some runs draw so low that it refuses writes. Its error names it."""
+NOT_TRIED: Final = "this write was not tried"
+"""Part of the error for a write that was queued behind a refused one (`server.cooldown`)."""
 
 
 class DocumentRequest(Request):
@@ -55,6 +57,10 @@ class DocumentClient(Caller):
         self._uncertain: dict[bytes, list[DocumentRequest]] = {}
         """By abandoned key: the first request with an uncertain outcome, and all later ones."""
         self._key = self._new_key()
+        self._too_large: list[list[Call]] = []
+        """Calls of the requests that have exceeded `SIZE_LIMIT`."""
+        self._may_cool_down = False
+        """Whether a request of this connection may have exceeded that limit."""
         self.compared = 0
 
     def _new_key(self) -> bytes:
@@ -71,6 +77,7 @@ class DocumentClient(Caller):
         if not self.waiting:
             if self.computer is None or chance.random() < 0.15:
                 self.hang_up()
+                self._may_cool_down = False
                 self.connect(chance.choice([*cluster.computers.values(), *cluster.leaders() * 3]))
             if self.computer is not None:
                 self.send([self._request() for _ in range(chance.choice((1, 1, 2, 5)))])
@@ -90,6 +97,12 @@ class DocumentClient(Caller):
     def take(self, request: Request) -> None:
         assert isinstance(request, DocumentRequest)
         last = request.replies[-1]
+        if SIZE_LIMIT in str(last):
+            self._too_large.append(request.calls)
+            self._may_cool_down = True
+        # In some runs a cooldown follows even a quick refusal. It must refuse no write of another client.
+        if NOT_TRIED in str(last) and (self._may_cool_down or request.calls in self._too_large):
+            return
         if request.key in self._uncertain or str(last).startswith("UNKNOWN"):
             self._note_uncertain(request)
             return
@@ -128,6 +141,7 @@ class DocumentClient(Caller):
 
     def _note_uncertain(self, request: DocumentRequest) -> None:
         self._uncertain.setdefault(request.key, []).append(request)
+        self._may_cool_down = True
         if request.key == self._key:
             self._key = self._new_key()
 
