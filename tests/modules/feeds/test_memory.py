@@ -108,6 +108,24 @@ def test_a_node_without_any_room_deletes_keys_and_serves_groups(client: Client, 
     assert ask(client, "CHANGEFEED DROP kfeed") == [1], "the name of a rule's stream may match a rule"
 
 
+@pytest.mark.parametrize(
+    "form", ["{}", "MULTI;{};EXEC", "EVAL redis.call(unpack(ARGV)) 0 {}"], ids=["alone", "MULTI", "EVAL"]
+)
+def test_a_delete_that_leaves_its_key_needs_room_for_a_large_record(
+    client: Client, records: RecordGauge, form: str
+) -> None:
+    long_key = "k" * 1_000
+    ask(client, f"HSET klarge a 1 b {'x' * 1_000}", "HSET ksmall a 1 b 2", f"RPUSH {long_key} a b")
+    ask(client, "RPUSH klist a b", f"HSET klast a {'x' * 1_000}", RULE)
+    records._used += LIMIT + MARGIN + MB
+    client.node.server.writes.admission.forget()
+    for line in ["HDEL klarge a", "HGETDEL klarge FIELDS 1 a", f"LPOP {long_key}"]:
+        assert "OOM" in str(ask(client, *form.format(line).split(";"))), line
+    for line in ["HDEL ksmall a", "LPOP klist", "HDEL klast a", "GETDEL k", f"DEL klarge {long_key}"]:
+        assert "OOM" not in str(ask(client, *form.format(line).split(";"))), line
+    assert ask(client, "HLEN ksmall", "LLEN klist", f"EXISTS klast k klarge {long_key}") == [1, 1, 0]
+
+
 def test_a_full_node_deletes_a_document_whose_name_a_rule_of_another_database_has(
     client: Client, records: RecordGauge
 ) -> None:

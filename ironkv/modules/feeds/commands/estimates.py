@@ -28,6 +28,8 @@ FIELD_BYTES: Final = 100
 """Work and memory for each field of a record's value, without its bytes."""
 USUAL_FIELD: Final = 8
 """Bytes of a hash's field and its value that an estimate assumes at least. Few hashes have less."""
+SMALL_RECORD: Final = 256
+"""Bytes of its key and value up to which the record of a delete needs no room."""
 _FIELDS_OF_ANY_TYPE: Final = max(each.record_fields_max for each in VALUE_TYPES.values())
 
 
@@ -49,18 +51,27 @@ def _cost(records: int, size: int, fields: int) -> Cost:
     return Cost(work, RECORD_BYTES * records + FIELD_BYTES * fields + size)
 
 
-def needs_room(command: Command) -> bool:
-    """Return whether a write is refused if there is no memory for its records.
+def needs_room(command: Command, size: int) -> bool:
+    """Return whether a write is refused if there is no memory for a record of `size` bytes of key and value.
 
     That includes writes that add no data themselves. Each EXPIRE of a key may copy its value into a stream,
     and so could take a full node far beyond its limit. Each XGROUP SETID copies its key's name, and so
-    does each read or claim that creates a consumer. Deletes must always work.
+    does each read or claim that creates a consumer.
+
+    A delete that leaves its key is no different: each HDEL of one byte may copy the 64 kB that remain. But
+    pops and trims must work on a full node, so a small record is free. So is that of DEL and UNLINK, which
+    only takes the place of its key.
     """
-    return command.adds_data or not command.deletes
+    if command.adds_data or not command.deletes:
+        return True
+    return size > SMALL_RECORD and "keyspace" not in command.acl_categories
 
 
 def bound_of_records(feeds: ChangeFeeds, command: Command, requests: Sequence[Args]) -> Cost:
-    """Return an upper bound for the records of requests of one write, whose values are not known yet."""
+    """Return an upper bound for the records of requests of one write, whose values are not known yet.
+
+    The bound has no memory for records that need no room (`needs_room`).
+    """
     if command.has_one_key:
         keys = [args[1] for args in requests]
     else:
@@ -68,10 +79,13 @@ def bound_of_records(feeds: ChangeFeeds, command: Command, requests: Sequence[Ar
     if not any_begins_with(keys, feeds.prefixes):
         return FREE
     total = FREE
+    fields_max = _fields_max(command)
     for feed in feeds:
         rule = feed.rule
-        matching = [key for key in keys if key.startswith(rule.prefixes)]
-        total += _bound(rule, len(matching), sum(map(len, matching)), _fields_max(command))
+        lengths = [len(key) for key in keys if key.startswith(rule.prefixes)]
+        bound = _bound(rule, len(lengths), sum(lengths), fields_max)
+        size_max = max(lengths, default=0) + (rule.value_bytes if fields_max else 0)
+        total += bound if needs_room(command, size_max) else Cost(bound.work)
     return total
 
 
@@ -103,31 +117,36 @@ def _fields_max(command: Command) -> int:
 def costs_on_draft(draft: Keyspace, effects: Sequence[Any]) -> Iterator[Cost]:
     """Yield the cost of each record that effects will cause, from the values that they have left on a draft.
 
-    Only writes that need room count (`needs_room`), and no key that they have deleted. The bound of
+    Only records that need room count (`needs_room`), and none of a deleted key. The bound of
     `bound_of_records` would not do here: for many small values it may be a thousand times too high, and
     the leader would evict that much to make room.
     """
     feeds = FEEDS.of(draft)
-    keys: dict[int, dict[bytes, None]] = {index: {} for index in feeds.prefixes_by_database}
+    # By database and key: a write of that key, if possible one whose records always need room.
+    keys: dict[int, dict[bytes, Command]] = {index: {} for index in feeds.prefixes_by_database}
     selected = 0
     for effect in effects:
         if type(effect) is int:
             selected = effect
-        elif command_named(effect[0]) is not None and needs_room(command := find(effect)):
+        elif command_named(effect[0]) is not None:
+            command = find(effect)
             # Only MOVE and COPY write to another database, and both are in this category. Otherwise a key of
             # the same name must not count, or a full node would refuse a JSON.DEL for it.
-            is_anywhere = "keyspace" in command.acl_categories
+            is_anywhere = "keyspace" in command.acl_categories and not command.deletes
             written = [key for key in keys_of(command, effect) if key.startswith(feeds.prefixes)]
             for index, of_database in keys.items():
                 if is_anywhere or index == selected:
-                    of_database.update(dict.fromkeys(written))
+                    for key in written:
+                        if key not in of_database or not needs_room(of_database[key], 0):
+                            of_database[key] = command
     for feed in feeds:
         rule = feed.rule
         database = draft.database(rule.database)
         streams = feeds.streams_in(rule.database)
-        matching = [
-            key for key in keys[rule.database] if key.startswith(rule.prefixes) and key not in streams
-        ]
+        writers = keys[rule.database]
+        matching = [key for key in writers if key.startswith(rule.prefixes) and key not in streams]
         for key in matching[-rule.maxlen :]:
             if (value := database.look_at(key, as_logged=True)) is not None:
-                yield cost_of_record(key, fields_of(value, rule.value_bytes))
+                fields = fields_of(value, rule.value_bytes)
+                if needs_room(writers[key], len(key) + sum(map(len, fields))):
+                    yield cost_of_record(key, fields)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ironkv.modules.feeds.commands.change_feeds import parse_rule
-from ironkv.modules.feeds.commands.estimates import bound_of_records, costs_on_draft, needs_room
+from ironkv.modules.feeds.commands.estimates import bound_of_records, costs_on_draft
 from ironkv.modules.feeds.state.change_feeds import FEEDS, ChangeFeed, ChangeFeeds
 from ironkv.replication.batch import Batch
 from ironkv.server.admission import ENTRY_WORK_NS
@@ -56,8 +56,8 @@ class RecordSurcharge(Feature, Observer):
             self._follow_rules()
             for _, feeds in self._coming_rules:
                 total += bound_of_records(feeds, command, requests)
-        # No record keeps a delete from running, but their work still closes the batch.
-        return total if needs_room(command) else Cost(min(total.work, ENTRY_WORK_NS))
+        # Records that need no room never keep a delete from running, but their work still closes the batch.
+        return total if total.memory else Cost(min(total.work, ENTRY_WORK_NS))
 
     def on_draft(self, draft: Keyspace, effects: Sequence[Any]) -> Iterable[Cost]:
         return costs_on_draft(draft, effects)
