@@ -87,22 +87,31 @@ class StallWatch:
             os._exit(exit_status.FAULT)  # like a crash, this loses no acknowledged write
 
     def _report(self, items: Sequence[object]) -> None:
+        work, number = _running(items, self._machine.replies)
         log.error(
             "entry %d has blocked this node for %d s, in %s. SIGTERM now ends the node at once. If the entry "
             "blocks every node and does not end, stop all of them and skip it (docs/guides/repair.md): "
-            "ironkv skip %s",
+            "ironkv skip %s --index %d%s",
             self._index,
             STALL_S,
-            _running(items, self._machine.replies),
+            work,
             shlex.quote(str(self._directory.absolute())),
+            self._index,
+            f" --item {number}" if number else "",
         )
 
 
-def _running(items: Sequence[Any], replies: Sequence[object] | None) -> str:
-    """Name the first item without a reply. Its arguments may be secret, and stay out of the log."""
+def _running(items: Sequence[Any], replies: Sequence[object] | None) -> tuple[str, int]:
+    """Return a name for the first item without a reply, and its number in the entry (0 if it is not logged).
+
+    The arguments of the item may be secret, and stay out of the log.
+    """
     answered = [item for item in items if type(item) is not int]
     if replies is None or len(replies) >= len(answered):
-        return "work outside of its commands"
+        return "work outside of its commands", 0
     item = answered[len(replies)]
     request = item.request if isinstance(item, Item) else item
-    return f"the command {request[0].decode('latin-1')}" if request else "a reply"
+    name = f"the command {request[0].decode('latin-1')}" if request else "a reply"
+    # The leader also applies items that the entry lacks, such as the reads of a pipeline.
+    logged = [not isinstance(each, Item) or each.is_logged for each in answered[: len(replies) + 1]]
+    return name, sum(logged) if logged[-1] else 0

@@ -100,7 +100,7 @@ def test_other_entries_are_not_skipped_without_force(
     ):
         assert main(["skip", *wrong]) == 1
         assert why in " ".join(capsys.readouterr().err.split())
-    assert main(["skip", str(path), "--index", "6"]) == 64
+    assert main(["skip", str(path), "--index", "6", "--term", "1"]) == 64
     assert main(["skip", *arguments(path, good), "--force"]) == 0
     assert main(["skip", *arguments(path, poison)]) == 0
     assert sorted(held(path)) == [b"key0", b"key1", b"key3", b"key4", b"later"]
@@ -230,16 +230,26 @@ stall_watch.TICK_S = 0.1
 
 
 @pytest.mark.system
-def test_a_stalled_node_names_the_entry_and_ends_on_sigterm(tmp_path: Path) -> None:
+def test_a_stalled_node_ends_on_sigterm_and_names_a_way_out(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Only the node hangs, and not a replay. That is also so if one of its observers is slow."""
     (tmp_path / "sitecustomize.py").write_text(HANG)
     with Server(parent=tmp_path, environment={"PYTHONPATH": str(tmp_path)}) as server:
         with server.connect() as client:
-            client.send(("RPUSH", "key", "secret"))
+            client.send(("DEL", "other"), ("GET", "other"), ("RPUSH", "key", "secret"))
             wait_for(lambda: "has blocked this node" in server.log_tail(), "the stall is logged", 30)
         assert re.search(r"entry \d+ has blocked .* the command RPUSH.* ironkv skip /", server.log_tail())
         assert "secret" not in server.log_tail()
         server.stop()
         assert "stopping amid entry" in server.log_tail()
+        (words,) = map(shlex.split, re.findall(r"ironkv (skip /.*)", server.log_tail()))
+        assert main(words) == 0
+        shown = capsys.readouterr().out
+        assert "RPUSH key secret" in shown
+        assert main(shlex.split(shown.rpartition("ironkv ")[2])) == 0
+        assert held(Path(words[1])) == {}
+        assert main([*words[:3], "99"]) == 1, "the journal has no such entry"
 
 
 def test_damaged_directory_is_an_error_and_not_a_failing_entry(builder: Builder) -> None:

@@ -39,12 +39,13 @@ SHOWN_BYTES: Final = 60
 EPILOG = """\
 examples:
   ironkv skip data/node1                                                    # find it, change nothing
+  ironkv skip data/node1 --index 81 --item 3                                # show it, change nothing
   ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e --item 3   # skip one item
   ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e            # skip the whole entry
 
 An item is one write, one transaction, or the effects of one script.
 Stop all nodes, and skip the same on every node: a replica that applied it would differ from the others.
-If any node can apply the entry, do not skip it. Upgrade the other nodes to the version of that node instead.
+If any running node can apply the entry, do not skip it. Upgrade the other nodes to the version of that node instead.
 Skipped writes are lost, although a client may have received OK.
 
 Without --index, the exit status is 1 if an entry cannot be applied."""
@@ -72,7 +73,12 @@ class _Position(ctypes.Structure):
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     arguments.add_directory(parser)
-    parser.add_argument("--index", type=arguments.index, metavar="I", help="skip this entry")
+    parser.add_argument(
+        "--index",
+        type=arguments.index,
+        metavar="I",
+        help="show this entry, or skip it with --term and --checksum",
+    )
     parser.add_argument("--term", type=arguments.index, metavar="T", help="its term")
     parser.add_argument("--checksum", metavar="HEX", help="its checksum")
     parser.add_argument(
@@ -90,12 +96,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    given = [options.index, options.term, options.checksum]
-    if any(each is None for each in given) and any(each is not None for each in given):
-        raise WrongUsage("--index, --term and --checksum must be given together")
-    if options.item and options.index is None:
-        raise WrongUsage("--item needs --index, --term and --checksum")
-    return _find(options) if options.index is None else _skip(options)
+    if options.term is None and options.checksum is None:
+        if options.index is not None:
+            return _show(options)
+        if options.item:
+            raise WrongUsage("--item needs --index")
+        return _find(options)
+    if None in (options.index, options.term, options.checksum):
+        raise WrongUsage("to skip an entry, --index, --term and --checksum must be given together")
+    return _skip(options)
 
 
 def skipped_checksum(entry: Entry) -> str | None:
@@ -113,29 +122,58 @@ def _find(options: argparse.Namespace) -> int:
         pass  # raises if a node uses the directory
     failure = first_failure(options.directory, options.timeout, options.quiet)
     if failure is None:
-        _print(options, "every entry can be applied: there is nothing to skip", found=None)
+        text = (
+            "every entry can be applied: there is nothing to skip, unless every node logs that one entry has "
+            "blocked it. Then run the command in that message"
+        )
+        _print(options, text, found=None)
         return 0
     with OfflineNode(options.directory) as node:
         (entry,) = node.entries(failure.index, failure.index)
+    heading = f"{failure} of term {entry.term} cannot be applied: {failure.why}"
+    _print_entry(options, heading, entry, failure.item, failure.why)
+    return 1
+
+
+def _show(options: argparse.Namespace) -> int:
+    """Show the entry that a stalled node has named, and the command that skips it.
+
+    A replay may not find that entry. It lacks all that only a running node does for a write, such as updating
+    indexes and waking clients.
+    """
+    with OfflineNode(options.directory) as node:
+        if not node.journal.first_index <= options.index <= node.journal.last_index:
+            raise Refused(f"the journal of {options.directory} does not hold entry {options.index}")
+        (entry,) = node.entries(options.index, options.index)
+    if entry.kind is not EntryKind.BATCH:
+        raise Refused(f"entry {entry.index} holds no commands")
+    if options.item and not _contents(entry, options.item):
+        raise Refused(f"entry {entry.index} has no commands in item {options.item}")
+    _print_entry(options, f"entry {entry.index} of term {entry.term} holds:", entry, options.item, None)
+    return 0
+
+
+def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: int, why: str | None) -> None:
+    """Print an entry or one of its items, and the command that skips it. `why` is the error of the replay."""
     command = (
         f"ironkv skip {shlex.quote(str(options.directory))} --index {entry.index} --term {entry.term} "
         f"--checksum {checksum_of(entry)}"
     )
-    if failure.item:
-        command += f" --item {failure.item}"
-    contents = _contents(entry, failure.item)
+    if item:
+        command += f" --item {item}"
+    if why is None:
+        command += " --force"
+    contents = _contents(entry, item)
     found = {
-        "index": entry.index, "term": entry.term, "checksum": checksum_of(entry), "why": failure.why,
-        "item": failure.item or None, "bytes": len(entry.data), "holds": contents,
+        "index": entry.index, "term": entry.term, "checksum": checksum_of(entry), "why": why,
+        "item": item or None, "bytes": len(entry.data), "holds": contents,
     }  # fmt: skip
-    text = [f"{failure} of term {entry.term} cannot be applied: {failure.why}"]
-    text += [f"  {each}" for each in contents]
+    text = [heading, *(f"  {each}" for each in contents)]
     text += [
         "To lose these writes and continue, stop all nodes and run this for each node's directory:",
         f"  {command}",
     ]
     _print(options, "\n".join(text), found=found)
-    return 1
 
 
 def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Failure | None:
