@@ -9,10 +9,12 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.interruption import interruptible
 from ironkv.server.connection import FULL
 from ironkv.server.read_timer import READ_LIMIT_S
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.database import Database
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
@@ -138,6 +140,30 @@ def test_a_long_read_of_a_script_is_an_error_of_its_call(
     leader.client().ask("SADD slow a")
     slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
     assert ask(leader.client(), f"{name} return{{redis.pcall('SMEMBERS','slow'),1}} 0") == [["ended", 1]]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["EVAL return{redis.pcall('SMEMBERS','slow'),1} 0"],
+        ["MULTI", "SMEMBERS slow", "EVAL return(1) 0", "EXEC"],
+    ],
+    ids=["script", "transaction"],
+)
+def test_a_read_in_the_script_thread_is_ended_although_its_estimate_is_low(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, lines: list[str]
+) -> None:
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
+    runner = leader.features.scripts.runner
+
+    def endless(db: Database, args: list[bytes], now_ms: int) -> int:
+        for _ in range(10):
+            if runner.running is not None and not signal(leader, sys._getframe(), READ_LIMIT_S):
+                runner._watch(runner.running, 0.0)
+        return 0
+
+    monkeypatch.setattr(TABLE[b"SMEMBERS"], "handler", interruptible(endless))
+    assert ask(leader.client(), *lines)[-1] == ["ended", 1]
 
 
 def test_a_script_leaves_the_event_loop_amid_a_long_read(

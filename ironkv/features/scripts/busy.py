@@ -36,6 +36,8 @@ class BusyScript(Gate):
         """Exception that the next `poll` raises in the script's thread to end the call, or None."""
         self.thread = 0
         """Identifier of the thread, once the call has begun there."""
+        self.looks = 0
+        """Number of times that the event loop has looked at the thread."""
         self.refuses = False
         """Whether `busy-reply-threshold` has passed, so that clients get BUSY instead of waiting."""
 

@@ -11,9 +11,11 @@ wait (`busy`). All calls share one Lua state, so only one runs at a time.
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable, Iterable
 from functools import partial
+from types import FrameType
 from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError, internal_error
@@ -23,6 +25,7 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead, ScriptReads
+from ironkv.interruption import interrupt
 from ironkv.replication.events import Event
 from ironkv.resp.replies import Reply, size_of
 from ironkv.server import budget
@@ -54,11 +57,15 @@ from ironkv.system import clock
 from ironkv.system.threads import interrupt_thread, take_interruption
 
 WATCH_S: Final = 0.01
-"""Seconds between two looks at the write that a script is running in its thread."""
+"""Seconds between two looks at the command that a script is running in its thread."""
 
 
 class TakesLong(ScriptInterrupt):
     """Signal that a script call has used up its time on the event loop and must restart in a thread."""
+
+
+class _ReadTakesLong(BaseException):
+    """Ends a read in the script's thread, so that it can begin again on the event loop."""
 
 
 class ScriptCall(MeteredRequest):
@@ -228,6 +235,7 @@ class Runner:
         scheduler = self._group.scheduler
         busy = self.running = BusyScript(call.command, call.request)
         context = busy.context = self._context(call, busy.poll, busy.calls)
+        context.is_in_thread = True
         db = draft.database(database)
         self._queued_reads.restart()
 
@@ -261,6 +269,7 @@ class Runner:
         """End a write of the call in the thread if it exceeds a limit. That thread gets no signals."""
         if busy.context is None or busy.context.meter is None:
             return
+        busy.looks += 1  # ends a read (`_run_read`)
         scheduler = self._group.scheduler
         now_ms = scheduler.steady_ms()
         scheduler.call_later(WATCH_S, partial(self._watch, busy, now_ms))
@@ -427,9 +436,35 @@ class Runner:
     # read that takes too long, and only the event loop's thread receives signals. So the script's
     # thread hands long reads to the event loop.
 
-    def long_read(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
-        reads = self._server.reads
-        return self._group.scheduler.run_on_loop(partial(reads.call_limited, client, command, handler))
+    def _run_read(self, read: Callable[[], Reply], is_long: bool) -> Reply:
+        """Run a read where it can be ended. `read` must call a function that `runs_reads`.
+
+        An estimate may be wrong. So a read that seems short stays in the thread only until the event loop's
+        next look, and then begins again on the loop. The thread ends that read itself, from a profile function.
+        An exception from another thread could arrive at any step, also amid a change of the state.
+        """
+        busy = self.running
+        if busy is not None and not is_long:
+            looks = busy.looks
+
+            def end_after_look(frame: FrameType, event: str, argument: object) -> None:
+                if busy.looks != looks:
+                    interrupt(frame, _ReadTakesLong)
+
+            before = sys.getprofile()
+            sys.setprofile(end_after_look)
+            try:
+                return read()
+            except _ReadTakesLong:
+                pass
+            finally:
+                sys.setprofile(before)
+        return self._group.scheduler.run_on_loop(read)
+
+    def limited_read(
+        self, client: Client, command: Command, handler: Callable[[], Reply], is_long: bool
+    ) -> Reply:
+        return self._run_read(partial(self._server.reads.call_limited, client, command, handler), is_long)
 
     def queued_read(
         self, client: Client, command: Command, read: Callable[[], Reply], is_long: bool
@@ -441,7 +476,7 @@ class Runner:
             raise timer.error()
         began_s = clock.stopwatch_s()
         try:
-            return self._group.scheduler.run_on_loop(read) if is_long else read()
+            return self._run_read(read, is_long)
         finally:
             timer.count(client.id, command, clock.stopwatch_s() - began_s)
 

@@ -56,7 +56,7 @@ WORD_BYTES: Final = 2
 """Bytes that the log needs for an empty argument."""
 
 LONG_READ_NS: Final = 10_000_000
-"""Estimated work of a read above which it runs where a signal can end it (`ScriptEnv.long_read`)."""
+"""Estimated work of a read above which it begins where a signal can end it (`ScriptEnv.limited_read`)."""
 SMALL_BYTES: Final = 4_096
 MEMORY_PER_BYTE: Final = 100
 """Upper bound of the memory that one byte of effects may add.
@@ -147,8 +147,10 @@ class ScriptEnv(Protocol):
     def check_index_access(self, client: Any, command: Command, db: Database, args: Args) -> None:
         """Raise CommandError unless the client's user may use the index of a write that `uses_index`."""
 
-    def long_read(self, client: Any, command: Command, handler: Callable[[], Reply]) -> Reply:
-        """Call the bound handler of a script's read that may take long. Raises CommandError."""
+    def limited_read(
+        self, client: Any, command: Command, handler: Callable[[], Reply], is_long: bool
+    ) -> Reply:
+        """Call the bound handler of a script's read so that it can be ended. Raises CommandError."""
 
     def queued_read(self, client: Any, command: Command, read: Callable[[], Reply], is_long: bool) -> Reply:
         """Run a read of a transaction, or its estimate. Raises CommandError if its reads take too long."""
@@ -166,6 +168,8 @@ class Context(Struct):
     """Time of the next poll, by `clock.stopwatch_s`."""
     lua: LuaState = field(default_factory=LuaState)
     """Lua state in which the script runs. All calls on one node share it."""
+    is_in_thread: bool = False
+    """Whether the script has left the event loop, so that no signal reaches it."""
     has_polled: bool = False
     """Whether a command has found a poll due."""
     permissions: Permissions | None = None
@@ -544,9 +548,10 @@ class ScriptCommands:
         if context.reads is not None:  # an error such as WRONGTYPE also tells about the key
             context.reads.add(command.key_args(args), self.db.index)
         try:
-            if work_ns > LONG_READ_NS and context.env is not None:
+            is_long = work_ns > LONG_READ_NS
+            if (is_long or context.is_in_thread) and context.env is not None:
                 handler = partial(command.handler, self.db, args, self.now_ms)
-                return context.env.long_read(context.client, command, handler)
+                return context.env.limited_read(context.client, command, handler, is_long)
             return command.handler(self.db, args, self.now_ms)
         except WouldBlock:  # a script never waits
             return NULL_ARRAY
