@@ -14,6 +14,7 @@ from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.transactions import watched_keys
 from ironkv.modules.search.state import indexer
 from ironkv.state.commands import fills
+from ironkv.state.types.definitions import stream_type
 from ironkv.state.types.overlay import OverlayList
 from tests.node.virtual import Maker, VirtualNode
 from tests.server.slow_writes import make_costly
@@ -106,3 +107,15 @@ def test_slow_plain_writes_end_a_tried_transaction(
     client = node.client()
     assert "max_write_work_ms" in client.ask("MULTI", *["LPOP l"] * 20, "APPEND a x", "EXEC")[-1]
     assert client.ask("EXISTS a") == [0]
+
+
+def test_restore_makes_no_block_in_which_a_plain_xdel_would_be_slow(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stream_type, "RESTORED_BLOCK_MAX", 10)
+    client = node.client()
+    *_, dumped = client.ask(*["XADD s * f v"] * 20, "DUMP s")
+    assert client.call(b"RESTORE", b"allowed", b"0", dumped) == b"OK"
+    client.ask("CONFIG SET stream-node-max-entries 5")
+    assert "20 entries, and at most 10" in client.call(b"RESTORE", b"refused", b"0", dumped)
+    assert client.ask("EXISTS refused") == [0]

@@ -6,10 +6,12 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from sys import getsizeof
-from typing import Any
+from typing import Any, Final
 
+from ironkv.errors import LimitExceeded
 from ironkv.state.rdb.formats import numbers
 from ironkv.state.rdb.formats.writer import typed
+from ironkv.state.tables import encoding_limits
 from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.definitions.value_type import (
     MOVED_ITEM_BYTES,
@@ -21,6 +23,11 @@ from ironkv.state.types.definitions.value_type import (
 from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX
 from ironkv.state.types.stream_groups import GROUP_BYTES, PENDING_BYTES
 from ironkv.state.types.streams import Stream
+from ironkv.state.types.values import Value
+from ironkv.state.types.write_limits import WriteLimits
+
+RESTORED_BLOCK_MAX: Final = 10_000
+"""Entries that one block of a client's RESTORE may have, unless `stream-node-max-entries` allows more."""
 
 
 class StreamType(ValueType):
@@ -98,6 +105,16 @@ class StreamType(ValueType):
     def rdb_encode(self, value: Stream, version: int) -> bytes:
         kind = stream_rdb.WITH_ACTIVE if version >= numbers.VERSION_72 else stream_rdb.WITH_COUNTERS
         return typed(kind, stream_rdb.write(value, kind))
+
+    def check_restored(self, value: Stream, old: Value | None, limits: WriteLimits) -> None:
+        """Refuse a huge block. XDEL and XTRIM are plain, but they move all later entries of their block."""
+        largest = max(map(len, value.entries.blocks), default=0)
+        allowed = max(RESTORED_BLOCK_MAX, encoding_limits.active.stream_bounds[1])
+        if largest > allowed:
+            raise LimitExceeded(
+                f"ERR a node of this stream has {largest} entries, and at most {allowed} are allowed: "
+                "raise stream-node-max-entries"
+            )
 
     def listed(self, value: Stream) -> dict[bytes, Any]:
         entries = value.entries.between(0, ID_MAX)
