@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from ironkv.state.rdb.formats.checksum import crc64
-from ironkv.state.rdb.formats.corrupt import Corrupt, Empty, Unsupported
+from ironkv.state.rdb.formats.corrupt import Corrupt, Empty, Oversized, Unsupported
 from ironkv.state.rdb.formats.modules import ModuleId, module_data, skip_module_data
 from ironkv.state.rdb.formats.numbers import VERSION, VERSION_VALKEY
 from ironkv.state.rdb.formats.reader import CHUNK, ByteSource
@@ -92,6 +92,7 @@ class RdbReader:
         """
         self._source = ByteSource(more=stream.read)
         self._on_unsupported = on_unsupported
+        self._on_oversized: Callable[[int, bytes, int], object] | None = None
         self.version = 0
         """RDB version. This and the following attributes are valid from the first key on."""
         self.aux: dict[bytes, bytes] = {}
@@ -107,6 +108,14 @@ class RdbReader:
         self._values = ValueReader(0)
         self._db = 0
         self._deadline_ms: int | None = None
+
+    def skip_documents_above(self, size: int, on_skipped: Callable[[int, bytes, int], object]) -> None:
+        """Skip documents of more than `size` encoded bytes, whose decoding could exhaust the memory.
+
+        `on_skipped` gets the database, the key and the size of each.
+        """
+        self._source.document_bytes_max = size
+        self._on_oversized = on_skipped
 
     @property
     def offset(self) -> int:
@@ -145,6 +154,9 @@ class RdbReader:
             return RdbKey(self._db, key, self._values.read(kind, self._source), deadline_ms)
         except Empty:
             self.empty_keys += 1
+        except Oversized as skipped:
+            assert self._on_oversized is not None
+            self._on_oversized(self._db, key, skipped.size)
         except Unsupported as error:
             if self._on_unsupported is None:
                 raise Unsupported(f"key {key[:100]!r} in database {self._db} is {error}") from None

@@ -27,6 +27,8 @@ from tests.state.rdb.test_import_target import FakeAccess, Nodes
 SETTING = "limits.max_json_document_bytes"
 NAMED = f'larger than {SETTING}: "b" in database 0 (300 bytes), "a" in database 0 (101 bytes)'
 SIZES = {b"a": 101, b"fits": 100, b"b": 300}
+NOT_JSON = JsonDocument(b"x" * 101)
+"""A document that would cause another error if it were decoded before it is measured."""
 
 
 def document(size: int) -> JsonDocument:
@@ -46,9 +48,30 @@ def test_the_message_names_the_largest_and_counts_all() -> None:
     assert "(102 bytes), and 2 more" in str(large)
 
 
-@pytest.mark.parametrize("write", ['JSON.STRAPPEND k $ "x"', f'JSON.MSET a $ 1 k $ "{"x" * 99}"'])
+def test_a_file_skips_large_documents_without_decoding_them(tmp_path: Path) -> None:
+    path = tmp_path / "dump.rdb"
+    with path.open("wb") as stream:
+        file.write(stream, [(0, b"a", NOT_JSON, None), (0, b"fits", document(100), None)])
+    skipped = mock.Mock()
+    with path.open("rb") as stream:
+        reading = file.read(stream)
+        reading.skip_documents_above(100, skipped)
+        assert [each.key for each in reading] == [b"fits"]
+    skipped.assert_called_once_with(0, b"a", 101)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        b'JSON.STRAPPEND k $ "x"'.split(),
+        [b"JSON.SET", b"k", b"$", NOT_JSON.text()],
+        [*b"JSON.MSET a $ 1 k $".split(), NOT_JSON.text()],
+        [b"RESTORE", b"k", b"0", payload.dump(NOT_JSON), b"REPLACE"],
+    ],
+    ids=lambda write: write[0].decode(),
+)
 def test_a_document_that_grows_at_the_source_stops_the_migration(
-    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, write: str
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, write: list[bytes]
 ) -> None:
     monkeypatch.setattr(SourceLink, "run", lambda link: None)
     cluster = make_cluster(1)
@@ -60,7 +83,7 @@ def test_a_document_that_grows_at_the_source_stops_the_migration(
     post(cluster, EffectKind.FOLLOW, 0, REPLID, 0, [], 0)
     post(cluster, EffectKind.COMMANDS, 0, 1, 0, [[b"JSON.SET", b"k", b"$", document(100).text()]])
     assert status(cluster.leader())["migration_state"] == "following"
-    post(cluster, EffectKind.COMMANDS, 1, 2, 0, [write.encode().split()])
+    post(cluster, EffectKind.COMMANDS, 1, 2, 0, [write])
     fields = status(cluster.leader())
     assert fields["migration_state"] == "stopped"
     assert f'{SETTING}: "k" in database 0 (101 bytes)' in fields["migration_error"]

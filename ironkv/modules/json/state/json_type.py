@@ -12,7 +12,7 @@ from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.size_limit import check_growth
 from ironkv.modules.json.state.text import canonical, count_values, encode, trimmed
 from ironkv.state.rdb.formats import modules
-from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.rdb.formats.corrupt import Corrupt, Oversized
 from ironkv.state.rdb.formats.modules import ModuleId
 from ironkv.state.rdb.formats.numbers import MODULE_2
 from ironkv.state.rdb.formats.reader import ByteSource
@@ -44,6 +44,8 @@ def _read_string(source: ByteSource) -> bytes:
     data = source.string()
     if source.length() != modules.END:
         raise Corrupt("a JSON document has more than one string")
+    if source.document_bytes_max is not None and len(data) > source.document_bytes_max:
+        raise Oversized(len(data))
     return data
 
 

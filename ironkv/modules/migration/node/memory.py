@@ -8,8 +8,9 @@ neither has `maxmemory` a say, because the source has already acknowledged them.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 
+from ironkv.modules.json.state.json_type import encoded_size
 from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.commands import source_commands
 from ironkv.state.commands.costs.meter import Limits
@@ -19,6 +20,8 @@ from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import TABLE, Args, Command
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
 
 
@@ -84,7 +87,10 @@ class PartWrites:
     def _run(self, draft: Draft, meter: WriteMeter, take: Callable[[Cost], bool]) -> bool:
         for row, args, index in self._each():
             db = draft.database(index)
-            if not take(cost_of_request(row, args)):
+            large = [each for each in _sent_documents(row, args) if each[1] > self._document_bytes_max]
+            for key, size in large:
+                self.too_large.add(index, key, size)
+            if large or not take(cost_of_request(row, args)):
                 return False
             # After another failure than a lack of memory, the write will fail again when the part is applied,
             # and stop the migration with a proper message. The writes behind it will never run.
@@ -113,3 +119,14 @@ class PartWrites:
 
 def _is_measured(row: Command, args: Args) -> bool:
     return not row.deletes and row.needs_trial(args)
+
+
+def _sent_documents(row: Command, args: Args) -> Iterator[tuple[bytes, int]]:
+    """Yield the key and the bytes of each JSON value in a write. Decoding one cannot be interrupted."""
+    if row.name == "JSON.MSET":
+        yield from zip(args[1::3], map(len, args[3::3]), strict=False)
+    elif "json" in row.acl_categories and len(args) > 3:
+        yield args[1], max(map(len, args[3:]))
+    elif row.name.startswith("RESTORE") and len(args) > 3:
+        with suppress(Corrupt):  # the write reports it
+            yield args[1], encoded_size(*payload.open_value(args[3]))

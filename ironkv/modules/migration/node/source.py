@@ -436,11 +436,13 @@ class SourceLink:
             return data
 
         reading = file.RdbReader(cast(BinaryIO, _TransferFile(more)))
+        too_large = LargeDocuments()
+        reading.skip_documents_above(self._document_bytes_max, too_large.add)
         try:
             keys = iter(reading)
             first = [*islice(keys, 1)]  # the indexes come before it, so a mismatch costs no whole transfer
             creations = _index_commands(indexes, reading.indexes)
-            count = self._give_keys(chain(first, keys))
+            count = self._give_keys(chain(first, keys), too_large)
         except Corrupt as error:
             raise Unusable(f"the transfer cannot be read {error}") from None
         if reading.modules:
@@ -461,8 +463,12 @@ class SourceLink:
         self.replaces_keys = False
         return database
 
-    def _give_keys(self, keys: Iterable[file.RdbKey]) -> int:
-        """Post all keys of the transfer in parts, and return their number. Raises Corrupt or Unusable."""
+    def _give_keys(self, keys: Iterable[file.RdbKey], too_large: LargeDocuments) -> int:
+        """Post all keys of the transfer in parts, and return their number. Raises Corrupt or Unusable.
+
+        `too_large` gets the documents that are skipped while `keys` is read. This adds those that exceed the
+        limit only once they are decoded.
+        """
         total = 0  # keys in the parts that are posted; the next three describe the part that is being filled
         count = 0
         size = 0
@@ -470,7 +476,6 @@ class SourceLink:
         parts: list[Any] = []
         records: list[Any] = []
         database = -1
-        too_large = LargeDocuments()
         for index, key, value, deadline_ms in keys:
             self._key_begins = self.received
             too_large.add_if_above(self._document_bytes_max, index, key, value)

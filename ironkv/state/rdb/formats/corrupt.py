@@ -19,3 +19,11 @@ class Empty(Corrupt):
 
 class Unsupported(Corrupt):
     """A value of a type that IronKV does not have. It was skipped, so that the next key can be read."""
+
+
+class Oversized(Exception):
+    """A document above `ByteSource.document_bytes_max`. It was skipped without being decoded."""
+
+    def __init__(self, size: int) -> None:
+        super().__init__(size)
+        self.size = size

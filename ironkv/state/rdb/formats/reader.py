@@ -43,7 +43,16 @@ LZF_RATIO: Final = 132
 class ByteSource:
     """Data that is read sequentially. All methods raise Corrupt if the data is truncated or invalid."""
 
-    __slots__ = ("_at", "_data", "_more", "_passed", "_passed_crc", "dropped", "unpacked")
+    __slots__ = (
+        "_at",
+        "_data",
+        "_more",
+        "_passed",
+        "_passed_crc",
+        "document_bytes_max",
+        "dropped",
+        "unpacked",
+    )
 
     def __init__(self, data: bytes = b"", more: Callable[[int], bytes] | None = None) -> None:
         self._data = data
@@ -56,6 +65,8 @@ class ByteSource:
         """Checksum of those bytes."""
         self.unpacked = 0
         """Bytes that compressed strings have produced. The reader of a file resets it for each key."""
+        self.document_bytes_max: int | None = None
+        """Encoded size above which the decoder of a document raises Oversized; None for no limit."""
         self.dropped: set[str] = set()
         """Descriptions of what was read, but has no counterpart in IronKV."""
 
