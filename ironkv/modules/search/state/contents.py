@@ -41,7 +41,12 @@ PATHS_NS_MAX: Final = 500_000_000
 PATHS_BYTES_MAX: Final = 64 << 20
 """Maximum memory of their matches."""
 
+NEXT_DOCUMENTS: Final = 5_000
+"""New documents that may be indexed before the free memory is checked again."""
+
 _FIRST_CAPACITY: Final = 16
+_NUMBER_BYTES: Final = 16
+"""Most memory that a store takes for an unused number. A GEO field has two doubles."""
 _DEADLINE_BYTES: Final = 100
 _KEY_BYTES: Final = 72
 """Memory of a key's string and of its number, without the key's length."""
@@ -168,8 +173,17 @@ class IndexContents:
 
     @property
     def growth_bytes(self) -> int:
-        """Memory that one of the next documents may take at once, to enlarge a table of terms."""
-        return sum(store.growth_bytes for store in self.stores.values() if isinstance(store, Postings))
+        """Memory that one of the next documents may take at once, to enlarge a table of terms or the columns."""
+        size = sum(store.growth_bytes for store in self.stores.values() if isinstance(store, Postings))
+        if len(self._free_numbers) < NEXT_DOCUMENTS:
+            stores = 1 + len(self.stores) + len(self.sort_texts)
+            size += _NUMBER_BYTES * stores * self._next_numbers
+        return size
+
+    @property
+    def _next_numbers(self) -> int:
+        """Numbers that `_grow` adds."""
+        return len(self.keys) // 4 + _FIRST_CAPACITY
 
     @property
     def vector_bytes(self) -> int:
@@ -290,7 +304,7 @@ class IndexContents:
 
     def _grow(self) -> None:
         before = len(self.keys)
-        capacity = before + before // 4 + _FIRST_CAPACITY
+        capacity = before + self._next_numbers
         self.keys = self.keys + [b""] * (capacity - before)
         self.lengths = grown(self.lengths, capacity, 0)
         for store in self._all_stores():

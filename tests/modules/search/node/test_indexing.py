@@ -281,6 +281,18 @@ def test_postings_announce_the_memory_of_their_next_table(monkeypatch: pytest.Mo
     assert announced < 10
 
 
+def test_contents_announce_the_memory_of_their_next_columns(client: Client) -> None:
+    fields = " ".join(f"f{number} GEO SORTABLE" for number in range(50))
+    client.ask(f"FT.CREATE wide PREFIX 1 wide: SCHEMA {fields}", "HSET wide:0 a 1")
+    client.node.cluster.advance(200)
+    contents = client.node.parts.indexing.indexer.indexes[b"wide"].ensure_contents()
+    value = client.node.keyspace.database(0).find(b"wide:0")
+    for number in range(1, 100):
+        expected = contents.size_bytes + contents.growth_bytes
+        contents.put(b"wide:%d" % number, value)
+        assert contents.size_bytes < expected + 3_000
+
+
 def test_a_write_notes_its_key_once_however_often_a_prefix_is_repeated(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
