@@ -206,3 +206,18 @@ def test_write_in_the_thread_of_a_script_is_ended_from_outside() -> None:
     has_given_up.set()
     thread.join()
     assert [end[: len(ENDED)] for end in ends] == [ENDED]
+
+
+def test_flush_in_a_refused_script_keeps_the_records_for_eviction(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = leader.client()
+    client.ask("CONFIG SET maxmemory 10gb", "CONFIG SET maxmemory-policy allkeys-lfu")
+    cluster.advance(200)
+    *_, dumped = client.ask("SET k v", "DUMP k")
+    client.call(b"RESTORE", b"k", b"0", dumped, b"REPLACE", b"FREQ", b"100")
+    make_costly(monkeypatch, leader, "APPEND", ms=6_000)
+    client.send("EVAL redis.call('flushdb')redis.call('append','a','x') 0")
+    cluster.advance(200)
+    assert client.take()[0].startswith(ENDED)
+    assert client.ask("OBJECT FREQ k") == [100]

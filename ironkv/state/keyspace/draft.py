@@ -136,6 +136,9 @@ class DraftDatabase(Database):
     def forget_accesses(self, slot: int, key: bytes) -> None:
         """Do nothing: the key exists until the effects are applied."""
 
+    def _forget_all_accesses(self) -> None:
+        """Do nothing: the records belong to the database below, whose keys may never be flushed."""
+
     def touch(self, slot: int) -> None:
         """Copy a slot's dicts before their first change."""
         source = self._below if self._shares_slots else self
