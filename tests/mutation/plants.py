@@ -1452,8 +1452,8 @@ PLANTS: Final = (
     Plant(
         "U6: a long read of a forwarded transaction stays in the script thread",
         "features/scripts/runner.py",
-        "run_on_loop(read) if is_long else read()",
-        "run_on_loop(read) if False else read()",
+        "return self._run_read(read, is_long)",
+        "return read()",
         LONG_READS[:1],
     ),
     # -- time
@@ -2080,6 +2080,20 @@ PLANTS: Final = (
         "        meter.check_running()\n",
         "",
         ("tests/server/test_trials.py",),
+    ),
+    Plant(
+        "a read stays in the script's thread, where nothing ends it",
+        "features/scripts/runner.py",
+        "if busy.looks != looks:",
+        "if False:",
+        ("tests/server/test_long_reads.py",),
+    ),
+    Plant(
+        "the records of deletes need no room",
+        "modules/feeds/commands/estimates.py",
+        "return size > SMALL_RECORD and ",
+        "return False and ",
+        ("tests/modules/feeds/test_memory.py",),
     ),
     Plant(
         "no cooldown follows a hopeless write",

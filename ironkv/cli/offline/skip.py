@@ -45,7 +45,8 @@ examples:
 
 An item is one write, one transaction, or the effects of one script.
 Stop all nodes, and skip the same on every node: a replica that applied it would differ from the others.
-If any running node can apply the entry, do not skip it. Upgrade the other nodes to the version of that node instead.
+If any running node can apply the entry, do not skip it.
+Upgrade the other nodes to the version of that node instead.
 Skipped writes are lost, although a client may have received OK.
 
 Without --index, the exit status is 1 if an entry cannot be applied."""

@@ -440,8 +440,8 @@ class Runner:
         """Run a read where it can be ended. `read` must call a function that `runs_reads`.
 
         An estimate may be wrong. So a read that seems short stays in the thread only until the event loop's
-        next look, and then begins again on the loop. The thread ends that read itself, from a profile function.
-        An exception from another thread could arrive at any step, also amid a change of the state.
+        next look, and then begins again on the loop. The thread ends that read itself, from a profile
+        function. An exception from another thread could arrive at any step, also amid a change of the state.
         """
         busy = self.running
         if busy is not None and not is_long:

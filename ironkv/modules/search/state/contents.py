@@ -173,7 +173,7 @@ class IndexContents:
 
     @property
     def growth_bytes(self) -> int:
-        """Memory that one of the next documents may take at once, to enlarge a table of terms or the columns."""
+        """Memory that one of the next documents may take at once, to enlarge tables and columns."""
         size = sum(store.growth_bytes for store in self.stores.values() if isinstance(store, Postings))
         if len(self._free_numbers) < NEXT_DOCUMENTS:
             stores = 1 + len(self.stores) + len(self.sort_texts)
