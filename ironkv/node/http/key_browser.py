@@ -170,6 +170,7 @@ async def describe(run: RunCommand, asked: ValueRequest) -> dict[str, object]:
     return {
         "type": kind, "ttl_ms": ttl_ms, "length": length, "memory": memory, "encoding": encoding.decode(),
         "page": page, "page_size": page_size, "reverse": asked.reverse,
+        "length_unit": value_type.length_unit, "is_summary": form.paging is Paging.SUMMARY,
         "field_ttls_ms": await _field_ttls(run, key, page.rows) if form.has_field_ttls else [],
         "groups": await _groups(run, key) if form.has_groups else [],
     }  # fmt: skip
@@ -183,6 +184,8 @@ async def _page(
         return await _only_page(run, asked, form)
     assert form.length is not None
     length = await call(run, int, form.length, asked.key)
+    if form.paging is Paging.SUMMARY:
+        return await _summary_page(run, asked, form), PAGE_ROWS, length
     if form.paging is Paging.BYTES:
         return await _string_page(run, asked, form, length), PAGE_BYTES, length
     count = min(max(PAGE_BYTES * length // max(memory, 1), 1), PAGE_ROWS)
@@ -202,6 +205,13 @@ async def _only_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm) ->
         return Page([[text]], None, complete=False), len(text.data), text.size
     whole = _as(bytes, text)
     return Page([[whole]], None), len(whole), len(whole)
+
+
+async def _summary_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm) -> Page:
+    """Return a row of a name and a number for each fact that the value has."""
+    reply = _items((await run([form.read, asked.key])).value)
+    facts = zip(reply[::2], reply[1::2], strict=True)
+    return Page([[_as(str, name).encode(), b"%d" % fact] for name, fact in facts if type(fact) is int], None)
 
 
 def _read_command(asked: ValueRequest, form: ConsoleForm) -> bytes:

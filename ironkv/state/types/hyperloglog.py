@@ -100,14 +100,14 @@ def is_hyperloglog(value: bytes) -> bool:
 # -- hashing
 
 
-def murmur64(data: bytes) -> int:
-    """Return MurmurHash64A of `data` with Redis's seed.
+def murmur64(data: bytes, seed: int = _SEED) -> int:
+    """Return MurmurHash64A of `data`. The default seed is that of Redis's HyperLogLog.
 
     https://github.com/aappleby/smhasher
     """
     multiplier = _MULTIPLIER
     mask = _MASK64
-    result = _SEED ^ (len(data) * multiplier & mask)
+    result = seed ^ (len(data) * multiplier & mask)
     whole = len(data) & ~7
     for (word,) in iter_unpack("<Q", data[:whole]):
         word = word * multiplier & mask

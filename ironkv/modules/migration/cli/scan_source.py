@@ -9,8 +9,9 @@ nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cau
 from INFO how often the source has run them, and begins again after each, and after a CONFIG RESETSTAT, which
 may hide one. If the source hides these statistics, CLIENT TRACKING still tells of a flush. Reading and
 acknowledging in a consumer group cause no event either, so the switch copies all streams with groups once
-more. For the same reason it compares the search indexes and the function libraries once more. An application
-may switch the events off with a CONFIG SET of its own, so the tool keeps checking that setting.
+more. For the same reason it compares the search indexes and the function libraries once more, and scans again
+for the types whose writes cause no event (`ValueType.silent_in_redis`). An application may switch the events
+off with a CONFIG SET of its own, so the tool keeps checking that setting.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.tables.registry import Tables
 from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.streams import Stream
+from ironkv.state.types.value_types import VALUE_TYPES
 
 MARK: Final = b"ironkv:migration"
 """Key that names the source, so that another run may continue. The switch deletes it."""
@@ -75,6 +77,7 @@ class Changes:
         self._shows_settings = shows_settings
         self._keys: dict[tuple[int, bytes], None] = {}
         self._calls = _command_calls(source)
+        self._first_calls = self._calls
         if not self._calls:
             unseen = "SWAPDB" if _track_flushes(client) else "FLUSHALL, FLUSHDB or SWAPDB"
             output.line(f"the source hides INFO commandstats: nobody may send {unseen}")
@@ -115,6 +118,12 @@ class Changes:
             raise MissedChanges("the source has run CONFIG RESETSTAT, which may hide a FLUSHALL")
         if any(self._calls.get(name, 0) != before.get(name, 0) for name in _UNSEEN):
             raise MissedChanges("the source has run FLUSHALL, FLUSHDB or SWAPDB")
+
+    def may_have_run(self, name: str) -> bool:
+        """Return whether the source may have run a command, from the subscription up to `receive`."""
+        if not self._calls:
+            return _has_command(self._source, name)
+        return self._calls.get(f"cmdstat_{name}", 0) != self._first_calls.get(f"cmdstat_{name}", 0)
 
     def add(self, keys: Iterable[tuple[int, bytes]]) -> None:
         """Count these keys as changed. Each has its database first."""
@@ -182,10 +191,10 @@ class ScanCopy:
                 only_here = [key for key, found in zip(keys, there, strict=True) if found == 0]
                 self._copy(database, [key for key in only_here if (database, key) != (0, MARK)])
 
-    def _scan(self, call: Callable[..., Any]) -> Iterator[list[bytes]]:
+    def _scan(self, call: Callable[..., Any], *options: bytes) -> Iterator[list[bytes]]:
         cursor = b"0"
         while True:
-            cursor, keys = call(b"SCAN", cursor, b"COUNT", b"%d" % BATCH_KEYS)
+            cursor, keys = call(b"SCAN", cursor, b"COUNT", b"%d" % BATCH_KEYS, *options)
             yield keys
             self._changes.receive()
             if cursor == b"0":
@@ -200,6 +209,7 @@ class ScanCopy:
         self._changes.receive()
         if to_the_end:
             self._changes.add(self._with_groups)
+            self._find_silent_changes()
         while len(self._changes):
             for database, keys in self._changes.take().items():
                 self._source.call("SELECT", database)
@@ -211,6 +221,23 @@ class ScanCopy:
                 raise OSError("the source changes faster than the tool can copy. Try again at a quiet time")
         if self._too_large.count:
             raise OSError(str(self._too_large))
+
+    def _find_silent_changes(self) -> None:
+        """Count all keys of a type as changed, if the source may have written one without an event.
+
+        Such a write may also have created a key behind the first scan, so a list of copied keys would not do.
+        """
+        for value_type in VALUE_TYPES.values():
+            if not any(map(self._changes.may_have_run, value_type.silent_in_redis)):
+                continue
+            for database in _databases(self._source.call("INFO", "keyspace")):
+                self._source.call("SELECT", database)
+                try:
+                    for keys in self._scan(self._source.call, b"TYPE", value_type.name):
+                        self._changes.add((database, key) for key in keys)
+                except ErrorReply as error:  # Valkey may have the same commands for a type of its own
+                    if "unknown type" not in str(error):
+                        raise
 
     def copy_functions(self) -> None:
         """Give the cluster the function libraries that the source has now. Raises OSError."""
@@ -445,13 +472,18 @@ def _has_all_events(letters: str) -> bool:
 _NO_EVENTS: Final = "the source must publish keyspace events: set notify-keyspace-events to KA there"
 
 
+def _has_command(source: Client, name: str) -> bool:
+    """Return whether the source has a command that needs arguments. Without them, nothing is done."""
+    return "unknown command" not in str(source.pipeline([[name]])[0]).lower()
+
+
 def _probe(source: Client, changes: Changes) -> None:
     """Check that the source publishes events for all types, if its settings are hidden. Raises OSError."""
     writes: list[list[Any]] = [
         ["SET", 1], ["RPUSH", 1], ["SADD", 1], ["HSET", 1, 1], ["ZADD", 1, 1], ["XADD", "*", 1, 1],
     ]  # fmt: skip
-    # The events of JSON have a class of their own. Without arguments, the command only shows that it exists.
-    if "unknown command" not in str(source.pipeline([["JSON.SET"]])[0]).lower():
+    # The events of JSON have a class of their own.
+    if _has_command(source, "JSON.SET"):
         writes.append(["JSON.SET", "$", 1])
     keys = [MARK + b":" + each[0].encode() for each in writes]
     filled = [[each[0], key, *each[1:]] for each, key in zip(writes, keys, strict=True)]

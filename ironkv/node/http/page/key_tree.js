@@ -18,7 +18,8 @@ const order = new Intl.Collator("en", { numeric: true }).compare;
 export const JSON_TYPE = "ReJSON-RL";
 
 export function typeBadge(type) {
-  const name = type === JSON_TYPE ? "json" : type ?? "";
+  // Redis pads the name of a module's type to nine characters, as in "MBbloom--".
+  const name = type === JSON_TYPE ? "json" : (type ?? "").replace(/^MB|-+$/g, "");
   return make("span", { class: `badge ${name}` }, name);
 }
 

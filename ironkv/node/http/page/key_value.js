@@ -102,11 +102,11 @@ export class ValuePane {
   // This runs each second, for the time to live.
   drawFacts() {
     if (!this.value) return;
-    const { type, length, memory, encoding } = this.value;
+    const { type, length, length_unit: unit, memory, encoding } = this.value;
     const left = this.deadline === null ? null : (this.deadline - Date.now()) / 1000;
     const ttl = left === null ? "No expiry" : left > 0 ? duration(Math.ceil(left), 2) : "Expired";
     update(this.facts, figures([
-      ["Length", counted(length, ...NOUNS[type])], ["Memory", size(memory)], ["Encoding", encoding],
+      ["Length", counted(length, ...(NOUNS[type] ?? [unit.slice(0, -1), unit]))], ["Memory", size(memory)], ["Encoding", encoding],
       ["TTL", this.mayChange ? make("button", { id: "ttl", title: "Change the time to live", onclick: () => this.editor.expire(left) }, ttl, icon("edit")) : ttl],
     ]), !this.mayChange && make("span", { class: "pill", title: "Changes need the setting http.token" }, icon("lock"), "Read-only"));
   }
@@ -115,12 +115,21 @@ export class ValuePane {
     const scrolled = keepScroll ? byId("value").querySelector(".body")?.scrollTop : 0;
     const focused = byId("value").contains(document.activeElement) && document.activeElement.ariaLabel;
     const rows = this.value.page.rows.map((cells) => cells.map(cellOf));
+    if (this.value.is_summary) return this.drawSummary(rows);
     const [tools, content] = TEXT_TYPES.includes(this.value.type) ? this.text(rows[0][0].bytes) : [this.tools(), [this.groups(), this.table(rows)]];
     const body = make("div", { class: "body" }, content);
     this.drawFacts();
     byId("value").replaceChildren(this.head(), this.facts, make("div", { class: "tools" }, tools), body, this.pager(rows));
     body.scrollTop = scrolled;
     if (focused) byId("value").querySelector(`[aria-label="${CSS.escape(focused)}"]`)?.focus();
+  }
+
+  // Draw the facts of a value whose contents cannot be listed. This needs no knowledge of its type.
+  drawSummary(rows) {
+    const table = fill(make("table", { id: "elements" }), [["Property", "rest"], ["Value", "number"]],
+      rows.map(([name, number]) => [name.bytes, count(Number(number.bytes))]));
+    this.drawFacts();
+    byId("value").replaceChildren(this.head(), this.facts, make("div", { class: "body" }, table));
   }
 
   text(bytes) {

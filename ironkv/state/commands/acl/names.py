@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.state.commands.table import TABLE
+
 _ABSENT: Final = b"""
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
     arnext arop arring arscan arseek arset client|import-source clusterscan cluster|addslots
@@ -41,9 +43,19 @@ ABSENT_MODULES: Final = (
     b"topk.",
     b"ts.",
 )
-"""Prefixes of further such commands. IronKV has no command with one of them, so a typo opens nothing."""
+"""Prefixes of further such commands. While IronKV has no command with a prefix, a typo opens nothing."""
 
 
-def is_absent(name: bytes) -> bool:
-    """Return whether Redis or Valkey has this command or `@category`, although IronKV may not."""
-    return name in ABSENT or name.startswith(ABSENT_MODULES)
+def is_absent(name: bytes, level: int) -> bool:
+    """Return whether Redis or Valkey has this command or `@category`, although IronKV may not.
+
+    A prefix no longer counts from the feature level at which IronKV has its commands. Otherwise a rule that
+    denies a misspelled command would be accepted, and leave the real command allowed.
+    """
+    if name in ABSENT:
+        return True
+    prefix = next(filter(name.startswith, ABSENT_MODULES), None)
+    if prefix is None:
+        return False
+    levels = (row.level for known, row in TABLE.items() if known.startswith(prefix))
+    return not any(type(each) is int and 0 < each <= level for each in levels)

@@ -183,7 +183,7 @@ def _selected(selector: Selector, word: bytes, level: int) -> Selector:
     if word[:1] == b"&":
         return _with_channel(selector, word[1:])
     if word[:1] in (b"+", b"-"):
-        if not is_absent(word[1:].lower()):
+        if not is_absent(word[1:].lower(), level):
             _check_level(word.lower(), level)
             _check_name(word.lower())
         return replace(selector, commands=_with_command(selector.commands, word.lower()))

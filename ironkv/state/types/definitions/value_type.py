@@ -63,6 +63,8 @@ class Paging(Enum):
     """By ids of entries, the newest first by default: `start end COUNT count`."""
     NONE = auto()
     """Not at all: the reply is one text, of which the console shows the first megabyte."""
+    SUMMARY = auto()
+    """Not at all: the contents cannot be listed, and the reply has names and numbers that describe them."""
 
 
 class ConsoleForm(NamedTuple):
@@ -112,6 +114,12 @@ class ValueType(ABC):
     """Letter in notify-keyspace-events that selects the type's events. Types of Redis modules have `d`."""
     events: str
     """Names of the keyspace events that the type's commands report, separated by blanks."""
+    silent_in_redis: tuple[str, ...] = ()
+    """Commands, in lower case, with which Redis changes such a value without any keyspace event.
+
+    A migration by scan learns of changes from events. If the source has run one of these commands, the
+    migration copies all values of the type once more at the switch.
+    """
 
     # -- form in memory
 
