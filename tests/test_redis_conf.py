@@ -110,8 +110,10 @@ def test_each_directive_has_one_meaning() -> None:
 
 def test_only_the_modules_that_are_built_in_may_be_loaded() -> None:
     accepted = "loadmodule /usr/lib/redis/modules/rejson.so\nloadmodule ./redisearch.so MAXSEARCHRESULTS 10"
-    said = refusal(f"{accepted}\nloadmodule ./redisbloom.so")
-    assert said.startswith("loadmodule (redis.conf:3): not supported; JSON and search are built in")
+    said = refusal(f"{accepted}\nloadmodule ./redistimeseries.so")
+    assert said.startswith(
+        "loadmodule (redis.conf:3): not supported; JSON, search and Bloom filters are built in"
+    )
 
 
 @pytest.mark.parametrize(

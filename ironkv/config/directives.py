@@ -89,7 +89,7 @@ _CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
 UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "replicaof": (("", "no one"), "nodes join a cluster with --join, and `ironkv migrate` follows a Redis"),
     "rename-command": ((), "restrict commands with ACL SETUSER, such as `ACL SETUSER default -flushall`"),
-    "loadmodule": ((), "JSON and search are built in, and IronKV has no other modules"),
+    "loadmodule": ((), "JSON, search and Bloom filters are built in, and IronKV has no other modules"),
     "sentinel": ((), "every node answers SENTINEL commands itself, so no Sentinel process is needed"),
     "cluster-enabled": (("no",), 'for clients of Redis Cluster, set server.on_follower_write to "redirect"'),
     "min-replicas-to-write": (("0",), "in a cluster, a majority has every write before it is acknowledged"),
@@ -287,9 +287,9 @@ def _without_scheme(address: str) -> str:
 
 
 def _is_built_in(path: str) -> bool:
-    """Return whether a file is the module for JSON or search, by its name in Redis or Valkey."""
+    """Return whether a file is a module that is built in, by its name in Redis or Valkey."""
     name = os.path.basename(path).lower().partition(".")[0].removeprefix("lib")
-    return name in ("rejson", "redisjson", "json", "redisearch", "search", "valkeysearch")
+    return name in ("rejson", "redisjson", "json", "redisearch", "search", "valkeysearch", "redisbloom")
 
 
 def _one_value(directive: Directive) -> str:

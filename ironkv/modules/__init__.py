@@ -17,5 +17,5 @@ Modules are folders, not plug-ins. Every replica and every offline tool must be 
 no setting turns a module off. See docs/decisions/0067-modules.md, and the recipe in CONTRIBUTING.md.
 """
 
-NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration")
+NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration", "bloom")
 """The modules of this build. Each comes after those that it needs. No other place in a node names one."""

@@ -29,7 +29,7 @@ def test_each_declared_command_has_a_handler_that_gives_its_syntax(node: Virtual
 @pytest.mark.slow
 def test_memory_reports_the_state_of_the_server(session: Session) -> None:
     assert session.do("PFSELFTEST") == b"OK"
-    assert [module[1] for module in session.do("MODULE LIST")] == [b"search", b"ReJSON"]
+    assert [module[1] for module in session.do("MODULE LIST")] == [b"bf", b"search", b"ReJSON"]
     assert "Nothing stands out" in str(session.do("MEMORY DOCTOR"))
     assert session.do("MEMORY PURGE") == b"OK"
     stats = session.do("MEMORY STATS")

@@ -18,6 +18,7 @@ from tests.test_layers import ROOT
 DATA = {
     "json": [b"JSON.SET", b"document", b"$", b"[1]"],
     "json by RESTORE": [b"RESTORE", b"document", b"0", payload.dump(JsonDocument(b"[1]"))],
+    "bloom": b"BF.RESERVE filter 0.01 100".split(),
     "search": b"FT.CREATE index SCHEMA name TAG".split(),
     "feeds": b"CHANGEFEED CREATE stream PREFIX a MAXLEN 10".split(),
     "migration": b"IRONKV FOLLOW source.invalid 6379".split(),

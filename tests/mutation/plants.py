@@ -51,6 +51,8 @@ LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 JSON_LIMITS: Final = ("tests/modules/json/test_limits.py",)
 BROKEN_INDEXES: Final = ("tests/modules/search/node/test_broken_indexes.py",)
 JSON: Final = ("tests/modules/json",)
+BLOOM_FILTERS: Final = ("tests/modules/bloom/test_filters.py",)
+BLOOM_IN_A_CLUSTER: Final = ("tests/modules/bloom/test_in_a_cluster.py",)
 ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
@@ -2138,6 +2140,34 @@ PLANTS: Final = (
         "if self.opened_bytes > self.opened_max:",
         "if False:",
         JSON,
+    ),
+    Plant(
+        "a draft changes the pages of the Bloom filter below it",
+        "modules/bloom/state/paged_bits.py",
+        "forked._pages = _ForkedPages(self._pages)",
+        "forked._pages = self._pages",
+        BLOOM_FILTERS,
+    ),
+    Plant(
+        "a Bloom filter meets its limit after some items were added",
+        "modules/bloom/commands/writes.py",
+        "    layout_after(layout, insertion.items, bloom)",
+        "    pass",
+        BLOOM_FILTERS,
+    ),
+    Plant(
+        "a Bloom filter grows before the leader has checked its memory",
+        "modules/bloom/commands/writes.py",
+        'allocation_of("BF.ADD", "BF.MADD")',
+        'allocation_of("BF.MADD")',
+        BLOOM_IN_A_CLUSTER,
+    ),
+    Plant(
+        "a migration by scan misses the writes that cause no event",
+        "modules/migration/cli/scan_source.py",
+        "            self._find_silent_changes()\n",
+        "",
+        BLOOM_IN_A_CLUSTER,
     ),
     Plant(
         "a query runs on an index that is broken",

@@ -35,6 +35,7 @@ KEYS: Final = {
     "geo": ["geo", "geo", "sorted-set-wide"],
     "stream": ["stream", "stream", "stream-wide", "stream-groups", "stream-fields"],
     "json": ["json", "json-small", "json-numbers", "json-names", "json-deep", "json-wide"],
+    "bf": ["bf", "bf-large", "bf-layers", "bf-full", "bf-precise"],
 }
 """Keys by the group of commands that use them."""
 ALL_KEYS: Final = sorted({key for keys in KEYS.values() for key in keys})
@@ -87,6 +88,11 @@ def writes(size: int, siblings: int) -> Iterator[Args]:
     yield _words("GEOADD geo", *places)
     yield from _streams(size, wide)
     yield from _documents(size, wide)
+    yield _words("BF.MADD bf", many[:300])
+    yield _words(f"BF.INSERT bf-large CAPACITY {200 * size} ITEMS 1 2 3")
+    yield _words("BF.INSERT bf-layers CAPACITY 1 EXPANSION 1 ITEMS", many[:40])
+    yield _words("BF.INSERT bf-full CAPACITY 2 NONSCALING ITEMS 1 2")
+    yield _words("BF.INSERT bf-precise ERROR 1e-100 ITEMS 1 2 3")
     for number in range(1, siblings + 1):
         yield _words(f"SET string:{number} {number}")
         yield _words(f"PFADD hyperloglog:{number} {number}")

@@ -11,6 +11,7 @@ from functools import cache
 from random import Random
 from typing import Final, NamedTuple
 
+from ironkv.modules.bloom.state.layout import Layout
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.table import LONG_REQUEST, Args, Command
 from ironkv.state.rdb import payload
@@ -100,7 +101,14 @@ JSON_TEXTS: Final = [
     b"[%b[]]" % (b"[]," * 600), b"[%b1]" % (b"1e15," * 5_000), b"[%b1]" % (b"1" * 30 + b",1" * 5_000 + b","),
     b'"%b"' % (b"\\n" * 10_000), b"{%b}" % b",".join(b'"%d":{}' % number for number in range(2_000)),
 ]  # fmt: skip
+ERROR_RATES: Final = _split("0.01 0.5 1e-9 1e-100 1e-323 0 1")
 VALUES_IN_GROUPS: Final = {
+    ("bf", "error_rate"): ERROR_RATES,
+    ("bf", "error"): ERROR_RATES,
+    ("bf", "capacity"): _split("100 1 2 9999 1073741825"),
+    ("bf", "expansion"): _split("2 0 1 9"),
+    ("bf", "iterator"): _split("1 1 0 9 145 99999"),
+    ("bf", "data"): [Layout.new(999, 0.01, 2, scales=True).header(), b"\xff" * 8, b"\xff" * 144],
     ("json", "path"): JSON_PATHS,
     ("json", "value"): JSON_TEXTS,
     ("json", "string"): [b'"s"', *JSON_TEXTS],

@@ -36,6 +36,7 @@ FILLERS = {
     b"zset": "ZADD ka # m#",
     b"hash": "HSET ka f# #",
     b"stream": "XADD ka 1-# f #",
+    b"MBbloom--": "BF.ADD ka #",
 }
 LARGE = 300
 """Elements from which a draft shares the parts of a value with the keyspace, instead of copying them."""

@@ -31,7 +31,7 @@ from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.profiles import in_turn
 from tests.server.long_reads import at_each_step, is_ended, signal
 
-KEYS = tuple(b"string counter hash expiring list set numbers zset geo stream json".split())
+KEYS = tuple(b"string counter hash expiring list set numbers zset geo stream json bloom".split())
 HEADS = ("", "KEY", "KEY KEY", "2 KEY KEY", "2 KEY other", "KEY other", "STREAMS KEY")
 TAILS = """
 ; 0; 9; *; 0 -1; 0 -1 WITHSCORES; 1 2; 1 2 3 MANY; MANY; WITHSCORES; - +; + -; -inf inf; inf -inf; GET u8 0
@@ -67,6 +67,7 @@ def writes(count: int) -> list[Args]:
         [b"GEOADD", b"geo", *(word for name in names for word in (b"1", b"1.0" + name, name))],
         *([b"XADD", b"stream", name, b"field", name] for name in names),
         [b"JSON.SET", b"json", b"$", b'{"a":[%b]}' % b",".join(b'{"n":%b,"s":"x"}' % name for name in names)],
+        [b"BF.MADD", b"bloom", *names],
         b"XGROUP CREATE stream g 0".split(),
         b"XREADGROUP GROUP g c STREAMS stream >".split(),
         b"FT.CREATE 0 PREFIX 2 hash expiring SCHEMA 1 AS g TAG 2 TEXT 3 NUMERIC".split(),

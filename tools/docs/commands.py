@@ -31,7 +31,7 @@ ABSENT: Final = {
     "AROP, ARRING, ARSCAN, ARSEEK, ARSET": "arrays, a type of Redis 8.8, are not supported",
     "VADD, VCARD, VDIM, VEMB, VGETATTR, VINFO, VISMEMBER, VLINKS, VRANDMEMBER, VRANGE, VREM, VSETATTR, VSIM":
         "vector sets are not supported",
-    "BF.*, CF.*, CMS.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
+    "CF.*, CMS.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
     "BACKUP": "`ironkv backup` does this",
     "HOTKEYS, HOTKEYS GET, HOTKEYS HELP, HOTKEYS RESET, HOTKEYS START, HOTKEYS STOP": "the console shows the hottest keys",
     "CLUSTER MIGRATION, TRIMSLOTS": "`ironkv shards` moves slots",
@@ -98,7 +98,7 @@ DIFFERING: Final = {
     "MEMORY MALLOC-STATS": "like a Redis without jemalloc",
     "MEMORY STATS": "only fields that apply to IronKV",
     "MEMORY USAGE": "an estimate of Python's memory",
-    "MODULE LIST": "names the built-in `search` and `ReJSON`",
+    "MODULE LIST": "names the built-in `search`, `ReJSON` and `bf`",
     "OBJECT ENCODING": "for a string, the encoding that Redis gives a newly set value: a change alone never makes it `raw`, nor does a long key",
     "OBJECT IDLETIME": "0 without an LRU policy, because the time is recorded only for these policies",
     "OBJECT FREQ, TOUCH": "each node records the reads of its own clients, and the writes of all",
@@ -124,7 +124,8 @@ HEAD: Final = """\
 # Commands
 
 All commands of Redis up to 8.10 and of Valkey up to 9.1, and their state in IronKV. Of Redis's modules, IronKV has
-[JSON](../guides/json.md) and search. Their commands are compared with recorded answers of Redis.
+[JSON](../guides/json.md), search and [Bloom filters](../guides/bloom-filters.md). Their commands are compared with
+recorded answers of Redis.
 
 - State *done*: replies, errors and events equal those of Redis 8.4, the version that IronKV reports, as far as tests beside a
   real Redis 8.8 show. One exception holds for all writes: an error in the arguments comes before an error about the key.

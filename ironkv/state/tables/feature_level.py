@@ -19,7 +19,9 @@ INITIAL: Final = 1
 """Level of a state that does not contain one. Every log begins there (`state.machine.early_entries`)."""
 OLDEST: Final = 4
 """The lowest level whose behaviour this version has: the highest level of version 0.4.0."""
-LEVEL = 4
+BLOOM_FILTERS: Final = 5
+"""Level that has added Bloom filters and their writes."""
+LEVEL = 5
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 
 

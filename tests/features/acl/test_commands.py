@@ -83,7 +83,7 @@ def test_dryrun_reports_the_same_key_or_channel_as_redis(
 
 def test_categories_have_the_same_commands_as_in_redis(node: VirtualNode, oracle: Oracle) -> None:
     users = Session(node)
-    of_modules = (b"json", b"search")  # the Redis of the tests has no modules
+    of_modules = (b"json", b"search", b"bloom")  # the Redis of the tests has no modules
     listed = [name for name in users.do("ACL CAT") if name not in of_modules]
     assert listed == [name for name in meaning(oracle.ask([b"ACL", b"CAT"])) if name != b"array"]
     have = {row.lower_name.encode() for top in commands() for row in (top, *top.subcommands.values())}

@@ -69,6 +69,9 @@ _TEXTS: Final = {
         JSON.CLEAR @a $.a; JSON.DEL @a $.n; JSON.DEL @a; JSON.FORGET @a $.s; JSON.MERGE @a $ {"n":null};
         JSON.MSET @a $.n 4 @b $ []; JSON.NUMINCRBY @a $.n 1; JSON.NUMMULTBY @a $.n 2; JSON.NUMPOWBY @a $.n 2;
         JSON.SET @a $.b 1; JSON.STRAPPEND @a $.s "y"; JSON.TOGGLE @a $.b; PEXPIRE @a 20; RENAME @a @b""",
+    "BF.INSERT @a CAPACITY 1 ITEMS x": """
+        BF.ADD @a y; BF.ADD @b y; BF.MADD @a x y z; BF.INSERT @b CAPACITY 1 NONSCALING ITEMS x y;
+        BF.LOADCHUNK @a 5 bits; BF.RESERVE @b 0.01 2000; COPY @a @b; PEXPIRE @a 20; RENAME @a @b""",
     "SELECT 0 & HSET @a f 1 & FT.CREATE @a PREFIX 1 @a SCHEMA f TAG & SELECT 12": """
         SELECT 0 & FT.DROPINDEX @a DD & SELECT 12""",
     "SET @a 1": "FLUSHALL; FLUSHDB; SWAPDB 0 12",

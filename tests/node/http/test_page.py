@@ -218,6 +218,16 @@ def test_data_of_clients_is_never_markup(page: Page, node: Node, client: Client)
 
 
 @pytest.mark.slow
+def test_value_without_listable_contents_has_a_summary(page: Page, node: Node, client: Client) -> None:
+    client.call("BF.INSERT", "seen", "CAPACITY", 321, "NONSCALING", "ITEMS", "a", "b")
+    page.log_in(url(node, "/keys"), TOKEN)
+    page.click("#tree a", "seen")
+    page.find("#elements", "Capacity321")
+    page.find("#value .facts", "2 items")
+    page.find("#value .badge", "bloom")
+
+
+@pytest.mark.slow
 def test_editor_keeps_all_other_bytes(page: Page, node: Node, client: Client) -> None:
     key = b"\xff\x00&#%\\"
     client.call("SET", key, "", "EX", 3_600)

@@ -114,7 +114,7 @@ NOISE: Final = (
     "ZUNIONSTORE Ky 2 Kz Ks", "PFADD Kp V", "SETBIT Kq 70 1", "GEOADD Ko 1 2 V", "XADD Kx * f V",
     "XGROUP CREATE Kx g 0 MKSTREAM", "XREADGROUP GROUP g c STREAMS Kx >", "XREAD BLOCK 30 STREAMS Kx $",
     "EVAL redis.call('set',ARGV[1],'x','px',20) 0 Ku", "JSON.SET Kj $ V", 'JSON.MERGE Kj $ {"a":[1,2]}',
-    "JSON.DEL Kj $..a", "SCRIPT LOAD return(1)", "SCRIPT FLUSH",
+    "JSON.DEL Kj $..a", "SCRIPT LOAD return(1)", "SCRIPT FLUSH", "BF.INSERT Kr CAPACITY 2 ITEMS V 1 2",
 )  # fmt: skip
 """Commands whose replies are not judged. K stands for a hash tag."""
 LARGE: Final = (
@@ -122,6 +122,7 @@ LARGE: Final = (
     "HSET Kh PAIRS", "HSET Kh LONG LONG", "HSETEX Kh PX 30 FIELDS COUNT PAIRS",
     "HSETEX Kh PXAT V FIELDS COUNT PAIRS", "ZADD Kz PAIRS", "ZADD Kz 1 LONG", "XADD Kx * PAIRS",
     "XADD Kx * f LONG", "XREADGROUP GROUP g LONG STREAMS Kx >", 'JSON.SET Kj $ {"a":["LONG"],"b":"LONG"}',
+    "BF.INSERT Kv CAPACITY 4000 ITEMS MANY",
 )  # fmt: skip
 """Further such commands, whose sizes a seed draws: a LONG string, MANY numbers, or COUNT PAIRS of these."""
 

@@ -46,6 +46,7 @@ DAMAGE: Final = (b"DEL feed", b"XTRIM feed MAXLEN 0", b"XADD feed * a b", b"FLUS
 EXTRAS: Final = (
     b"SET timer old PX 1", b"SET timer new PX 40", b"HSET timers a 1 b 2", b"HPEXPIRE timers 9 FIELDS 1 a",
     b"PEXPIRE timers 30", b"JSON.SET document $ [1]", b"JSON.ARRAPPEND document $ 2", b"PEXPIRE document 20",
+    b"BF.INSERT filter CAPACITY 1 ITEMS a b", b"BF.ADD filter c", b"PEXPIRE filter 20",
     b"COPY timers copied REPLACE",
 )  # fmt: skip
 

@@ -98,6 +98,7 @@ JSON.STRAPPEND json $..s "x"
 JSON.NUMINCRBY json $..n 1; JSON.NUMMULTBY json $..n 1; JSON.NUMPOWBY json $..n 1
 JSON.ARRAPPEND json $..list 1*9; JSON.ARRINSERT json $..list 0 1*9; JSON.ARRPOP json $..list
 JSON.ARRTRIM json $..list 1 5; JSON.CLEAR json $..list; JSON.DEL json $..m; JSON.FORGET json $.a[?(@.n>0)].b
+BF.EXISTS bloom x; BF.MEXISTS bloom 1*500; BF.CARD bloom; BF.INFO bloom; BF.DEBUG bloom; BF.SCANDUMP bloom 1
 FT.SEARCH index word19|@n:[1,3] SORTBY n; FT.TAGVALS index tag; FT.INFO index
 FT.AGGREGATE index * LOAD 1 @n APPLY @n+1 AS m GROUPBY 1 @m REDUCE COUNT 0; FT._LIST; FT.ALIASLIST index
 FT.CREATE other PREFIX 1 doc: SCHEMA text TEXT; FT.ALTER other SCHEMA ADD tag TAG; FT.ALIASADD alias other
@@ -136,6 +137,7 @@ def db() -> Database:
         [b"HSET", b"hash", *pairs],
         [b"ZADD", b"zset", *pairs],
         [b"PFADD", b"log", *numbers],
+        [b"BF.MADD", b"bloom", *numbers[:500]],
         [b"GEOADD", b"geo", *(word for each in numbers[:500] for word in (b"1", b"1.0" + each, each))],
         *([b"XADD", b"stream", number, b"field", number] for number in numbers),
         b"XGROUP CREATE stream g 0".split(),

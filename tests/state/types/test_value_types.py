@@ -51,6 +51,13 @@ SAMPLES: dict[bytes, Callable[[list[bytes]], list[list[bytes]]]] = {
         [b"JSON.SET", KEY, b"$", b"[]", b"NX"],
         [b"JSON.ARRAPPEND", KEY, b"$", *(b'"%b"' % word for word in words)],
     ],
+    # At this error rate, a filter has one byte for each item of its capacity. Long words are slow to hash.
+    b"MBbloom--": lambda words: [
+        [
+            *(b"BF.INSERT", KEY, b"ERROR", b"0.0425", b"CAPACITY", b"%d" % sum(map(len, words)), b"ITEMS"),
+            *(word[:16] for word in words),
+        ]
+    ],
 }
 """By type: commands that create or change `KEY`, so that it holds these words of letters and digits."""
 
@@ -63,6 +70,11 @@ each_shape = pytest.mark.parametrize("shape", SHAPES)
 
 def words_of(count: int, size: int) -> list[bytes]:
     return [(b"word%d" % number).ljust(size, b"x") for number in range(count)]
+
+
+def listed_words(name: bytes, count: int) -> list[bytes]:
+    """Return what a listing of so many short words shows: the words, or only their number in a summary."""
+    return [b"%d" % count] if VALUE_TYPES[name].console.paging is Paging.SUMMARY else words_of(count, 8)
 
 
 def run_all(local: Local, commands: Any) -> None:
@@ -134,7 +146,7 @@ def test_the_length_counts_elements_and_the_weight_bytes(local: Local, name: byt
     value = local.db.find(KEY)
     assert count * size <= VALUE_TYPES[name].weight(value) <= count * (size + 100) + 100
     if type(value) is not bytes:
-        assert 0 < len(value) <= count
+        assert 0 < len(value) <= max(count, count * size // 1_024)  # elements, or chunks of bytes
 
 
 @each_type
@@ -330,7 +342,7 @@ def test_a_listing_shows_the_contents(name: bytes) -> None:
     assert 3 * 8 <= key.bytes < 200
     assert key.elements > 0
     text = json.dumps(key_listing.plain(key.value), default=bytes.decode)
-    assert all(word.decode() in text for word in words_of(3, 8))
+    assert all(word.decode() in text for word in listed_words(name, 3))
 
 
 def shown_in_console(local: Local) -> tuple[bytes, object]:
@@ -353,7 +365,7 @@ def shown_in_console(local: Local) -> tuple[bytes, object]:
 def test_the_console_shows_the_contents(name: bytes) -> None:
     local = holding(name, 250, 8)
     shown, shown_length = shown_in_console(local)
-    assert all(shown.count(word) == 1 for word in words_of(250, 8))
+    assert all(shown.count(word) == 1 for word in listed_words(name, 250))
     assert shown_length == VALUE_TYPES[name].length(local.db.find(KEY))
 
 

@@ -24,7 +24,7 @@ _ABSENT: Final = b"""
     ft._aliasdelifx ft.add ft.aggregate ft.aliaslist ft.config ft.config|get ft.config|help ft.config|set
     ft.cursor ft.cursor|del ft.cursor|read ft.debug ft.del ft.dictadd ft.dictdel ft.dictdump ft.drop
     ft.explain ft.explaincli ft.get ft.hybrid ft.mget ft.profile ft.spellcheck ft.sugadd ft.sugdel
-    ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate
+    ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate bf.load
 """
 ABSENT: Final = frozenset(_ABSENT.split())
 """Commands and categories of Redis 8.8 and Valkey 9.1 that the command table may lack.

@@ -73,6 +73,15 @@ def test_values_of_all_types_move_with_their_deadlines(shards: Shards, first: Sh
     assert_replicas_agree(shards)
 
 
+def test_bloom_filter_keeps_its_items(shards: Shards, first: Shard, second: Shard) -> None:
+    items = " ".join(map(str, range(300)))
+    first.ask(f"BF.INSERT a CAPACITY 200 EXPANSION 2000 ITEMS {items}")  # the second layer has 600 kB
+    dumped = first.ask("DUMP a")
+    shards.move(str(A), second)
+    assert second.ask(f"BF.MEXISTS a {items}", "DUMP a") == [[1] * 300, *dumped]
+    assert_replicas_agree(shards)
+
+
 def test_json_document_above_the_limit_moves(shards: Shards, first: Shard, second: Shard) -> None:
     text = b'"%b"' % (b"x" * (4 << 20))
     first.ask("CONFIG SET limits.max_json_document_bytes 8mb")

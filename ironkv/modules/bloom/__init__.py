@@ -1,0 +1,11 @@
+"""Bloom filters and the BF.* commands of RedisBloom. Read DESIGN.md, then `state` and `commands`."""
+
+from ironkv.modules.module import Module
+
+MODULE = Module(
+    __name__,
+    value_types=["state.bloom_type:BloomType"],
+    commands=["commands.reads", "commands.writes"],
+    redis_modules={"bf": 80800},
+    interruptible={"commands": True, "state": True},
+)

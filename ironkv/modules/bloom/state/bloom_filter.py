@@ -1,0 +1,120 @@
+"""BloomFilter: the value of a key, which is a layout and its bits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+from typing import ClassVar, Final, Self
+
+from ironkv.modules.bloom.state.layout import Layer, Layout
+from ironkv.modules.bloom.state.paged_bits import PagedBits
+from ironkv.state.types.hyperloglog import murmur64
+
+_SEED: Final = 0xC6A4A7935BD1E995
+_MASK64: Final = (1 << 64) - 1
+
+
+def _hash_pair(item: bytes) -> tuple[int, int]:
+    """Return RedisBloom's two hashes of an item. The first one is the seed of the second."""
+    first = murmur64(item, _SEED)
+    return first, murmur64(item, first)
+
+
+def _positions(layer: Layer, first: int, step: int) -> Iterator[int]:
+    """Yield the bits of an item in a layer, given the item's two hashes.
+
+    Kirsch and Mitzenmacher, "Less Hashing, Same Performance", https://doi.org/10.1002/rsa.20208
+    """
+    start = 8 * layer.start
+    bits = 8 * layer.size
+    for number in range(layer.hashes):
+        yield start + (first + number * step & _MASK64) % bits
+
+
+class BloomFilter:
+    """Set of items that may also seem to contain others. Implements `Structure`.
+
+    Its pieces are the header of the layout, and then the pages. While a large filter is loaded or moved, some
+    pages are still missing, and no command sees the filter.
+    """
+
+    __slots__ = ("bits", "layout")
+
+    type_name: ClassVar[bytes] = b"MBbloom--"
+
+    def __init__(self, layout: Layout, bits: PagedBits) -> None:
+        self.layout = layout
+        self.bits = bits
+
+    @classmethod
+    def allocated(cls, layout: Layout) -> Self:
+        """Return a filter in which no bit is set."""
+        bits = PagedBits()
+        bits.grow_to(layout.size)
+        return cls(layout, bits)
+
+    # -- items
+
+    def __contains__(self, item: bytes) -> bool:
+        return self._has(*_hash_pair(item))
+
+    def _has(self, first: int, step: int) -> bool:
+        # The newest layer is the largest, so it has most of the items.
+        return any(self.bits.has_all(_positions(each, first, step)) for each in reversed(self.layout.layers))
+
+    def add(self, item: bytes) -> bool | None:
+        """Add an item. Return whether it is new, or None if it is new but the filter is full for good.
+
+        Raises CommandError if another layer would exceed a limit. `layout_after` finds that beforehand.
+        """
+        first, step = _hash_pair(item)
+        if self._has(first, step):
+            return False
+        if not self.layout.layers[-1].room:
+            if not self.layout.scales:
+                return None
+            self.layout = self.layout.with_room_for(1)
+            self.bits.grow_to(self.layout.size)
+        self.bits.set_all(_positions(self.layout.layers[-1], first, step))
+        self.layout = self.layout.with_item()
+        return True
+
+    # -- Structure
+
+    def __len__(self) -> int:
+        return 1 + self.bits.page_count
+
+    def encoding(self) -> bytes:
+        return b"raw"
+
+    def copy(self) -> Self:
+        return self.from_pieces(self.encoding(), [self.layout.header(), *self.bits.pages()])
+
+    def fork(self) -> Self:
+        return type(self)(self.layout, self.bits.fork())
+
+    def pieces(self, maximum: int) -> Iterator[list[bytes]]:
+        items = chain([self.layout.header()], self.bits.pages())
+        while piece := list(islice(items, maximum)):
+            yield piece
+
+    @classmethod
+    def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
+        return cls(Layout.from_header(items[0]), PagedBits()).extended(items[1:])
+
+    def extended(self, pages: list[bytes]) -> Self:
+        """Append the next pages, and return this filter."""
+        for page in pages:
+            self.bits.append(page)
+        return self
+
+
+def layout_after(layout: Layout, items: Sequence[bytes], present: BloomFilter | None) -> Layout:
+    """Return a layout with all layers that adding the items may need. Raises CommandError at a limit.
+
+    `present` is the filter that has `layout`, or None if it does not exist yet. Its own items need no room.
+    Otherwise a client that repeats an item at a full filter would be charged for a new layer each time.
+    """
+    if not layout.scales or len(items) <= layout.layers[-1].room:
+        return layout
+    return layout.with_room_for(sum(present is None or item not in present for item in set(items)))

@@ -1,0 +1,85 @@
+"""Definition of Bloom filters, which Redis has in the module RedisBloom."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from ironkv.modules.bloom.state import rdb
+from ironkv.modules.bloom.state.bloom_filter import BloomFilter
+from ironkv.modules.bloom.state.layout import Layout
+from ironkv.modules.bloom.state.paged_bits import PAGE_BYTES
+from ironkv.state.tables.feature_level import BLOOM_FILTERS
+from ironkv.state.types.definitions.value_type import (
+    MOVED_ITEM_BYTES,
+    Commands,
+    ConsoleForm,
+    Paging,
+    RdbDecoder,
+    ValueType,
+)
+
+_FILTER_BYTES: Final = 300
+_LAYER_BYTES: Final = 220
+_PAGE_OVERHEAD_BYTES: Final = 56
+"""Memory in addition to the bits: for a filter, for each layer, and for each page."""
+_EXPORTED_CHUNK_BYTES: Final = 1 << 20
+
+
+def memory_of(layout: Layout) -> int:
+    """Return the bytes of memory that a filter with this layout takes."""
+    pages = 1 + layout.size // PAGE_BYTES
+    return _FILTER_BYTES + _LAYER_BYTES * len(layout.layers) + _PAGE_OVERHEAD_BYTES * pages + layout.size
+
+
+def _load_chunks(key: bytes, bloom: BloomFilter, chunk_bytes: int) -> Commands:
+    """Yield the BF.LOADCHUNK commands that create a filter. No chunk may span two layers."""
+    yield [b"BF.LOADCHUNK", key, b"1", bloom.layout.header()]
+    for layer in bloom.layout.layers:
+        for start in range(layer.start, layer.end, chunk_bytes):
+            end = min(start + chunk_bytes, layer.end)
+            yield [b"BF.LOADCHUNK", key, b"%d" % (end + 1), b"".join(bloom.bits.slices(start, end))]
+
+
+class BloomType(ValueType):
+    """Bloom filters."""
+
+    name = BloomFilter.type_name
+    structures = {name: BloomFilter}
+    level = BLOOM_FILTERS
+    category = "bloom"
+    event_class = "d"
+    events = "bf.reserve bf.add bf.loadchunk"
+    silent_in_redis = ("bf.reserve", "bf.add", "bf.madd", "bf.insert", "bf.loadchunk")
+    is_immutable = False
+    rdb_decoders = {rdb.MODULE_ID: RdbDecoder(rdb.decode, rdb.count_objects)}
+    console = ConsoleForm(Paging.SUMMARY, read=b"BF.INFO", length=b"BF.CARD")
+    length_unit = "items"
+
+    def footprint(self, value: BloomFilter, samples: int) -> int:
+        return memory_of(value.layout)
+
+    def weight(self, value: BloomFilter) -> int:
+        return value.layout.header_size + value.layout.size
+
+    def length(self, value: BloomFilter) -> int:
+        return value.layout.items
+
+    def extended(self, value: BloomFilter, items: list[bytes]) -> BloomFilter:
+        return value.extended(items)
+
+    def move_sizes(self, value: BloomFilter, maximum: int) -> Iterator[int]:
+        yield self.weight(value) + MOVED_ITEM_BYTES * len(value)
+
+    def rdb_encode(self, value: BloomFilter, version: int) -> bytes:
+        return rdb.encode(value)
+
+    def listed(self, value: BloomFilter) -> dict[bytes, Any]:
+        layout = value.layout
+        return {b"capacity": layout.capacity, b"items": layout.items, b"filters": len(layout.layers)}
+
+    def export_commands(self, key: bytes, value: BloomFilter) -> Commands:
+        return _load_chunks(key, value, _EXPORTED_CHUNK_BYTES)
+
+    def import_commands(self, key: bytes, value: BloomFilter, items_max: int, bytes_max: int) -> Commands:
+        return _load_chunks(key, value, bytes_max)
