@@ -117,6 +117,8 @@ class Cluster:
         if self.is_tight:
             self.knobs.settings |= scenes.TIGHT_SETTINGS
             self.knobs.constants |= scenes.TIGHT_CONSTANTS
+        if self.is_serial:  # the oracle compares with Redis, which has no such limit
+            self.knobs.settings.pop(documents.SIZE_LIMIT, None)
         self.is_attended = seed not in seeds.UNATTENDED and not self.is_feed_history
         attending = self.knobs.chance("attendance")
         self.has_administrator = self.is_attended and attending.random() < 0.6
