@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from asyncio import TimerHandle
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from ironkv.interruption import interruptible
 from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.state.commands.blocking import same_request
@@ -20,8 +21,21 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.items import Item
 from ironkv.state.types.value_types import VALUE_TYPES
 
-if TYPE_CHECKING:
-    from ironkv.features.blocking.blocking import Blocking
+
+class Queues(Protocol):
+    """What a waiter needs of `blocking.Blocking`."""
+
+    group: Group
+
+    def tried(self, waiter: Waiter, reply: Reply) -> None:
+        """Handle the reply of an attempt."""
+
+    def resolve(self, waiter: Waiter, reply: Reply) -> None:
+        """End the waiting with a reply."""
+
+    def leave(self, waiter: Waiter) -> None:
+        """Remove a waiter without a reply."""
+
 
 MOVES_ELEMENT: Final = OwnTrait("moves_element")
 """Whether this blocking command waits for its first key only, and then fills its second key."""
@@ -30,7 +44,7 @@ MOVES_ELEMENT: Final = OwnTrait("moves_element")
 class Waiter(ReplyReceiver):
     """Blocked command. It receives the replies of its attempts, of which at most one is `pending`."""
 
-    def __init__(self, blocking: Blocking, client: Client, command: Command, args: Args) -> None:
+    def __init__(self, blocking: Queues, client: Client, command: Command, args: Args) -> None:
         super().__init__()
         self._blocking = blocking
         self.client = client
