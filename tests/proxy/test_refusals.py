@@ -269,6 +269,7 @@ def test_a_transaction_does_not_run_behind_a_watch_without_a_majority(way: Way) 
     assert caller.ask("MULTI", "INCR a", "EXEC", ms=500) == [OK, QUEUED, [1]]
 
 
+@pytest.mark.sweep
 def test_nothing_runs_behind_a_transaction_with_a_setting_and_no_outcome(way: Way) -> None:
     caller = way.caller()
     assert caller.ask("MULTI", "SELECT 0", "INCR a", ms=50) == [OK, QUEUED, QUEUED]
@@ -474,6 +475,7 @@ def check_that_no_job_is_taken(workers: dict[str, Caller], cluster: Cluster, ear
         assert (len(worker.take()), worker.is_closed) == (earlier, True), request
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("moment", ["before", "during", "behind a write", "behind a read"])
 def test_a_worker_that_leaves_during_a_failover_takes_no_job(way: Way, moment: str) -> None:
     cluster = way.cluster

@@ -61,6 +61,7 @@ def test_no_handler_exceeds_its_estimate(large: Data, part: int) -> None:
     assert not [str(excess) for excess in found if excess.ratio > 1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("part", range(PARTS))
 def test_node_serves_any_request(small: Data, served: Served, part: int) -> None:
     served.stopwatch_ns = lambda: 0

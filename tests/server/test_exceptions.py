@@ -86,6 +86,7 @@ WAYS = {
 """The node that gets a request, and the requests in front of it."""
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("requests", REQUESTS)
 @pytest.mark.parametrize("way", chosen([*WAYS], in_ci=["leader, waiting", "follower"]))
 def test_exception_at_any_call_is_the_reply_to_that_request(

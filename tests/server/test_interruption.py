@@ -160,6 +160,7 @@ class Wait:
             self.longest = self._steps, self._unfinished.f_code.co_qualname
 
 
+@pytest.mark.slow
 def test_no_read_delays_its_interruption_by_a_loop_over_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ironkv.state.types.stream_blocks.FRESH_MAX", 2)  # so many entries are packed at once
     db = filled(COUNT)

@@ -168,6 +168,7 @@ def test_commands_that_need_a_permission_are_refused(victims: Victims, way: str,
     victims.check(user)
 
 
+@pytest.mark.sweep
 @WAYS
 @USERS
 def test_commands_that_need_no_permission_do_no_harm(victims: Victims, way: str, user: str) -> None:

@@ -122,6 +122,7 @@ def _check(cluster: Cluster, client: Client, case: str) -> None:
 FAULTS = [_commit_without_reply, _lose_before_commit, _stop_before_arrival, _break_link]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_request_to_a_follower_happens_once(
@@ -132,6 +133,7 @@ def test_request_to_a_follower_happens_once(
     _check(cluster, client, case)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("is_replicated", [False, True])
 def test_request_to_a_deposed_leader_happens_once(cluster: Cluster, is_replicated: bool, case: str) -> None:

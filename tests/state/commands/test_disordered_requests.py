@@ -172,6 +172,7 @@ def differences(redis: tuple[Oracle, Listener], drawn: list[Args], proto: int) -
         yield f"further events\n  Redis   {events[len(local.told) :]}"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("group", KEYS_OF_GROUP)
 def test_disordered_requests_reply_as_in_redis(redis: tuple[Oracle, Listener], group: str) -> None:
     known = syntaxes_of(group)

@@ -85,6 +85,7 @@ def restart_from_snapshots(shards: Shards, shard: Shard) -> None:
     shard.boot().elect()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", WRITES)
 def test_value_arrives_in_small_parts_and_survives_a_restart_halfway(shards: Shards, kind: str) -> None:
     first = shards.add(2)

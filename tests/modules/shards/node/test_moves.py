@@ -106,6 +106,7 @@ def test_all_slots_move_there_and_back(shards: Shards, first: Shard, second: Sha
     assert second.ask("GET a") == [moved_to(first)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "write",
     [
@@ -178,6 +179,7 @@ def test_cancelled_move_leaves_the_slot_where_it_was(
     assert second.ask("GET a", "DBSIZE") == [b"2", 1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("stage", [without_last_part, without_report])
 @pytest.mark.parametrize("victim", [0, 1, 2])
 def test_move_goes_on_under_the_next_leader(
