@@ -16,7 +16,6 @@ proxy or for another node. Decision 38 gives the reasons.
 from __future__ import annotations
 
 import logging
-import struct
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
@@ -53,12 +52,10 @@ RETRY_CODES: Final = (
 )  # fmt: skip
 """Codes of all errors after which a proxy may send a request again."""
 STOP_NOTICE: Final = b">1\r\n$7\r\nstopped\r\n"
-"""Message from a node to a proxy: no request on this connection that has no reply yet has run, or will run.
+"""Message from a shard to a proxy: no request on this connection that has no reply yet has run, or will run.
 
-See `modules.shards.node.stopped_links` and `server.client.Client.hold`.
+See `modules.shards.node.stopped_links`.
 """
-BUNDLE_PART: Final = struct.Struct("<QH")
-"""One part in the head of a bundle: the id of its client, and the number of its requests."""
 
 
 def is_exhausted(tried_in: Terms, term: int, transferred: Iterable[int]) -> bool:

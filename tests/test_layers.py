@@ -84,7 +84,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.clock", "system.flush", "system.progress", "version",
     },
     "server": {
-        "config.settings", "errors", "histogram", "interruption", "repetition", "replication", "resp",
+        "config.settings", "errors", "histogram", "interruption", "replication", "resp",
         "state", "system.clock", "system.hangup", "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {

@@ -78,12 +78,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="with shards, keep the order of a pipeline across shards, at one commit for each change",
     )
     parser.add_argument(
-        "--shared-links",
-        choices=("yes", "no"),
-        default="yes",
-        help="send the short requests of many clients to the leader together (default: yes)",
-    )
-    parser.add_argument(
         "--replace",
         action="store_true",
         help="take over the ports of the proxy that runs with the same --bind and --port, which then ends",
@@ -198,7 +192,6 @@ def run(options: argparse.Namespace) -> int:
         options.protected_mode == "yes",
         _name(options),
         options.ordered,
-        options.shared_links == "yes",
     )
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,

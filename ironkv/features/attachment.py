@@ -27,7 +27,7 @@ from ironkv.repetition import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.replication.item_keys import may_have_touched
 from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import OK, Reply, Status
-from ironkv.server.client import Bundle, Client
+from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import State
@@ -51,7 +51,7 @@ LABEL_MAX: Final = 64
 class Attached(State):
     """State of a client of the proxy."""
 
-    __slots__ = ("digest", "has_shared_writes", "map_label", "written_index")
+    __slots__ = ("digest", "map_label", "written_index")
     survives_reset = True
     is_proxy = True
 
@@ -59,20 +59,8 @@ class Attached(State):
         self.digest = digest
         self.written_index = written_index
         """Index of an entry that is not before any of the client's writes on earlier connections."""
-        self.has_shared_writes = False
-        """Whether the client has written on a shared link since `written_index` was set."""
         self.map_label = map_label
         """`ShardMap.label` of the map that the proxy had when it opened the link; empty without one."""
-
-    def last_write(self, applied: int) -> int:
-        """Return the index of an entry that is not before any of the client's writes on other links.
-
-        `applied` is the index of the node's last applied entry. The proxy has the replies to these writes.
-        """
-        if self.has_shared_writes:
-            self.has_shared_writes = False
-            self.written_index = max(self.written_index, applied)
-        return self.written_index
 
     def before_error(self, client: Client, error: ReplyError) -> None:
         if isinstance(error, CommandError) and error.wire.startswith(_RETRIED):
@@ -94,14 +82,13 @@ class Attachment(Feature):
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
-        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [SHARED] [MAP label].
+        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES] [MAP label]: reply with the client's id.
 
-        The reply has the client's id, and 1 if the default user has no password.
+        The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
         NOTICES says that the proxy understands the messages of `ironkv.repetition`. A proxy without it is
         older than 0.4.0, and is refused. MAP names the version of the map that the proxy has.
-        SHARED makes the connection a shared link. Version 0.4.0 refuses that word, and so gets no bundle.
         """
         words = args[3:]
         map_label = b""
@@ -110,7 +97,7 @@ class Attachment(Feature):
             words = words[:-2]
         options = {word.upper() for word in words}
         by_id = self.server.clients.by_id
-        if not options <= {b"RESUMED", b"WATCHING", b"NOTICES", b"SHARED"}:
+        if not options <= {b"RESUMED", b"WATCHING", b"NOTICES"}:
             raise SyntaxFault
         if b"NOTICES" not in options:
             client.close_after_replies()  # the client's requests follow in the same pipeline
@@ -129,8 +116,6 @@ class Attachment(Feature):
         written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
         client.enter(Attached(digest, written_index, map_label))
         client.enter(RequestLinkState())
-        if b"SHARED" in options:
-            client.bundle = Bundle()
         if b"WATCHING" in options:
             self._transactions.fail_watch(client)
         return [client.id, int(self._accounts.open)]

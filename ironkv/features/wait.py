@@ -97,9 +97,7 @@ class Waits(Feature):
         driver = self.group.driver
         future = ReplyFuture()
         attached = client.state(Attached)
-        entry = client.batch.index if client.batch else 0
-        if attached is not None:
-            entry = max(entry, attached.last_write(self.group.machine.applied))
+        entry = max(client.batch.index if client.batch else 0, attached.written_index if attached else 0)
         now_ms = self.group.scheduler.steady_ms()
         wait = Wait(entry, local, replicas, aof, future, attached is not None, client, now_ms)
         if client.in_exec or wait.is_over(driver):  # a transaction cannot wait, and gets the present numbers

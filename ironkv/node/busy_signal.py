@@ -15,7 +15,7 @@ from ironkv.features.memory.machine_memory import free_for_query
 from ironkv.features.scripts.runner import Runner, TakesLong
 from ironkv.interruption import interrupt, reader_of
 from ironkv.replication.batch import RUNNING
-from ironkv.server.read_timer import NOBODY, ReadInterrupted, ReadLacksMemory
+from ironkv.server.read_timer import ReadInterrupted, ReadLacksMemory
 from ironkv.server.server import Server
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs.write_meter import WriteMeter, meter_of
@@ -89,10 +89,7 @@ class BusySignal:
         """
         timer = self._reads.timer
         command = reader.f_locals["command"]
-        client = reader.f_locals["client"]
-        # Blaming a shared link would refuse the cheap reads of all its clients. One client has too few
-        # requests in a bundle to overrun the timer, because the next signal ends each of them.
-        timer.count(client.id if client.bundle is None else NOBODY, command, elapsed_s)
+        timer.count(reader.f_locals["client"].id, command, elapsed_s)
         self._reads.budget.hold()
         # The heartbeats cover the time that a read needs to end and to free its memory. They stop if the
         # reads cannot be ended, so that the followers replace this leader after all.

@@ -4,8 +4,6 @@ Each client of the proxy has a connection of its own to the leader, its *request
 that client. The proxy sends the client's requests in *request groups*, one group at a time. A group with
 writes gets a number within the proxy's *session*, and the cluster keeps the replies of that group. So after a
 failover, the next leader can say which requests have taken effect, and the proxy sends only the others again.
-Short requests of many clients may take a *shared link* together. After any trouble there, each continues on
-its own request link.
 
 docs/internals/proxy.md shows the structure, and follows a pipeline and a subscriber through a failover.
 
@@ -16,7 +14,6 @@ The way of a request; start with `client` and `backend`:
     request_queue       holds the requests that have no reply yet
     dispatcher          finds the shard and the link for the first requests, or fails them after the timeout
     group_sender        makes a request group of them, and sends it
-    borrower            takes short requests to a shared link instead
     responder           gives the requests their replies, and follows the connection state
     link_keeper         sets up a client's links, passes on messages, and handles the end of a link
     invalidations       empties an application's cache if invalidations may have been lost
@@ -49,7 +46,6 @@ What all clients share:
     shard               has what the proxy knows about one shard: the leader and the session
     leader_tracker      finds the leader
     session             gives each request group a lane and a number
-    shared_links        sends the short requests of many clients together
     link                is a connection to a node
     reply_counter       counts the replies in a chunk that can be passed on as it is
     process             serves the ports, and handles TLS and signals

@@ -48,10 +48,6 @@ class RequestAttempts:
         """Forget the first `count` requests, because they have their replies."""
         del self._tried_in[:count]
 
-    def has_first_met_other(self, term: int) -> bool:
-        """Return whether the first request has had an attempt at another leader than that of `term`."""
-        return bool(self._tried_in[0] - {term})
-
     def exhausted(self, term: int, transferred: Iterable[int]) -> int:
         """Return how many of the first requests must not be sent to the leader of `term`.
 

@@ -12,15 +12,11 @@ SELECT that has taken effect, the new link must be restored with the new databas
 The proxy sends its own requests one at a time. In a pipeline, the node could refuse one of them and still run
 the next, which would then meet a connection in the wrong state. After a refusal that may pass, such as a rate
 limit, the backend tries again until the client's deadline (`Dispatcher._is_out_of_time`).
-
-A shared link has a backend, too, but never resumes anything. When that link ends, the backend of each client
-takes over the client's part of the open bundle, and resumes it like a group of its own (`take_over`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final, Protocol
 
 from ironkv.errors import SLOT_IS_MOVING, NotAvailable
@@ -154,7 +150,7 @@ class Backend(LinkOwner):
         """Number of requests that were sent and have no reply yet."""
         self._sent_at = 0.0
         self._awaits_header = False
-        """Whether the next reply answers the group's header (SESSION-RUN or BUNDLE), and not the client."""
+        """Whether the next reply answers the group's header, IRONKV SESSION-RUN, and not the client."""
         self._is_final = False
         """Whether the node has said that the next error is a command's own, whatever its text."""
         self._is_plain = False
@@ -187,11 +183,6 @@ class Backend(LinkOwner):
     def is_busy(self) -> bool:
         """Whether open requests may have taken effect here, so that no other shard may get them."""
         return bool(self.in_flight) or self._group is not None
-
-    @property
-    def term(self) -> int:
-        """Term of the leader to which the newest link was made."""
-        return self._term
 
     @property
     def refused_s(self) -> float:
@@ -262,20 +253,17 @@ class Backend(LinkOwner):
         else:
             then()
 
-    def _resume(self, *, is_ranged: bool = True) -> None:
+    def _resume(self) -> None:
         """Ask the leader which requests of the open group have taken effect."""
         assert self._group is not None
-        self.ask(self._group.resume_request(is_ranged=is_ranged), partial(self._on_resumed, is_ranged))
+        self.ask(self._group.resume_request(), self._on_resumed)
 
-    def _on_resumed(self, is_ranged: bool, wire: bytes) -> None:
+    def _on_resumed(self, wire: bytes) -> None:
         """Pass on the kept replies. The requests behind them have not happened, and stay in the queue."""
         group = self._group
         assert group is not None
         if wire.startswith(NO_ROOM):
             self.try_again(wire)
-            return
-        if is_ranged and wire.startswith(b"-ERR wrong number of arguments"):  # the leader has version 0.4.0
-            self._resume(is_ranged=False)
             return
         if wire.startswith(b"-NOSESSION"):
             self.shard.session.expired(group.session)
@@ -284,9 +272,9 @@ class Backend(LinkOwner):
             self.abandon_group()
         else:
             # The kept replies begin with the group's first request, which the old link may have answered.
-            self._receiver.on_kept(group.unanswered_in(decode(wire), is_ranged=is_ranged))
+            self._receiver.on_kept(decode(wire)[group.answered :])
             self._end_group()
-        if self.link is not None and not self.is_restored:  # a kept reply may have closed the client
+        if self.link is not None:  # a kept reply may have closed the client
             self._restore()
 
     def _restore(self) -> None:
@@ -312,8 +300,6 @@ class Backend(LinkOwner):
             self.is_restored = True
             self._forget_refusals()
         self._owner.on_restored(self, wire)
-        if self.is_restored and self._group is not None:  # `take_over` has come in between
-            self._resume()
 
     # -- the proxy's own requests
 
@@ -439,34 +425,6 @@ class Backend(LinkOwner):
         self._group = OpenRequestGroup(unrepeatable)
         self.send(wire, size, is_plain=is_plain)
 
-    def send_bundle(self, parts: bytes, wire: bytes, size: int, *, is_recorded: bool) -> None:
-        """Send a bundle of `size` requests. `parts` names their senders (`repetition.BUNDLE_PART`).
-
-        A bundle that `is_recorded` needs `ProxySession.can_record`.
-        """
-        head = [b"IRONKV", b"BUNDLE", parts]
-        if is_recorded:
-            group = self.shard.session.begin_group(size)
-            assert group.session
-            self._group = group
-            head += [group.session, b"%d" % self._term, b"%d" % group.lane, b"%d" % group.number]
-        self._awaits_header = True
-        self.send(encode([head]) + wire, size, is_plain=False)
-
-    def take_over(self, shared: Backend, first: int, count: int) -> None:
-        """Continue `count` requests that a shared link has lost, from the position `first` of its bundle on.
-
-        Afterwards, everything is as if this backend had sent the requests, and had lost its link.
-        """
-        assert not self.is_busy
-        if shared.attempts is not None:
-            self.attempts = RequestAttempts()
-            self.attempts.add(count, shared.term)
-        if shared._group is not None:
-            self._group = self.shard.session.begin_part(shared._group, first, count)
-            if self.is_ready:
-                self._resume()
-
     def answered(self, count: int) -> None:
         """Record that the client's first `count` requests have replies, from a node or from the proxy."""
         if self.in_flight:
@@ -496,7 +454,7 @@ class Backend(LinkOwner):
         """
         assert self.attempts is not None
         count = self.attempts.exhausted(self._term, self.shard.tracker.transferred_terms())
-        if count or not (is_abandoned_read and self.attempts.has_first_met_other(self._term)):
+        if count or not is_abandoned_read:
             return count, NOT_REPEATED
         return 1, NOT_READ
 
@@ -581,8 +539,9 @@ class Backend(LinkOwner):
         self.try_again(STOPPED)
 
     def _on_header_reply(self, wire: bytes) -> None:
-        """Handle the reply to IRONKV SESSION-RUN or BUNDLE, which the client never sees."""
+        """Handle the reply to IRONKV SESSION-RUN, which the client never sees."""
         group = self._group
+        assert group is not None
         self._awaits_header = False
         if wire.startswith(b"-NOAUTH"):
             # The node keeps the connection, and refuses the group's requests one by one.
@@ -591,7 +550,7 @@ class Backend(LinkOwner):
         elif wire != OK:
             # After any other refusal, the node runs nothing of the group and closes the connection.
             self.is_running = False
-            if group is not None and wire.startswith(b"-NOSESSION"):
+            if wire.startswith(b"-NOSESSION"):
                 self.shard.session.expired(group.session)
             self._end_group()
             self.try_again(wire)

@@ -6,7 +6,6 @@ that share a `ClientContext`. Each uses only parts that are further down in this
     dispatcher      finds the shard and the link for the first requests, or fails them after the timeout
     group_sender    makes a request group of them, and sends it
     link_keeper     sets up the client's links, passes on messages, and handles the end of a link
-    borrower        takes short requests to a link that the client shares with others
     responder       gives the requests their replies, and follows the connection state
     invalidations   empties the application's cache if invalidations may have been lost
 """
@@ -17,7 +16,6 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from ironkv.proxy.borrower import Borrower
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.client_socket import ClientSocket, SocketOwner
 from ironkv.proxy.core import ProxyCore
@@ -40,7 +38,7 @@ _has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNOREC
 class ProxyClient(ClientPart):
     """One client of the proxy. Implements `ServedClient` and `SocketOwner`, which document its methods."""
 
-    __slots__ = ("_borrower", "_dispatcher", "_invalidations", "_keeper", "_sender")
+    __slots__ = ("_dispatcher", "_invalidations", "_keeper", "_sender")
 
     def __init__(
         self, proxy: ProxyCore, make_socket: Callable[[ProxyCore, SocketOwner], ClientSocket] = ClientSocket
@@ -49,9 +47,8 @@ class ProxyClient(ClientPart):
         super().__init__(client)
         self._invalidations = Invalidations(client)
         responder = Responder(client, self._invalidations)
-        self._borrower = Borrower(client, responder)
-        self._keeper = LinkKeeper(client, self._borrower, responder, self._invalidations)
-        self._sender = GroupSender(client, self._borrower, responder)
+        self._keeper = LinkKeeper(client, responder, self._invalidations)
+        self._sender = GroupSender(client, responder)
         self._dispatcher = Dispatcher(client, self._sender, responder)
         client.backends.begin(self._keeper, responder)
 
@@ -75,7 +72,7 @@ class ProxyClient(ClientPart):
             held += self._state.transaction.memory
         if self._client.wave is not None:
             held += self._client.wave.memory
-        return held + self._backends.memory + self._borrower.memory
+        return held + self._backends.memory
 
     @property
     def slow_s(self) -> float:
@@ -102,7 +99,6 @@ class ProxyClient(ClientPart):
 
     def on_close(self) -> None:
         self._backends.close()
-        self._borrower.leave_all()
         self._client.wave = None
         self._subscriptions.clear()
         self._proxy.forget(self, self._client.id)
@@ -163,15 +159,13 @@ class ProxyClient(ClientPart):
                 self._backends.pause()
                 return
 
-            # 2. Wait for the replies to the previous wave, part of a bundle, or group.
+            # 2. Wait for the replies to the previous wave or group.
             if self._client.wave is not None:
                 if not self._dispatcher.continue_wave(self._client.wave):
                     return
                 continue
             if self._backends.are_paused:
                 self._backends.resume()
-            if self._borrower.link is not None:
-                return
             backend = self._backends.current
             if backend.in_flight:
                 if not backend.is_running:  # a SUBSCRIBE behind a blocked command may never come

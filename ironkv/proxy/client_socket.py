@@ -295,11 +295,6 @@ class ClientSocket(asyncio.Protocol):
 
     # -- replies
 
-    @property
-    def has_unsent(self) -> bool:
-        """Whether output is waiting for the client to read it."""
-        return self._transport.get_write_buffer_size() > 0
-
     def write(self, wire: bytes) -> None:
         """Add a whole reply to the output. If the client has a part of a reply, this must be that reply."""
         if self.partial is None:

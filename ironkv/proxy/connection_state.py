@@ -22,8 +22,6 @@ WATCHED_KEY_BYTES: Final = 1024
 """Maximum bytes of a watched key that the proxy remembers. With a longer one, a failover fails the watch."""
 FORMER_USERS_MAX: Final = 4
 """Maximum number of a connection's earlier users whose passwords are kept. IRONKV RESTORE takes no more."""
-SHARED_LINK_NAME: Final = b"ironkv-shared-link"
-"""Name under which CLIENT LIST and SLOWLOG show a shared link."""
 
 
 class OpenTransaction:
@@ -404,25 +402,6 @@ class ConnectionState:
         if self.transaction.flaw:
             return [[b"MULTI"], INVALID]
         return [[b"MULTI"], *self.transaction.requests]
-
-    def for_shared_link(self) -> ConnectionState | None:
-        """Return the state of a link that this client may share: the same login, database and protocol.
-
-        Return None if the client has any other setting that could change what a request does.
-        """
-        if self.tracking is not None or self.has_refused_watch:
-            return None
-        shared = ConnectionState()
-        shared._credentials = self._credentials
-        shared._name = SHARED_LINK_NAME
-        shared.proto = self.proto
-        for setting, args in self._settings.items():
-            if setting == b"SELECT":
-                if args[1] != b"0":
-                    shared._settings[setting] = [setting, args[1]]
-            elif not setting.startswith(b"CLIENT SETINFO "):
-                return None
-        return shared
 
     # -- answering without a node
 

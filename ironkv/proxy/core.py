@@ -10,15 +10,11 @@ import logging
 import secrets
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from ironkv.proxy.known_shards import KnownShards
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
 from ironkv.version import full_version
-
-if TYPE_CHECKING:
-    from ironkv.proxy.shard import ProxyShard
-    from ironkv.proxy.shared_links import LinkPool
 
 log = logging.getLogger(__name__)
 
@@ -56,8 +52,6 @@ class ProxyOptions:
     """Name under which the nodes show this proxy: letters, digits and `._:/-`. A restart must keep it."""
     is_ordered: bool = False
     """Whether a request for one shard waits until the client's earlier requests for others are answered."""
-    shares_links: bool = True
-    """Whether the requests of several clients may go to a leader together (`shared_links`)."""
 
 
 @dataclass(slots=True)
@@ -68,8 +62,6 @@ class ProxyStatistics:
     rejected_connections: int = 0
     evicted_clients: int = 0
     requests: int = 0
-    shared_requests: int = 0
-    bundles: int = 0
     leader_changes: int = 0
     resumed_runs: int = 0
     unknown_replies: int = 0
@@ -139,8 +131,6 @@ class ProxyCore:
         self.clients: dict[ServedClient, None] = {}
         self.subscribing: dict[ServedClient, float] = {}
         """Clients whose SUBSCRIBE is not in effect yet, each with the time at which it arrived."""
-        self.link_pools: dict[tuple[ProxyShard, bytes], LinkPool] = {}
-        """Shared links, by their shard and the encoded requests that set them up."""
         self._by_id: dict[int, ServedClient] = {}
         self._waiting: dict[ServedClient, None] = {}
         self._idle: dict[ServedClient, None] = {}
@@ -165,8 +155,6 @@ class ProxyCore:
         self.shards.close()
         for client in [*self.clients]:
             client.close()
-        for pool in [*self.link_pools.values()]:
-            pool.close()
 
     @property
     def is_ready(self) -> bool:

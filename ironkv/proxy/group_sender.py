@@ -1,19 +1,17 @@
 """Group sender: makes a request group of the first requests in a client's queue, and sends it.
 
 The router has chosen the shard, and the backend there is ready. What remains is to decide where the group
-ends, whether the cluster must keep its replies, and whether a request must be changed or withheld. The group
-goes to the client's own link, unless the `borrower` takes it to a shared one.
+ends, whether the cluster must keep its replies, and whether a request must be changed or withheld.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from functools import partial
 from itertools import islice
 
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import is_read
-from ironkv.proxy.borrower import Borrower
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.link import encode
 from ironkv.proxy.replies import ERROR, OK
@@ -37,11 +35,10 @@ from ironkv.state.commands.table import Args, Command
 class GroupSender(ClientPart):
     """Sender of one client's request groups."""
 
-    __slots__ = ("_borrower", "_responder")
+    __slots__ = ("_responder",)
 
-    def __init__(self, client: ClientContext, borrower: Borrower, responder: Responder) -> None:
+    def __init__(self, client: ClientContext, responder: Responder) -> None:
         super().__init__(client)
-        self._borrower = borrower
         self._responder = responder
 
     def send_read(self, args: Args, wire: bytes) -> bool:
@@ -54,8 +51,7 @@ class GroupSender(ClientPart):
         self._requests.append(args)
         self._client.is_at_rest = False
         proxy.statistics.requests += 1
-        if not self._borrower.send(self._requests):
-            backend.send(wire, 1, is_plain=True)
+        backend.send(wire, 1, is_plain=True)
         return True
 
     def send_group(self, plan: GroupPlan) -> bool:
@@ -64,7 +60,7 @@ class GroupSender(ClientPart):
             self._queue.wire = b""
             self._send(encode([self._refuse_through_leader(plan.refusal)]), 1, 0, is_plain=False)
             return False
-        candidates: Sequence[Args] = self._requests
+        candidates: Iterable[Args] = self._requests
         if plan.size < len(self._requests):
             candidates = [*islice(self._requests, plan.size)]
         attempts = self._backends.current.attempts
@@ -73,7 +69,7 @@ class GroupSender(ClientPart):
                 return True
             if self._socket.is_half_closed:
                 # End the group before the next read, so that `_withhold_requests` gets to see that read.
-                candidates = [*islice(candidates, attempts.before_next_read(candidates))]
+                candidates = islice(candidates, attempts.before_next_read(candidates))
         size, recorded, handling = plan_group(candidates)
         wire = self._queue.wire
         self._queue.wire = b""
@@ -85,8 +81,6 @@ class GroupSender(ClientPart):
             return False
         if handling is not PLAIN and Handling.ALONE in handling:
             return self._send_alone(self._requests[0], recorded)
-        if self._borrower.send(candidates):
-            return False
         if not wire or size < len(self._requests):
             wire = encode(islice(self._requests, size))
         self._send(wire, size, recorded, is_plain=handling is PLAIN and self._client.passes_unseen)

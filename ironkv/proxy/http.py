@@ -22,8 +22,6 @@ COUNTERS: Final = {
     "evicted_clients": "Clients closed because of --maxmemory-clients.",
     "unrestored_connections": "Clients closed because their connection could not continue at a new leader.",
     "requests": "Requests received.",
-    "shared_requests": "Requests sent on shared links.",
-    "bundles": "Bundles in which these requests were sent.",
     "leader_changes": "Leaders that the proxy has followed.",
     "resumed_runs": "Runs of requests whose outcome was asked of a leader after the loss of a connection.",
     "unknown_replies": "Requests answered with UNKNOWN by the proxy.",

@@ -12,7 +12,6 @@ from typing import Final
 
 from ironkv.proxy import replies
 from ironkv.proxy.backend import Backend
-from ironkv.proxy.borrower import Borrower
 from ironkv.proxy.client_context import ClientContext, ClientPart
 from ironkv.proxy.connection_state import ConnectionState
 from ironkv.proxy.invalidations import Invalidations
@@ -38,13 +37,10 @@ _is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
 class LinkKeeper(ClientPart):
     """Owner of one client's backends. Implements `BackendOwner`."""
 
-    __slots__ = ("_borrower", "_invalidations", "_responder", "_token")
+    __slots__ = ("_invalidations", "_responder", "_token")
 
-    def __init__(
-        self, client: ClientContext, borrower: Borrower, responder: Responder, invalidations: Invalidations
-    ) -> None:
+    def __init__(self, client: ClientContext, responder: Responder, invalidations: Invalidations) -> None:
         super().__init__(client)
-        self._borrower = borrower
         self._responder = responder
         self._invalidations = invalidations
         self._token = secrets.token_hex(16).encode()
@@ -181,7 +177,6 @@ class LinkKeeper(ClientPart):
             self._socket.close()
 
     def on_link_end(self, backend: Backend, in_flight_s: float) -> None:
-        self._borrower.leave(backend)
         self._client.wait_for_tick()
         self._backends.followed = 0
         if self._client.wave is not None and in_flight_s > SETTLED_S:
@@ -230,12 +225,7 @@ class LinkKeeper(ClientPart):
         for backend in backends:
             if backend.shard in shards.all:
                 continue
-            has_part = backend is backends.current and self._borrower.link is not None
-            if (
-                backend.is_busy
-                or has_part
-                or (self._client.wave is not None and self._client.wave.uses(backend))
-            ):
+            if backend.is_busy or (self._client.wave is not None and self._client.wave.uses(backend)):
                 is_done = False
                 continue
             backends.remove(backend)

@@ -6,7 +6,7 @@ new command needs no change here.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from enum import Flag, auto
 from itertools import islice
 from typing import Any, Final
@@ -17,7 +17,7 @@ from ironkv.proxy.replies import decode
 from ironkv.refusals import may_wait
 from ironkv.state.commands import blocking
 from ironkv.state.commands.streams.stream_reads import parse_read
-from ironkv.state.commands.table import LOCAL, TABLE, WRITE, Args, Command, find
+from ironkv.state.commands.table import TABLE, WRITE, Args, Command, find
 from ironkv.state.tables.sessions import GROUP_MAX
 
 INVALID: Final = [b"GET"]
@@ -120,78 +120,6 @@ def plan_group(requests: Iterable[Args]) -> tuple[int, int, Handling]:
             combined |= handling
         size += 1
     return size, recorded, combined
-
-
-# -- requests on shared links
-
-_DATA_CATEGORIES: Final = frozenset(
-    [
-        "bitmap",
-        "geo",
-        "hash",
-        "hyperloglog",
-        "json",
-        "keyspace",
-        "list",
-        "set",
-        "sortedset",
-        "stream",
-        "string",
-    ]
-)
-"""ACL categories of the commands that may use a shared link. A new kind of command does not by default."""
-
-
-def _is_shared(command: Command) -> bool:
-    """Return whether a command only works on its keys, and has one reply that depends on no connection."""
-    if command.route is LOCAL or command.audited or command.ends_entry or command.uses_index:
-        return False
-    if command.runs_lua:
-        return True
-    categories = command.acl_categories
-    if "dangerous" in categories or command.on_every_shard:
-        return False
-    return not _DATA_CATEGORIES.isdisjoint(categories)
-
-
-SHARED_READS: Final = frozenset(name for name in READS if _is_shared(TABLE[name]))
-SHARED_WRITES: Final = frozenset(name for name in WRITES if _is_shared(TABLE[name]))
-"""Names of the commands that may use a shared link, whatever their arguments."""
-_SHARED_UNLESS_BLOCKING: Final = (b"XREAD", b"XREADGROUP")
-
-
-def plan_part(requests: Sequence[Args]) -> tuple[int, bool]:
-    """Return (size, is_recorded) of the first part that these requests contribute to a bundle.
-
-    The size is 0 unless all requests may use shared links. A recorded part begins and ends with a write or a
-    transaction, so GET, SET, GET, SET, GET gives three parts of 1, 3 and 1 requests.
-    """
-    first = 0
-    end = 0
-    in_transaction = False
-    for position, args in enumerate(requests):
-        if args[0] in SHARED_READS:
-            continue
-        if args[0] not in SHARED_WRITES:
-            name = args[0].upper()
-            if len(args) == 1 and name == (b"EXEC" if in_transaction else b"MULTI"):
-                in_transaction = not in_transaction
-            elif name not in _SHARED_UNLESS_BLOCKING:
-                return 0, False
-            elif (handling := handling_of(args)) is PLAIN:
-                continue
-            elif handling is not Handling.RECORDED:
-                return 0, False
-        if not end:
-            first = position
-        end = position + 1
-    if in_transaction:  # it would queue the requests of the next client
-        return 0, False
-    if not end:
-        return len(requests), False
-    if first:
-        return first, False
-    return end, True
 
 
 # -- blocking requests

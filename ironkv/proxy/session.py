@@ -32,8 +32,6 @@ class OpenRequestGroup:
     """Number of the group within the session. Later groups have higher numbers."""
     answered: int = 0
     """Number of requests whose replies the client already has."""
-    first: int | None = None
-    """If these requests are one client's part of a bundle: the position of the first one in that bundle."""
 
     @property
     def unanswered(self) -> int:
@@ -53,22 +51,9 @@ class OpenRequestGroup:
         numbers = (term, self.lane, self.number, self.count)
         return [b"IRONKV", b"SESSION-RUN", self.session, *(b"%d" % each for each in numbers)]
 
-    def resume_request(self, *, is_ranged: bool) -> Args:
-        """Return the request that ends the group for good, and whose reply lists the kept replies.
-
-        With `is_ranged`, a part asks only for its own replies. Otherwise a large reply would be sent once for
-        each client of its bundle.
-        """
-        numbers = [self.lane, self.number]
-        if is_ranged and self.first is not None:
-            numbers += [self.first, self.count]
-        return [b"IRONKV", b"SESSION-RESUME", self.session, *(b"%d" % each for each in numbers)]
-
-    def unanswered_in(self, kept: list[bytes | None], *, is_ranged: bool) -> list[bytes | None]:
-        """Return the replies that the client lacks, given the answer to `resume_request`."""
-        if not is_ranged and self.first is not None:
-            kept = kept[self.first : self.first + self.count]
-        return kept[self.answered :]
+    def resume_request(self) -> Args:
+        """Return the request that ends the group for good, and whose reply lists the kept replies."""
+        return [b"IRONKV", b"SESSION-RESUME", self.session, b"%d" % self.lane, b"%d" % self.number]
 
 
 class ProxySession:
@@ -95,8 +80,6 @@ class ProxySession:
         """Number of lanes that have ever been used in this session."""
         self._free_lanes: list[int] = []
         """Heap of the used lanes that are free again. Reusing the lowest keeps few replies in the cluster."""
-        self._open_parts: dict[int, int] = {}
-        """Number of open groups in a lane beyond the first, for each lane whose bundle has been divided."""
         self._last_number = 0
 
     # -- opening
@@ -137,7 +120,6 @@ class ProxySession:
             self.id = id_
             self._free_lanes = []
             self._lanes_used = 0
-            self._open_parts = {}
 
     def expired(self, id_: bytes) -> None:
         """Forget a session that the cluster no longer has, unless it was replaced already."""
@@ -147,39 +129,21 @@ class ProxySession:
 
     # -- request groups
 
-    @property
-    def can_record(self) -> bool:
-        """Whether there is a session with a free lane."""
-        return bool(self.id) and (bool(self._free_lanes) or self._lanes_used < LANES_MAX)
-
     def begin_group(self, count: int) -> OpenRequestGroup:
         """Return a new group of `count` requests. Without a session or a free lane, it is not recorded."""
-        if not self.can_record:
+        if not self.id:
             return OpenRequestGroup(count)
         if self._free_lanes:
             lane = heappop(self._free_lanes)
-        else:
+        elif self._lanes_used < LANES_MAX:
             lane = self._lanes_used
             self._lanes_used += 1
+        else:
+            return OpenRequestGroup(count)
         self._last_number += 1
         return OpenRequestGroup(count, self.id, lane, self._last_number)
 
-    def begin_part(self, bundle: OpenRequestGroup, first: int, count: int) -> OpenRequestGroup:
-        """Return an open group for some requests of an open bundle.
-
-        The lane stays occupied until the bundle and all such parts have ended. A new group in that lane would
-        replace the replies for which a slower client has yet to ask.
-        """
-        if bundle.session == self.id:
-            self._open_parts[bundle.lane] = self._open_parts.get(bundle.lane, 0) + 1
-        return OpenRequestGroup(count, bundle.session, bundle.lane, bundle.number, first=first)
-
     def end_group(self, group: OpenRequestGroup) -> None:
         """Free the lane of a group whose replies have arrived, or are no longer wanted."""
-        if not group.session or group.session != self.id:
-            return
-        others = self._open_parts.pop(group.lane, 0)
-        if others > 1:
-            self._open_parts[group.lane] = others - 1
-        elif not others:
+        if group.session and group.session == self.id:
             heappush(self._free_lanes, group.lane)

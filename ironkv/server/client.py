@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import logging
 from abc import abstractmethod
-from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
@@ -30,7 +29,6 @@ from itertools import islice
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from ironkv.errors import UNKNOWN, CommandError, NotAvailable, OutcomeUnknown, ReplyError, reply_for
-from ironkv.repetition import STOP_NOTICE
 from ironkv.replication.batch import Batch
 from ironkv.resp import replies
 from ironkv.resp.parser import Parser
@@ -58,11 +56,6 @@ OUT_SLICE: Final = 1 << 20
 """Maximum bytes per write of large output, and in the socket's write buffer."""
 NAMES_FREE: Final = 1 << 20
 """Bytes that the names of one request may always add to the states of a client (`Client.reserve`)."""
-CLOSE_STOPPED_S: Final = 2.0
-"""Seconds after which a stopped link is closed, if the proxy has not done so.
-
-Closing it at once would reset a connection on which the proxy is still sending, and could destroy the notice.
-"""
 HELD: Final = "held"
 """Reason for `pause_reading` that also keeps all output from being sent."""
 
@@ -71,24 +64,6 @@ class Encoded(NamedTuple):
     """Replies that arrive in the protocol's form, or their first part."""
 
     wire: bytes
-
-
-class Bundle(NamedTuple):
-    """Senders of the requests that a proxy has last sent together on a *shared link*.
-
-    To the request loop, a shared link is one client with a pipeline. But some rules are about a single
-    client, and must not hit the neighbours of that client (docs/internals/proxy.md lists them). So the head
-    of each bundle names the clients' own links. Each has sent one *part*, which is some consecutive requests.
-    """
-
-    senders: Sequence[Client] = ()
-    ends: Sequence[int] = ()
-    """Position behind the last request of each part."""
-
-    def sender_at(self, position: int) -> Client | None:
-        """Return the sender of the request at a position; None if the bundle ends before it."""
-        part = bisect_right(self.ends, position)
-        return self.senders[part] if part < len(self.senders) else None
 
 
 class ReplyMode(Enum):
@@ -114,52 +89,12 @@ class Client(RequestSender):
 
     # Without slots, Python looks up each method of an object with more than 30 attributes anew at every call.
     __slots__ = (
-        "_lags_since_s",
-        "_own_pushes",
-        "_pauses",
-        "_queue",
-        "_reply_observers",
-        "_states",
-        "answered",
-        "authenticated",
-        "bundle",
-        "clients",
-        "closing",
-        "created",
-        "db_index",
-        "dirty",
-        "ending",
-        "fd",
-        "follows_redirects",
-        "gates",
-        "gathers_replies",
-        "id",
-        "in_exec",
-        "is_amid_reply",
-        "is_confirmed",
-        "is_current",
-        "is_intercepted",
-        "is_running",
-        "is_tls",
-        "largest_write",
-        "last_active",
-        "last_command",
-        "later",
-        "lib_name",
-        "lib_version",
-        "listens",
-        "local_address",
-        "lost",
-        "no_evict",
-        "out",
-        "output_bytes",
-        "parser",
-        "proto",
-        "queue_bytes",
-        "readonly",
-        "reply_mode",
-        "state",
-        "user",
+        "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_reply_observers", "_states", "answered",
+        "authenticated", "clients", "closing", "created", "db_index", "dirty", "ending", "fd",
+        "follows_redirects", "gates", "gathers_replies", "id", "in_exec", "is_amid_reply", "is_confirmed",
+        "is_current", "is_intercepted", "is_running", "is_tls", "largest_write", "last_active",
+        "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict",
+        "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "reply_mode", "state", "user",
         "waits_for",
     )  # fmt: skip
 
@@ -192,8 +127,6 @@ class Client(RequestSender):
         """Whether the client has sent CLIENT CAPA redirect."""
         self.in_exec = False
         """Whether a LOCAL command of its transaction is running. Such a command must not wait."""
-        self.bundle: Bundle | None = None
-        """Newest bundle if this is a shared link of a proxy, and otherwise None."""
         # Its states.
         self._states: dict[type[State], State] = {}
         self.state = cast(_StateLookup, self._states.get)
@@ -325,8 +258,6 @@ class Client(RequestSender):
     def forget(self) -> None:
         """End all states and drop all requests, because the client is gone."""
         self._queue.clear()
-        if self.bundle is not None:
-            self.bundle = Bundle()
         if (future := self.future) is not None:
             future.cancel()
         # On the leader, a batch still delivers what it owes. Otherwise no reply will come for the observers.
@@ -413,38 +344,6 @@ class Client(RequestSender):
         self.waits_for = reason
         if isinstance(reason, Gate):
             self.clients.held[self] = None
-
-    def hold(self, reason: object) -> None:
-        """Suspend the client for a reason that may last, in front of a request that has not run.
-
-        A shared link is stopped instead. Its proxy then repeats the open requests on their clients' own
-        links, so that a request for a moving slot, for example, holds up no other client.
-        """
-        if self.bundle is None:
-            self.suspend(reason)
-        else:
-            self.stop_link()
-
-    def stop_link(self) -> None:
-        """Tell the proxy that no request without a reply has run, or will run. The step must return False.
-
-        While the client is owed replies, this does nothing. The request gets another turn behind them.
-        """
-        if not self.pending:
-            self.push(STOP_NOTICE)
-            self.push_own()
-            self.suspend("stopped link")
-            self.clients.group.scheduler.call_later(CLOSE_STOPPED_S, self._close_stopped)
-
-    def _close_stopped(self) -> None:
-        if not self.lost:
-            self.close_after_replies()
-
-    def sender_behind(self, owed: int) -> Client:
-        """Return the client that has sent the write whose reply follows `owed` outstanding replies."""
-        if self.bundle is None or self.recorder is None:
-            return self
-        return self.bundle.sender_at(self.recorder.answered + owed) or self
 
     def resume(self) -> None:
         """Continue with the queue at the end of this loop turn."""

@@ -14,22 +14,23 @@ A client may change both its connection and its key, and then nothing tells its 
 So after a second failure within one cooldown, all new tried writes and scripts wait. The cooldown ends once
 the leader has been free for as long as all its failures took.
 
-Plain writes and reads never wait for a cooldown. On a shared link of a proxy, the client is the sender of the
-request (`Bundle`). Otherwise one hopeless write would get the writes of its neighbours refused.
+Plain writes and reads never wait for a cooldown.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.group import Group
-from ironkv.server.client import Client
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.table import WRITE, Args, Command, find
 from ironkv.state.machine.items import NeedsState, RefusedWrite, Transaction, commands_of
+
+if TYPE_CHECKING:
+    from ironkv.server.client import Client
 
 WASTED_MIN_NS: Final = 100_000_000
 """Time of a refused request from which a cooldown follows, unless the limit for writes is even lower."""
@@ -53,7 +54,6 @@ class Cooldown:
 
     def __init__(self, group: Group, limits: Limits) -> None:
         self._scheduler = group.scheduler
-        self._proposals = group.proposals
         self._limits = limits
         self.failures: list[FailedTrial] = []
         """Causes of the present cooldown. The list is empty if there is no cooldown."""
@@ -72,8 +72,7 @@ class Cooldown:
         self._until_ms = max(self._until_ms, began_ms) + 2 * wasted_ms
         if not self.failures:
             self._scheduler.call_later(wasted_ms / 1000, self._end)
-        sender = self._senders_on(client).get(id(request), client)
-        self.failures.append(FailedTrial(sender, [*_tried_commands(request)]))
+        self.failures.append(FailedTrial(client, [*_tried_commands(request)]))
 
     def holds(self, client: Client, commands: Iterable[tuple[Command, Args]]) -> bool:
         """Suspend a client until the cooldown ends, if its request must wait. Return whether it must.
@@ -84,11 +83,11 @@ class Cooldown:
         if not tried:
             return False
         first = self.failures[0]
-        if len(self.failures) == 1 and client.sender_behind(client.pending) is not first.client:
+        if len(self.failures) == 1 and client is not first.client:
             failed = {(args[0].upper(), *args[1:2]) for args in first.commands}
             if not any((row.wire_name, *args[1:2]) in failed for row, args in tried):
                 return False
-        client.hold(self)
+        client.suspend(self)
         self._waiting.append(client)
         return True
 
@@ -97,28 +96,12 @@ class Cooldown:
         clients = {failure.client for failure in self.failures}
         requests = [failure.commands for failure in self.failures]
         positions = (position for position, item in enumerate(batch.items) if type(item) is not int)
-        senders: dict[int, ReplyReceiver] = {}
-        for owner in {*batch.owners}:
-            senders |= self._senders_on(owner)
         for position, (owner, item, _) in zip(positions, batch.owned(), strict=True):
-            request = _request_of(item)
+            request = item.original if isinstance(item, NeedsState) and item.commands() else item
             if isinstance(request, list | Transaction):
                 tried = [*_tried_commands(request)]
-                sender = senders.get(id(request), owner.origin)
-                if tried and (sender in clients or tried in requests):
+                if tried and (owner.origin in clients or tried in requests):
                     batch.replace(position, RefusedWrite(request, NOT_TRIED))
-
-    def _senders_on(self, link: ReplyReceiver) -> dict[int, ReplyReceiver]:
-        """Return the sender of each waiting request of a shared link, by the `id` of the request.
-
-        For any other receiver, the result is empty.
-        """
-        if not isinstance(link, Client) or link.bundle is None:
-            return {}
-        batches = self._proposals.unresolved()
-        items = [item for batch in batches for owner, item, _ in batch.owned() if owner is link]
-        first = link.pending - len(items)
-        return {id(_request_of(item)): link.sender_behind(owed) for owed, item in enumerate(items, first)}
 
     def _end(self) -> None:
         left_ms = self._until_ms - self._scheduler.steady_ms()
@@ -131,10 +114,6 @@ class Cooldown:
         for client in waiting:
             if client.waits_for is self:
                 client.resume()
-
-
-def _request_of(item: object) -> object:
-    return item.original if isinstance(item, NeedsState) and item.commands() else item
 
 
 def _tried_commands(request: Args | Transaction) -> Iterator[Args]:

@@ -136,7 +136,7 @@ class RequestLoop:
                         command = verdict
                         continue
                     if verdict is None:
-                        client.hold(gate)
+                        client.suspend(gate)
                         step = _wait
                     elif isinstance(verdict, ReplyError):
                         step = partial(self.refuse.current, verdict)

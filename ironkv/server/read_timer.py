@@ -27,8 +27,6 @@ WORK_FACTOR: Final = 2
 """Multiple of `limits.max_read_work_ms` after which other nodes end a read. A JSON path runs twice."""
 BLAMED_SHARE: Final = 0.01
 """Share of that time from which a client's calls of one command count as a cause of the delay."""
-NOBODY: Final = -1
-"""Client id under which time counts for the limit, without being blamed on a client."""
 
 
 class ReadInterrupted(BaseException):

@@ -11,7 +11,6 @@ SHARDS = "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
 REPETITION: Final = ("tests/features/forwarding/test_repetition.py", "tests/proxy/test_repetition.py")
-SHARED_LINKS: Final = ("tests/proxy/test_shared_links.py",)
 REFUSALS: Final = ("tests/proxy/test_refusals.py",)
 GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
@@ -995,7 +994,7 @@ PLANTS: Final = (
     Plant(
         "the proxy sends a write again although its reply was kept",
         "proxy/backend.py",
-        "on_kept(group.unanswered_in(decode(wire), is_ranged=is_ranged))",
+        "on_kept(decode(wire)[group.answered :])",
         "on_kept([])",
         ("tests/proxy/test_failover.py", WHOLE),
     ),
@@ -1225,91 +1224,6 @@ PLANTS: Final = (
         "for wire in kept:",
         'for wire in kept * (self._requests[0][0] != b"PUBLISH"):',
         ("tests/proxy/test_subscriptions.py", WHOLE),
-    ),
-    # -- shared links
-    Plant(
-        "shared links: a client resumes the part of another",
-        "proxy/shared_links.py",
-        "            self._position += part.size\n",
-        "",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: a returned part is repeated without resuming",
-        "proxy/backend.py",
-        "if shared._group is not None:",
-        "if False:",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: a lost leader does not count for a part",
-        "proxy/backend.py",
-        "if shared.attempts is not None:",
-        "if False:",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: a lane is reused before all parts have resumed",
-        "proxy/session.py",
-        "if bundle.session == self.id:",
-        "if False:",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: an open transaction takes in the next client",
-        "proxy/requests.py",
-        "if in_transaction:  #",
-        "if False:  #",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: half a transaction continues on the own link",
-        "proxy/borrower.py",
-        "_before_open_transaction(self._requests, wires)",
-        "len(wires)",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: a bundle pools the budget for kept replies",
-        "state/machine/receipts.py",
-        "bisect_right(self._part_ends, position)",
-        "0",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: a bundle pools the cooldown",
-        "server/client.py",
-        "if self.bundle is None or self.recorder is None:",
-        "if True:",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: a slow read is blamed on all clients",
-        "node/busy_signal.py",
-        "client.id if client.bundle is None else NOBODY",
-        "client.id",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: one request holds up its neighbours",
-        "server/client.py",
-        "        if self.bundle is None:\n",
-        "        if True:\n",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: a killed client goes on",
-        "features/sessions/commands.py",
-        "by_id.get(id_)",
-        "by_id.get(id_, client)",
-        SHARED_LINKS,
-    ),
-    Plant(
-        "shared links: WAIT misses a write",
-        "features/attachment.py",
-        "if self.has_shared_writes:",
-        "if False:",
-        SHARED_LINKS,
     ),
     # -- the proxy in front of shards
     Plant(
@@ -2107,8 +2021,8 @@ PLANTS: Final = (
     Plant(
         "a client evades the cooldown with new connections and new keys",
         "server/cooldown.py",
-        "if len(self.failures) == 1 and ",
-        "if ",
+        "if len(self.failures) == 1 and client is not first.client:",
+        "if client is not first.client:",
         ("tests/server/test_trials.py",),
     ),
     Plant(

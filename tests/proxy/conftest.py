@@ -4,16 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.proxy import shared_links
 from tests.node.conftest import make_cluster  # noqa: F401
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
-
-
-@pytest.fixture(autouse=True)
-def _shared_links(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let even a single client use shared links, so that all tests in virtual time meet them."""
-    monkeypatch.setattr(shared_links, "MEMBERS_MIN", 1)
 
 
 @pytest.fixture

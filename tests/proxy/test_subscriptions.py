@@ -97,8 +97,8 @@ def test_writes_do_not_wait_for_the_later_requests_of_a_subscriber(
     """A library that sends all requests of a process on one connection may never leave it idle."""
     writer = proxy.client()
     writer.ask("INCR n")
-    [_, id_] = app.ask("HELLO 3", "CLIENT ID")
-    [request_link] = [end for end in proxy.ends_to("node2") if end.peer.protocol.id == id_]
+    app.ask("HELLO 3")
+    request_link = proxy.ends_to("node2")[-2]
     app.end.write(encode([b"SUBSCRIBE", b"a"]))
     proxy.mute("node1")
     app.send("GET k")

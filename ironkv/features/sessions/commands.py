@@ -15,12 +15,10 @@ from typing import Final
 
 from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
-from ironkv.features.attachment import Attached
 from ironkv.features.health.proxies import ProxyReports
 from ironkv.features.sessions.sessions import SessionManager
-from ironkv.repetition import BUNDLE_PART
 from ironkv.resp.replies import OK, Reply, encode
-from ironkv.server.client import Bundle, Client
+from ironkv.server.client import Client
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
@@ -34,7 +32,7 @@ NO_MAP: Final = (b"", b"", 1)
 
 
 class SessionCommands(Feature):
-    """IRONKV LEADER, SESSION-OPEN, SESSION-RUN, SESSION-RESUME and BUNDLE."""
+    """IRONKV LEADER, SESSION-OPEN, SESSION-RUN and SESSION-RESUME."""
 
     def __init__(self, server: Server, sessions: SessionManager, proxies: ProxyReports) -> None:
         super().__init__(server)
@@ -99,77 +97,25 @@ class SessionCommands(Feature):
 
     @serves("IRONKV|SESSION-RESUME")
     def resume(self, client: Client, args: Args) -> Reply:
-        """Return the encoded reply of each request that has happened.
-
-        IRONKV SESSION-RESUME session slot run [first count]: the range selects one part of a bundle.
-        """
-        if len(args) not in (5, 7):
-            raise SyntaxFault
+        """IRONKV SESSION-RESUME session slot run: return the encoded reply of each request that happened."""
         ticket = Ticket(args[2], integer(args[3]), integer(args[4]))
-        wanted = slice(None)
-        if len(args) == 7:
-            first, count = map(integer, args[5:])
-            wanted = slice(first, first + count)
-
-        def start(done: Callable[[Reply], None]) -> None:
-            self._sessions.resume(
-                ticket, client.user, lambda kept: done(kept[wanted] if isinstance(kept, list) else kept)
-            )
-
-        return _reply_of(client, start)
+        return _reply_of(client, lambda done: self._sessions.resume(ticket, client.user, done))
 
     @serves("IRONKV|SESSION-RUN")
     def begin(self, client: Client, args: Args) -> Reply:
         """IRONKV SESSION-RUN session term slot run count: record the replies to the next `count` requests."""
         term, lane, number, count = map(integer, args[3:])
-        return self._record(client, Ticket(args[2], lane, number), term, count)
-
-    @serves("IRONKV|BUNDLE")
-    def begin_bundle(self, client: Client, args: Args) -> Reply:
-        """IRONKV BUNDLE parts [session term slot run]: name the senders of the next requests.
-
-        With a session, the bundle is also a request group, all of whose replies are recorded.
-
-        Each sender must be logged in on a link of its own, as the user of the shared link. So whatever has
-        closed a client, such as CLIENT KILL, also ends its use of the shared link.
-        """
-        if client.bundle is None or len(args) not in (3, 7) or len(args[2]) % BUNDLE_PART.size:
-            raise SyntaxFault
-        has_writes = len(args) == 7
-        by_id = self.server.clients.by_id
-        senders = []
-        ends = []
-        end = 0
-        for id_, count in BUNDLE_PART.iter_unpack(args[2]):
-            sender = by_id.get(id_)
-            if sender is None or sender.closing or not sender.authenticated or sender.user != client.user:
-                raise CommandError("ERR a client of this bundle is not logged in")
-            sender.last_active = client.last_active
-            if has_writes and (attached := sender.state(Attached)) is not None:
-                attached.has_shared_writes = True
-            end += count
-            senders.append(sender)
-            ends.append(end)
-        client.bundle = Bundle(senders, ends)
-        if not has_writes:
-            return OK
-        term, lane, number = map(integer, args[4:])
-        return self._record(client, Ticket(args[3], lane, number), term, end)
-
-    def _record(self, client: Client, ticket: Ticket, term: int, count: int) -> Reply:
+        ticket = Ticket(args[2], lane, number)
         refusal = self._sessions.begin(client, ticket, term, count, partial(_interrupt, client))
         return OK if refusal is None else refusal
 
     def _run_head(self, client: Client, command: Command, args: Args) -> bool:
-        """Run IRONKV SESSION-RUN or BUNDLE, the head of a request group. This is a `Step`.
+        """Run IRONKV SESSION-RUN, the head of a request group. This is a `Step`.
 
         The proxy has already sent the group's requests behind the head. If the head fails, they would happen
         without a receipt, so the connection is closed before they run.
         """
         if client.pending:
-            return False
-        if not client.authenticated and client.bundle is not None:  # its clients may still be logged in
-            client.stop_link()
             return False
         if not client.authenticated:  # the requests behind the head are refused one by one
             client.answer(CommandError(NOAUTH))

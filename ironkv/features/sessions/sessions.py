@@ -267,9 +267,8 @@ class SessionManager(Feature):
             return CommandError("ERR the run is invalid, or was resumed already")
         for recorded in earlier:  # the sender reuses their lane, so it no longer waits for them
             recorded.interrupt()
-        part_ends = () if client.bundle is None else client.bundle.ends
         recorder = Recorder(
-            ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit, self._copied, part_ends
+            ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit, self._copied
         )
         self._recorded.add(client, ticket, recorder, interrupt)
         if count > GROUP_MAX:

@@ -273,7 +273,7 @@ class Transactions(Feature):
     def _follow_objection(self, client: Client, args: Args, gate: Gate, verdict: Verdict) -> bool:
         """Treat an EXEC as a gate wants to treat one of the queued commands. Return False if it must wait."""
         if verdict is None:
-            client.hold(gate)
+            client.suspend(gate)
             return False
         if isinstance(verdict, ReplyError):
             return self._abort(client, verdict)

@@ -404,16 +404,10 @@ declare(
     "IRONKV|LEADER", -2, f"{_OF_SENDERS} +is_poll +harmless +direct_only +always_admitted", secrets_from=2
 )
 declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
-declare("IRONKV|SESSION-RESUME", -5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
+declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
 declare(
     "IRONKV|SESSION-RUN",
     7,
-    f"{_OF_SENDERS} +needs_connection +direct_only +heads_group +always_admitted",
-    secrets_from=2,
-)
-declare(
-    "IRONKV|BUNDLE",
-    -3,
     f"{_OF_SENDERS} +needs_connection +direct_only +heads_group +always_admitted",
     secrets_from=2,
 )

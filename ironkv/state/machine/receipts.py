@@ -25,7 +25,6 @@ cannot fill the log.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
@@ -43,7 +42,7 @@ An attempt comes last, because a blocking command suspends its client.
 """
 
 LOGGED_REPLIES: Final = 2
-"""Number of replies of the maximum size that the leader puts into the log for one client's request group."""
+"""Number of replies of the maximum size that the leader puts into the log for one request group."""
 IN_FLIGHT_BYTES: Final = 16 << 20
 """Bytes of large replies that the leader copies for all unfinished request groups of one user.
 
@@ -140,23 +139,8 @@ class Recorder:
     """
 
     __slots__ = (
-        "_answered",
-        "_assigned",
-        "_budgets",
-        "_charged",
-        "_copied",
-        "_count",
-        "_is_released",
-        "_limit",
-        "_logged",
-        "_owed",
-        "_part_ends",
-        "_proto",
-        "_ticket",
-        "_unlogged",
-        "first_user",
-        "memory",
-        "user",
+        "_answered", "_assigned", "_budget", "_charged", "_copied", "_count", "_is_released", "_limit",
+        "_logged", "_owed", "_proto", "_ticket", "_unlogged", "first_user", "memory", "user",
     )  # fmt: skip
 
     def __init__(
@@ -167,13 +151,11 @@ class Recorder:
         count: int,
         reply_limit: int,
         copied: CopiedReplies,
-        part_ends: Sequence[int] = (),
     ) -> None:
         """Prepare to record the first `count` replies. A kept one has at most `reply_limit` bytes.
 
         All recorders of a node share the account `copied`. The caller must call `release` if the group ends
-        before its last reply. If the group is a bundle of several clients, `part_ends` has the position
-        behind the requests of each.
+        before its last reply.
         """
         self._ticket = ticket
         self.user = user
@@ -181,9 +163,7 @@ class Recorder:
         self._proto = proto
         self._count = count
         self._limit = reply_limit
-        self._part_ends = part_ends
-        self._budgets: dict[int, _ReplyBudget] = {}
-        """Budget of each part. With a common one, a client's large replies would displace those of others."""
+        self._budget = _ReplyBudget(LOGGED_REPLIES * reply_limit)
         self.first_user: Final = user
         """User who has begun the group, and for whom its large replies count."""
         self._copied = copied
@@ -203,11 +183,6 @@ class Recorder:
         self._charged = 0
         """Bytes of `memory` with which a waiting batch is charged."""
 
-    @property
-    def answered(self) -> int:
-        """Number of replies that the client has got."""
-        return self._answered
-
     def covers(self, owed: int) -> bool:
         """Return whether the reply that follows `owed` outstanding replies is one of the recorded ones."""
         return self._answered + owed < self._count
@@ -222,7 +197,7 @@ class Recorder:
             self.user += b" " + user
         if self._logged <= self._answered < self._count - 1:
             self._owed.pop(self._answered, None)
-            wire = self._encoded(reply, self._answered)
+            wire = self._encoded(reply)
             self._unlogged[self._answered] = wire
             self.memory += NOTED_BYTES + len(wire or b"")
             self._charged = 0  # a batch that was charged has ended without a receipt
@@ -247,16 +222,11 @@ class Recorder:
         self._charged = self.memory
         return charge
 
-    def _encoded(self, reply: Reply, position: int) -> Kept:
-        part = bisect_right(self._part_ends, position)
-        budget = self._budgets.get(part)
-        if budget is None:
-            budget = _ReplyBudget(LOGGED_REPLIES * self._limit)
-            self._budgets[part] = budget
+    def _encoded(self, reply: Reply) -> Kept:
         copied = self._copied
         share = max(IN_FLIGHT_BYTES, LOGGED_REPLIES * self._limit)
         left = min(share - copied.by_user.get(self.first_user, 0), IN_FLIGHT_SHARES * share - copied.total)
-        wire = budget.encoded(reply, self._proto, min(self._limit, max(left, SMALL)))
+        wire = self._budget.encoded(reply, self._proto, min(self._limit, max(left, SMALL)))
         # A batch may still ask for the receipt of a client that has left. Nothing would release those bytes.
         if wire is not None and len(wire) > SMALL and not self._is_released:
             self._copied.add(self, len(wire))
@@ -282,7 +252,7 @@ class Recorder:
     def _earlier(self, position: int) -> Kept:
         """Return a reply in front of the batch that is being proposed."""
         if (known := _known_reply(self._owed.get(position))) is not None:
-            return self._encoded(known[0], position)
+            return self._encoded(known[0])
         return self._unlogged.get(position)
 
     def receipt(self, items: Recorded) -> Receipt | None:
@@ -297,7 +267,7 @@ class Recorder:
         for item, number, is_attempt in items:
             if (known := _known_reply(item)) is not None:
                 if not (is_attempt and _is_nothing(known[0])):
-                    forms.append(self._encoded(known[0], self._logged + len(forms)))
+                    forms.append(self._encoded(known[0]))
             elif _is_logged(item):
                 forms.append(~number if is_attempt else number)
             elif not is_attempt:  # neither the leader nor a replica can tell this reply now

@@ -145,7 +145,6 @@ class Proxies:
         if self.subscriber is not None:
             yield from self.subscriber.wait_for_all()
         self.cluster.counts["groups resumed"] += self.proxy.statistics.resumed_runs
-        self.cluster.counts["requests on shared links"] += self.proxy.statistics.shared_requests
         self.cluster.counts["requests refused by the proxy"] += self.proxy.statistics.refused_requests
         self.is_stopped = True
         self.proxy.stop()

@@ -11,12 +11,22 @@ routes all its open requests again. An ordinary error would not do, for three re
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Final
+
 from ironkv.errors import NotAvailable
 from ironkv.features.attachment import is_routed
 from ironkv.features.restoration import Restoring
+from ironkv.repetition import STOP_NOTICE
 from ironkv.server.client import Client
 from ironkv.server.states import Verdict
 from ironkv.state.commands.table import Args, Command
+
+CLOSE_AFTER_S: Final = 2.0
+"""Seconds after which a stopped link is closed, if the proxy has not done so.
+
+Closing it at once would reset a connection on which the proxy is still sending, and could destroy the notice.
+"""
 
 
 def stop_if_routed(client: Client, verdict: Verdict) -> Verdict:
@@ -31,5 +41,14 @@ def stop_if_routed(client: Client, verdict: Verdict) -> Verdict:
 
 def stop_link(client: Client, command: Command, args: Args) -> bool:
     """Tell the proxy, behind all earlier replies, that no further request runs. This is a `Step`."""
-    client.stop_link()
+    if not client.pending:
+        client.push(STOP_NOTICE)
+        client.push_own()
+        client.suspend("stopped link")
+        client.clients.group.scheduler.call_later(CLOSE_AFTER_S, partial(_close, client))
     return False
+
+
+def _close(client: Client) -> None:
+    if not client.lost:
+        client.close_after_replies()
