@@ -1,17 +1,28 @@
-"""Admission: decides whether a write may join a batch (docs/decisions/0062-trials.md).
+"""Admission: decides whether a write may join a batch, and so the log (docs/decisions/0062-trials.md).
 
-Admission looks only at the request, never at the values of its keys. It checks the arguments, and charges the
-batch with what follows from their size. A write that is not `+plain` also marks the batch for a trial, which
-measures the rest of its cost (`server.trials`). A write whose arguments may not fit into the memory is tried
-alone. There it is refused, or waits for an eviction, or is logged as it is.
+Every replica must apply a committed write, whatever the write costs. A write that takes a minute, or more
+memory than there is, would stop all nodes, and would stop them again after a restart. So every refusal for
+work or memory happens here or in a trial, before the log. Applying an entry depends on no such limit.
 
-The request loop, its shortcut and EXEC all ask `Admission`. A script's `redis.call` has a draft already, and
-uses the same rules there: `Command.is_refused_for`, `Command.verify` and a meter from `new_meter`.
+Four terms recur:
 
-What the leader logs by itself, such as a step of a move or a session, goes through `Admission.submit`. By
-default such effects must be small, and need room as a write does.
+    draft    A view of the state on which the leader can run writes without changing the real state.
+    trial    A run of writes on a draft, which measures their cost before they are logged (`server.trials`).
+    charge   The work and memory that a request adds to the account of its batch (`Cost`).
+    credit   The bytes that writes may add before the memory must be measured again (`Proposals.credit`).
 
-So every refusal happens before the log, and applying an entry depends on no limit.
+Admission judges a write by the request alone, and never by the values of the keys. For example:
+
+    SET k v            is `+plain`: the cost follows from the arguments. The write is charged and logged.
+    SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
+    SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
+                       refused, or made to wait for an eviction.
+    EVAL ...           runs on a draft, and the log gets only the effects of the script.
+
+The request loop, the loop's shortcut and EXEC all ask `Admission`. A script's `redis.call` runs on a draft
+already, and uses the same rules there: `Command.is_refused_for`, `Command.verify` and a meter from
+`new_meter`. What the leader logs by itself, such as a step of a move or a new session, goes through
+`Admission.submit`.
 """
 
 from __future__ import annotations
@@ -43,21 +54,25 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.items import Effects, cost_of_size
 
 ENTRY_WORK_NS: Final = 100_000_000
-"""Work at which a batch is closed, and at which a client's next costly request waits for it."""
+"""Work of one entry. A batch with this charge is closed, and a client with this much in flight must wait."""
 TRIALS_MAX: Final = 256
-"""Number of a client's writes that wait for their trial at which its next costly request waits for them."""
+"""Number of writes that one client may have waiting for a trial. Further costly requests wait for these."""
 ALONE_MAX: Final = 16
-"""Limit in place of `TRIALS_MAX` for writes that may lack room, each of which may need its own entry."""
+"""The same limit for writes that run on a draft by themselves, each of which may need a whole entry."""
 REPLY_BYTE_NS: Final = 8
-"""Work that a byte of a deferred reply counts as, so that a batch holds some 12 MB of them at most."""
+"""Work that is charged for each byte of a deferred reply. So the replies of a batch take about 12 MB."""
 CREDIT_MAX: Final = 32 << 20
 """Maximum bytes that are admitted between two measurements of the memory."""
 RESERVED_MIN: Final = 8 << 20
-"""Minimum bytes that are evicted ahead for a run, beyond its present need. So it seldom begins again."""
+"""Minimum bytes that are evicted for a script or a transaction beyond what the run has needed so far.
+
+A run that lacks memory begins again after the eviction. Without a reserve, a script that writes a thousand
+keys could begin again for each key.
+"""
 LARGE_BYTES: Final = 1 << 20
-"""Bytes of a request above which it needs free memory even if it adds no data."""
+"""Size above which a request needs free memory even if the command adds no data (`holds_copies`)."""
 EFFECTS_MAX: Final = 16 << 20
-"""Maximum bytes of effects that the leader logs by itself, unless their submitter has another bound."""
+"""Default limit for the bytes of effects that the leader logs by itself (`Admission.submit`)."""
 
 Commands = Sequence[tuple[Command, Args, int]]
 """Commands of one request, each with the index of its database."""
@@ -123,11 +138,11 @@ class Undecided(Enum):
     """Verdict on a write that can be neither logged nor refused yet."""
 
     WAIT = "wait"
-    """It must be admitted again, alone, after the earlier writes of its client."""
+    """Ask again for this request alone, once the client's earlier writes are answered."""
     AS_SCRIPT = "as a script"
-    """It must run on a draft, and the log gets its effects."""
+    """The leader must run the write on a draft, and log the effects in place of the request."""
     LACKS_ROOM = "lacks room"
-    """It may not fit into the memory, so it must be tried alone (`server.trials.WaitsForRoom`)."""
+    """The write may not fit into the memory, and must be tried alone (`server.trials.WaitsForRoom`)."""
 
 
 class Need(Enum):
@@ -138,7 +153,7 @@ class Need(Enum):
     MACHINE = "machine"
     """Memory of the machine, whatever `maxmemory` says. This is for state that a full node must take, too."""
     NOTHING = "nothing"
-    """They free something, or end what others wait for. They are never refused, so they must be small."""
+    """For effects that free something, or end a wait. They are never refused, so they must be small."""
 
 
 class Invalid(NamedTuple):
@@ -148,14 +163,14 @@ class Invalid(NamedTuple):
 
 
 class Shortage:
-    """Memory for which a run on a draft has lacked room."""
+    """Memory that a run on a draft has needed and not found. The run begins again (`before_rerun`)."""
 
     __slots__ = ("cost", "promised")
 
     def __init__(self, cost: Cost, promised: int) -> None:
         self.cost = cost
         self.promised = promised
-        """Bytes for which the leader has made room since."""
+        """Bytes that the next run may add in any case, because the leader has made room for them."""
 
 
 class Admission:
@@ -171,18 +186,25 @@ class Admission:
         self.limits = Limits()
         self.cooldown = Cooldown(group, self.limits)
         self.is_checking = False
-        """Whether a write is being checked, which may take as long as the write itself."""
+        """Whether the arguments of a write are being checked, which can take as long as the write.
+
+        `node.busy_signal` then keeps sending heartbeats, so that a long check causes no election.
+        """
         self._trial_ns = ENTRY_WORK_NS // TRIALS_MAX
-        """Work with which a request is charged that waits for its trial (`note_trial`)."""
+        """Work that each write is charged for its coming trial. `note_trial` adapts the value."""
         self._granted = 0
-        """Value of `Proposals.credit` at the last measurement."""
+        """Credit at the last measurement. The difference to `Proposals.credit` was spent since then."""
         self._is_fresh = False
         """Whether there was a measurement since the last call of `forget`."""
         self._room = MemoryRoom(0, 0, 0, 0)
-        """Room at the last measurement, without what the writes in flight were charged with."""
+        """Room at the last measurement, minus the charges of the writes that were not yet applied then."""
         self.surcharges: tuple[Surcharge, ...] = ()
         self.entry_ended: Event[[Batch, Command, Args]] = Event()
-        """A command with the trait `ends_entry` has joined a batch. Later writes will meet its rules."""
+        """Fires when a command with the trait `ends_entry`, such as CHANGEFEED CREATE, has joined a batch.
+
+        The command is not applied yet, but every write that is admitted from now on will run under the new
+        rules. So this is the moment at which a module must add its surcharge.
+        """
 
     def add_surcharge(self, surcharge: Surcharge) -> None:
         """Begin to ask a surcharge about every write, unless it is asked already."""
@@ -190,11 +212,15 @@ class Admission:
             self.surcharges += (surcharge,)
 
     def remove_surcharge(self, surcharge: Surcharge) -> None:
-        """Stop asking a surcharge. It may call this while it is being asked."""
+        """Stop asking a surcharge. A surcharge may remove itself while it is being asked."""
         self.surcharges = tuple(each for each in self.surcharges if each is not surcharge)
 
     def forget(self) -> None:
-        """Make the next write measure the memory. A script in a thread keeps the room that it has."""
+        """Withdraw the credit, so that the next write measures the memory.
+
+        The bytes spent since the last measurement stay the same. So `fits` still gives the same answers to a
+        script that is running in a thread.
+        """
         self._granted -= self._proposals.credit
         self._proposals.credit = 0
         self._is_fresh = False
@@ -208,15 +234,23 @@ class Admission:
         self.limits.reply_bytes = size
 
     def count_as_used(self, size: int) -> None:
-        """Count `size` bytes of memory as used until the next measurement, although no batch has them."""
+        """Take `size` bytes from the credit for memory that no batch is charged with."""
         self._proposals.credit -= size
 
     def _measure(self) -> None:
+        """Measure the memory, and grant a new credit.
+
+        A measurement is too slow to make for each SET. With a credit of 32 MB, for example, the next 32 MB of
+        writes only subtract their sizes from a counter.
+        """
         room = self.memory.current.room(self._granted - self._proposals.credit)
         self._is_fresh = True
+        # Writes in flight are not in the memory yet, but they will be. Without this subtraction, two writes
+        # of 60 MB could both be admitted into 100 MB of room.
         charged = sum(batch.memory for batch in self._proposals.unresolved())
         self._room = room._replace(data=room.data - charged, machine=room.machine - charged)
-        # A write needs three further copies of its request, and takes about 10 ns a byte.
+        # A write within the credit skips the exact checks, so the credit must be safe for a single write of
+        # that size. Such a write needs three further copies of the request, and takes about 10 ns a byte.
         free = min(self._room.data, self._room.machine // 4, self.limits.write_ns // 10)
         self._proposals.credit = self._granted = max(0, min(free, room.unnoticed, CREDIT_MAX))
 
@@ -230,7 +264,11 @@ class Admission:
         return self.memory.current.process_bytes()
 
     def fits(self, cost: Cost, promised: int = 0) -> bool:
-        """Return whether the last measurement leaves room for a cost. `promised` bytes of data always fit."""
+        """Return whether the last measurement leaves room for a cost.
+
+        Up to `promised` bytes fit below `maxmemory` in any case (`Shortage`). The machine must always hold
+        the cost.
+        """
         spent = self._granted - self._proposals.credit
         return (
             cost.memory <= max(self._room.data - spent, promised)
@@ -250,9 +288,18 @@ class Admission:
     def admit(
         self, owner: ReplyReceiver, command: Command, requests: list[Args], index: int
     ) -> Cost | Undecided | Invalid | ReplyError:
-        """Decide about requests of one write for database `index`. With a cost, they may be logged now."""
+        """Decide about consecutive requests of one write command, such as 100 SETs of a pipeline.
+
+        `index` is their database. The result is one of these:
+
+            Cost        The requests may join the open batch now, with this charge.
+            Undecided   The caller must wait, or use a draft.
+            Invalid     A request has wrong arguments.
+            ReplyError  The requests are refused, for example with OOM.
+        """
         if self.no_room is not None and command.adds_data:
-            if owner.pending:  # its earlier writes may free memory
+            # After DEL big, SET k v in one pipeline, the DEL may free the memory that the SET needs.
+            if owner.pending:
                 return Undecided.WAIT
             if (error := self.refusal_for_room(command)) is not None:
                 return error
@@ -265,12 +312,14 @@ class Admission:
             return Undecided.WAIT
         if cost.work < ENTRY_WORK_NS and (cost.memory <= self._proposals.credit or self._has_credit(cost)):
             return cost
+        # The requests are too large together. One by one, each gets its own verdict.
         if len(requests) > 1:
             return Undecided.WAIT
         verdict = self.estimate([(command, requests[0], index)])
         return Undecided.LACKS_ROOM if verdict is None else verdict
 
     def _refusal_of_arguments(self, command: Command, requests: list[Args]) -> Invalid | NoRoom | None:
+        """Return the verdict if an argument is wrong, or too large for the machine. Otherwise return None."""
         is_large = not command.adds_data and sum(map(len, requests[0])) > LARGE_BYTES
         if is_large and not self.holds_copies([(command, requests[0])]):
             return MACHINE_IS_FULL
@@ -282,7 +331,11 @@ class Admission:
         return None
 
     def _cost_of(self, command: Command, requests: list[Args]) -> Cost:
-        """Return the charge for requests of one write. Short plain ones have no work, so they never wait."""
+        """Return the charge for requests of one write command.
+
+        A short plain write, such as SET k v, is charged no work. So `must_wait` never holds up a pipeline of
+        such writes.
+        """
         count = len(requests)
         words = requests[0] if count == 1 else [*chain.from_iterable(requests)]
         longest = len(words) if count == 1 else max(map(len, requests))
@@ -299,7 +352,8 @@ class Admission:
         return cost
 
     def _has_credit(self, cost: Cost) -> bool:
-        """Return whether a cost that exceeds the credit needs no memory, or fits after a new measurement."""
+        """Return whether a cost that exceeds the credit needs no memory, or fits into a new credit."""
+        # If nothing was spent since the last measurement, another one would grant no more.
         if cost.memory and (self._proposals.credit < self._granted or not self._is_fresh):
             self._measure()
         return cost.memory <= max(self._proposals.credit, 0)
@@ -311,10 +365,11 @@ class Admission:
         self._proposals.close_batch()
 
     def holds_copies(self, requests: Sequence[tuple[Command, Args]]) -> bool:
-        """Return whether the machine has room for the copies that logging makes of writes that add no data.
+        """Return whether the machine has room to log writes that add no data.
 
-        No charge covers these, but each node needs them for an EXPIRE of a huge name, too. Deletes do not
-        count, because they must work on a full node.
+        For example, EXPIRE with a key name of 100 MB adds nothing to the data, and so is charged no memory.
+        But each node still copies the request into an entry, into messages and into the journal. Deletes are
+        exempt, because they must work on a full node.
         """
         size = sum(
             sum(map(len, args))
@@ -329,13 +384,13 @@ class Admission:
         return no_room if command.is_refused_for(no_room) else None
 
     def confirmed_no_room(self) -> NotAvailable | None:
-        """Return `no_room` after checking that it still holds. There may be keys to evict again."""
+        """Return `no_room` after checking that it still holds: memory may be free or evictable by now."""
         if self.no_room is not None:
             self.memory.current.recheck()
         return self.no_room
 
     def complaint(self, command: Command, args: Args) -> CommandError | None:
-        """Return the error in the arguments of a write, or None."""
+        """Return the error in the arguments of a write, or None. So an invalid request is never logged."""
         if len(args) >= LONG_REQUEST and (refusal := self.refusal_for_length([(command, args)])) is not None:
             return refusal
         self.is_checking = True
@@ -350,13 +405,14 @@ class Admission:
         return None
 
     def refusal_for_length(self, requests: Iterable[tuple[Command, Args]]) -> TooCostly | None:
-        """Return the error if writes have too many arguments to be worth a check, or None."""
+        """Return the error if writes have so many arguments that these alone exceed the limit of work."""
         return refusal_for_length(requests, self.limits.write_ns)
 
     def estimate(self, commands: Commands) -> Cost | ReplyError | None:
-        """Return the charge for a write or a transaction that may join the open batch.
+        """Return the charge for one write, or for the commands of one transaction.
 
-        Return the error if it is too costly already, and None if it must be tried alone.
+        Return an error if the arguments alone show that the request costs too much. Return None if only a
+        trial of this request alone can decide, usually because the request may not fit into the memory.
         """
         cost = FREE
         needs_trial = False
@@ -369,6 +425,8 @@ class Admission:
                     cost += surcharge.bound(command, [args])
             elif len(args) >= command.estimated_from:
                 reads.append((command, args, index))
+        # The bound of a surcharge may be far too high, so exceeding the limit proves nothing yet. The request
+        # is refused only if the arguments alone exceed the limit. Otherwise a trial shows the cost.
         if (
             cost.work > self.limits.write_ns
         ):  # a surcharge's bound may be far too high: a draft shows the cost
@@ -382,13 +440,18 @@ class Admission:
         return Cost(work, cost.memory, cost.scratch, needs_trial)
 
     def _cost_of_reads(self, reads: Commands) -> Cost:
-        """Return the cost of a transaction's reads. All their replies stay in memory until it ends."""
+        """Return the cost of the reads in a transaction.
+
+        The memory of the replies adds up, because all replies are held until EXEC is answered. For example, a
+        hundred GETs of one value of 10 MB count as 1 GB.
+        """
         work = 0
         held = 0
         for command, args, index in reads:
             cost = cost_of_state(command, Sizes(self._keyspace.database(index), ENTRY_WORK_NS), args)
             work += cost.work
             held += cost.scratch
+            # Estimating takes time, too, so the remaining reads of a long transaction are left out.
             if work > READS_ESTIMATED_NS:
                 break
         return Cost(max(work, REPLY_BYTE_NS * held), 0, held)
@@ -402,9 +465,10 @@ class Admission:
         return self.fits(cost)
 
     def estimate_deferred(self, command: Command, args: Args, index: int) -> int:
-        """Return the nanoseconds with which a read is charged that joins a batch.
+        """Return the work in nanoseconds that is charged for a read that waits in a batch behind writes.
 
-        The writes in front of it may enlarge its keys, so the read is checked against its limit when it runs.
+        This is only an estimate from the present state. In RPUSH l ..., LRANGE l 0 -1, the list will be
+        longer when the LRANGE runs. So the read is checked against the limit for reads only then.
         """
         cost = cost_of_state(command, Sizes(self._keyspace.database(index), ENTRY_WORK_NS), args)
         return max(cost.work, REPLY_BYTE_NS * cost.scratch)
@@ -422,18 +486,25 @@ class Admission:
 
     @property
     def cost_on_draft(self) -> Cost:
-        """Charge for a write that runs on a draft with a meter of its own. `after_run` adds its memory."""
+        """Charge for a write that runs on a draft with its own meter. `after_run` adds the memory later."""
         return Cost(ENTRY_WORK_NS // ALONE_MAX)
 
     def must_wait(self, owner: ReplyReceiver, work_ns: int = 0) -> bool:
-        """Return whether a client's costly request waits for its earlier ones, so that others get turns."""
+        """Return whether a costly request must wait until the client's earlier requests are answered.
+
+        Writes are logged in the order of their admission. If one client could queue a thousand writes of 50
+        ms each, a SET of another client would wait for 50 seconds. So a client has only about `ENTRY_WORK_NS`
+        in flight. `work_ns` is the work of the new request, if that counts, too.
+        """
         if not owner.pending:
             return False
-        # The newest batch is not enough: a cheap request behind a costly one begins another.
+        # Count all batches of the client, and not only the newest. A costly write fills its batch, and a
+        # cheap one behind it begins another, in which the client would seem to have no work in flight.
         batches = self._proposals.unresolved()
         total_ns = work_ns
         for batch in batches:
             total_ns += batch.work
+        # The sum for all clients is quicker to compute, and usually settles the question.
         if total_ns < ENTRY_WORK_NS:
             return False
         own_ns = sum(batch.work for batch in batches if batch.work and owner in batch.owners)
@@ -450,9 +521,11 @@ class Admission:
         need: Need = Need.ROOM,
         size_max: int | None = None,
     ) -> NoRoom | None:
-        """Log effects, or return why they are not logged. `owner` gets a reply only in the first case.
+        """Log effects that the leader itself has made, such as the opening of a session.
 
-        Without a `cost`, it follows from their size. `size_max` replaces `EFFECTS_MAX`.
+        Return None if the effects have joined a batch: `owner` then gets a reply later. Otherwise return the
+        error, and `owner` gets nothing. The default `cost` follows from the size of the effects, and the
+        default `size_max` is `EFFECTS_MAX`.
         """
         size = effects.size
         if cost is None:
@@ -472,7 +545,7 @@ class Admission:
             return NoRoom(str(no_room))
         if not self.machine_holds(cost):
             return MACHINE_IS_FULL
-        # Beyond the credit, `machine_holds` has just measured the memory.
+        # `fits` needs a fresh measurement. If the cost exceeds the credit, `machine_holds` has just made one.
         if need is Need.ROOM and cost.memory > self._proposals.credit and not self.fits(cost):
             return OUT_OF_MEMORY
         return None
@@ -484,26 +557,34 @@ class Admission:
         return WriteMeter(self.limits, self, promised, take_interruption=take_interruption)
 
     def note_trial(self, mean_ns: int) -> None:
-        """Learn from the mean time of the requests in a trial how many of them a client may queue.
+        """Adapt the charge for a trial to the mean time that the requests of the last trial have taken.
 
-        Writes are logged in the order of their admission. If `TRIALS_MAX` writes of a second each were always
-        admitted together, the writes of other clients would wait for minutes.
+        The charge decides how many writes a client may queue (`must_wait`): `TRIALS_MAX` quick ones, ten that
+        take 10 ms each, or one that takes a second. With a fixed charge, `TRIALS_MAX` writes of a second each
+        would be admitted together, and other clients would wait for minutes. The charge falls by at most half
+        with each trial, so that one quick trial does not undo what slow ones have shown.
         """
         self._trial_ns = min(max(mean_ns, self._trial_ns // 2, ENTRY_WORK_NS // TRIALS_MAX), ENTRY_WORK_NS)
 
     def before_run(self) -> None:
-        """Renew the measurement for `fits`, if it is old."""
+        """Prepare `fits` for a run on a draft: measure again if half of the credit is spent or withdrawn."""
         if self._proposals.credit < self._granted // 2 or not self._is_fresh:
             self._measure()
 
     def before_rerun(self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool) -> bool | NoRoom:
-        """Return whether a request that has lacked memory may begin again now, or its error.
+        """Make room for a request whose run on a draft has lacked memory.
 
-        If not, an eviction of other keys than `spared` has gone ahead of it.
+        Return True if the request may begin again now. Return False if an eviction was started, for which the
+        request must wait. Return the error if no room can be made.
+
+        The keys in `spared` are not evicted: the request names or watches them. `may_need_more` is for
+        scripts and transactions, which were stopped before their end. For example, a script has needed 10 MB
+        so far, and 4 MB are free. The leader then evicts 14 MB: the missing 6 MB, and `RESERVED_MIN`.
         """
         self._measure()
         needs = shortage.cost
-        # A pause is better than an eviction or a refusal for memory that deleted data still holds.
+        # Deleted data is normally freed in small steps. Freeing all of it now pauses the node, but that is
+        # better than evicting live keys or refusing the request.
         if not self.fits(needs) and self.memory.current.free_at_once():
             self._measure()
         if needs.memory + needs.scratch > self._room.machine:
@@ -511,6 +592,8 @@ class Admission:
         room = shortage.promised = max(self._room.data, shortage.promised)
         possible = self._room.data + self._room.evictable
         wanted = min(needs.memory + may_need_more * max(needs.memory // 4, RESERVED_MIN), possible)
+        # Evict only if that can satisfy the request. Otherwise keys would be lost for a write that fails
+        # anyway.
         if needs.memory <= wanted > room and (freed := self.memory.current.make_room(wanted - room, spared)):
             shortage.promised += freed
             return False

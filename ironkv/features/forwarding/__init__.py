@@ -1,15 +1,19 @@
 """Forwarding: a follower passes to the leader what only the leader can do.
 
-A request takes effect at most once, and gets its true reply through a change of leader, apart from the cases
-that docs/reference/guarantees.md lists. A reply arrives only after this node has applied the write behind it.
+A client may send SET to any node. A follower sends the SET on, and returns the leader's reply. The hard part
+is a leader that dies before replying: the follower must find out whether the write has happened.
 
-docs/internals/forwarding.md follows a BLPOP through a failover. Then read:
+A request takes effect at most once, and gets its true reply through a change of leader, apart from the cases
+that docs/reference/guarantees.md lists. A reply reaches the client only after this node has applied the write
+that the reply answers.
+
+docs/internals/forwarding.md explains the terms, and follows a BLPOP through a failover. Then read:
     replication.messages   what the two nodes send to each other
     follower               which requests leave this node
-    requests               the two kinds of them: a command, and a whole transaction
-    grouping               which of them travel together, as a request group
-    forwarded_client       the state of a request group, and of its client
-    forwarder              sends a group, passes on its replies, and follows the leader
+    requests               the two kinds of requests: a command, and a whole transaction
+    grouping               which requests travel together, as a request group
+    forwarded_client       the state of a request group, and of the client that has sent it
+    forwarder              sends a group, passes on the replies, and follows the leader
     own_session            this node's session, which gives each group that writes a ticket
     leader                 the other end: a connection without a socket for each client
     handover               the clients of a node that has just lost the lead

@@ -80,10 +80,12 @@ class _SendsToLeader(Feature):
 
     def _forward(self, client: Client, command: Command, args: Args) -> bool:
         """Forward a request, together with the following ones that may join it. This is a `Step`."""
-        if client.pending:  # replies are owed from the time when this node led
+        # The client is still owed replies from the time when this node led. These must come first.
+        if client.pending:
             return False
-        # The proxy and other nodes repeat their requests themselves. If this node did so, too, a request
-        # could reach more leaders than `ironkv.repetition` allows.
+        # The proxy and other nodes retry their requests themselves, at up to two leaders
+        # (`ironkv.repetition`). If this node retried them, too, a request that crashes leaders could reach
+        # more than two.
         if client.is_proxied:
             return self.server.writes.redirect(client, command, args)
         try:
@@ -95,9 +97,10 @@ class _SendsToLeader(Feature):
         return True
 
     def _for_leader(self, command: Command, args: Args) -> tuple[Command, Args]:
-        """Return what the leader gets of a request. It has no plain password: the link may be unencrypted.
+        """Return a request in the form in which the leader gets it. Raises CommandError if it is invalid.
 
-        Raises CommandError if the request is invalid.
+        The link between nodes may be unencrypted, so no plain password is sent. For example, the rule
+        `>secret` of ACL SETUSER leaves as the hash of that password.
         """
         if command.name == SETUSER:
             check_setuser(args)  # replaces the passwords in `args` by their hashes
@@ -107,7 +110,7 @@ class _SendsToLeader(Feature):
         return command, args
 
     def _begin(self, client: Client, first: ForwardedRequest, tried_in: Terms = NO_TERMS) -> None:
-        """Suspend a client, and send the group that begins with its current request."""
+        """Suspend a client, and send the request group that begins with the client's current request."""
         forwarded = self.forwarder.state_of(client)
         later = self._take_following(client, first)
         request_group = RequestGroup([first, *later], client.db_index, client.resume, tried_in=tried_in)
@@ -144,7 +147,10 @@ class ReplicaForwarding(_SendsToLeader):
         return self.server.writes.redirect(client, command, args)
 
     def _run_config_set(self, here: Step, client: Client, command: Command, args: Args) -> bool:
-        """Forward a CONFIG SET that must be logged, unless the first shard gets it. This is a `Wrapper`."""
+        """Forward a CONFIG SET of a replicated setting, unless there are shards. This is a `Wrapper`.
+
+        With shards, the usual handler passes such a setting to the first shard.
+        """
         if self.group.leading or self.keyspace.slot_ownership is not None or not sets_shared(args):
             return here(client, command, args)
         return self._forward(client, command, args)
@@ -180,7 +186,8 @@ class Forwarding(_SendsToLeader):
 
     def _needs_leader(self, command: Command, args: Args) -> bool:
         """Return whether a request is LOCAL, and only the leader can answer it."""
-        # An aggregation in a request group or in a forwarded transaction has left its cursor at the leader.
+        # A cursor exists only on the node that has run the query. After SET k v, FT.AGGREGATE ... WITHCURSOR
+        # in one request group, that node is the leader, so FT.CURSOR READ must go there, too.
         return NEEDS_LEADER in command.own_traits or (
             USES_CURSOR in command.own_traits and self.server.reads.is_cursor_elsewhere.current(args)
         )
@@ -214,10 +221,10 @@ class Forwarding(_SendsToLeader):
         return True
 
     def _has_lost_watch(self, client: Client) -> bool:
-        """Return whether the client's watch is not where its transaction would run.
+        """Return whether the client has set a watch at another node than the one that would run EXEC.
 
-        Only a leader sees every change of a key. So after a change of leader, nobody can tell whether the
-        watched keys are unchanged, and EXEC must answer as if they had changed.
+        For example, the client sends WATCH k while A leads, and EXEC after B has taken over. The watch was at
+        A, so B cannot tell whether k has changed in between. EXEC must then answer null, as if k had changed.
         """
         forwarded = client.state(ForwardedClient)
         if forwarded is not None and forwarded.watch_lost:
@@ -227,7 +234,12 @@ class Forwarding(_SendsToLeader):
         return client.state(Watching) is not None  # from the time when this node led
 
     def _transaction_of(self, client: Client, commands: list[tuple[Command, Args]]) -> ForwardedTransaction:
-        """Return a transaction for the leader. A PING holds the position of each command that stays here."""
+        """Return a transaction in the form in which the leader gets it.
+
+        Each command that this node answers is replaced by a PING. For example, INCR a, CLIENT ID leaves as
+        INCR a, PING. So the leader's reply has an element for each command, and `Forwarder._complete` puts
+        the client's id in place of the PONG.
+        """
         queue = self._transactions.queue_of(commands)
         answered_here = self._answered_here(client, queue)
         sent = [*commands]

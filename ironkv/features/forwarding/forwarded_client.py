@@ -48,7 +48,7 @@ class RequestGroup:
     cached_reads: ForwardedReads | None = None
     """Keys that the client may cache from the replies; None without CLIENT TRACKING."""
     user: bytes = b""
-    """User that has sent the requests. If the user is deleted meanwhile, they must not run as another one."""
+    """User that has sent the requests. If that user is deleted meanwhile, they must not run as another."""
 
     # -- the attempts
     began_ms: float = 0.0
@@ -56,15 +56,18 @@ class RequestGroup:
     deadline: float = 0.0
     """Steady time in ms at which the search for a leader ends."""
     ticket: Ticket | None = None
-    """Name in the session. A group with a ticket may have happened, so it is resumed and never sent again."""
+    """Name of the group in the session. With a ticket, the group may have happened, and must be resumed."""
     term: int = 0
     """Term in which the group was sent or resumed; 0 while it waits for a leader."""
     is_running: bool = False
-    """Whether the leader of `term` was asked to run the group, and has not said that it is blocked."""
+    """Whether the leader of `term` was asked to run the group, and has not reported that it blocks.
+
+    If a leader is lost while this is true, the group may have been the cause (`tried_in`).
+    """
     tried_in: Terms = NO_TERMS
     """Terms in which a leader was running the group, and did not answer (`ironkv.repetition`)."""
     deposed_at_ms: float | None = None
-    """Steady time since which the node that has the group is no longer known as the leader of `term`."""
+    """Steady time at which the node that has the group ceased to be known as the leader of `term`."""
     unblocked: tuple[Reply] | None = None
     """Reply that a CLIENT UNBLOCK has asked for. It is in a tuple because the reply itself may be None."""
 
@@ -72,11 +75,11 @@ class RequestGroup:
     is_done: bool = False
     """Whether all replies have arrived."""
     held: deque[Callable[[], None]] = field(default_factory=deque)
-    """Handlers for received replies, in order. Each runs once this node has applied the writes behind it."""
+    """Calls that pass on received replies, in order. Each waits until this node has applied the writes."""
     parts: list[bytes] = field(default_factory=list)
     """Parts of the reply to a transaction with `answered_here`, which can be passed on only as a whole."""
     passed_bytes: int = 0
-    """Bytes of replies that the client has already got, although the rest has not arrived."""
+    """Bytes of an unfinished answer that the client has got. They must not be sent again after a failover."""
 
     @property
     def count(self) -> int:
@@ -92,8 +95,8 @@ class RequestGroup:
     def recorded(self) -> int:
         """Number of replies that the session must keep: those up to the last write, and 0 without a write.
 
-        Reads behind the last write can simply be repeated. Earlier reads cannot, because they would then see
-        the writes that follow them.
+        For GET a, INCR a, GET a, this is 2. The last GET can simply be repeated after a failover. The first
+        one cannot, because it would then see the INCR that the client has sent later.
         """
         for position in reversed(range(len(self.requests))):
             if self.requests[position].has_effects:
@@ -180,12 +183,15 @@ class ForwardedClient(State):
         self.watch_lost = False
 
     def on_end_of_input(self, client: Client) -> None:
-        """Tell the leader, so that a blocked command takes no element for a client that may have left."""
+        """Tell the leader that the client may have left. Otherwise a BLPOP could pop a job for nobody."""
         if self.request_group is not None and self.request_group.may_wait and self.number:
             self._send(self.peer, [messages.EOF, self.number])
 
     def on_drain(self, client: Client) -> None:
-        """Acknowledge replies once the client's socket has taken them, so that the leader sends more."""
+        """Acknowledge replies once the client's socket has taken them, so that the leader sends more.
+
+        Without this back-pressure, the replies for a client that does not read would pile up on this node.
+        """
         if self.unacknowledged and self.number and not client.is_slow:
             self._send(self.peer, [messages.ACK, self.number, self.unacknowledged])
             self.unacknowledged = 0

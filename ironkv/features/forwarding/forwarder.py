@@ -46,7 +46,11 @@ from ironkv.state.commands.blocking import with_less_time
 from ironkv.state.tables.sessions import Kept
 
 NUMBERS: Final = 1 << 62
-"""Highest number of a remote connection. Numbers begin at random, so that a restarted node reuses none."""
+"""Highest number of a remote connection.
+
+The numbers begin at random. If they began at 1 after each restart, a late reply for connection 1 of the old
+process could reach the client that has this number now.
+"""
 NO_USER: Final = b" "
 """Name that no user can have."""
 NOT_KEPT: Final = "UNKNOWN the leader changed, and the reply to this request was too large or too old to keep"
@@ -70,7 +74,10 @@ class Forwarder:
         self._leaving: set[str] = set()
         """Nodes that have announced their stop."""
         self._all_groups_at: tuple[str | None, int] | None = None
-        """Leader and term that have all groups in flight; None while a former leader may still have one."""
+        """Leader and term to which all groups in flight were sent; None while a former leader may have one.
+
+        While this pair is current, `_poll` need not look at each connection.
+        """
         self.requests = 0
         """Number of requests that were sent to leaders."""
         self.unknown = 0
@@ -107,9 +114,14 @@ class Forwarder:
     # -- sending to the leader
 
     def _ask_leader(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """Resume a group that may have happened, and send any other. Without a leader, the group waits."""
+        """Take the next step for a group that no leader has. Without a reachable leader, the group waits.
+
+        A group with a ticket was sent before, and may have happened. Sending such an INCR again could count
+        twice, so the group is resumed. Any other group is sent.
+        """
         has_waited = self.waiting.pop(forwarded, None) is not None
         may_have_happened = request_group.ticket is not None
+        # CLIENT UNBLOCK cannot end a BLPOP that may have popped an element: that element would be lost.
         if request_group.unblocked is not None and not may_have_happened:
             self._finish(forwarded, request_group, *request_group.unblocked)
             return
@@ -135,7 +147,7 @@ class Forwarder:
         return leader if is_reachable else None
 
     def _resume(self, forwarded: ForwardedClient, request_group: RequestGroup, leader: str) -> None:
-        """Ask the leader what a group has done. The answer leads to `_resumed`."""
+        """Ask the leader which requests of a group have happened. The answer leads to `_resumed`."""
         self._begin_attempt(forwarded, request_group, leader)
         request_group.is_running = False
         ticket = request_group.ticket
@@ -151,7 +163,8 @@ class Forwarder:
         if (recorded and not self._session.is_ready(leader)) or self._awaits_login(forwarded.client):
             self.waiting[forwarded] = request_group
             return
-        if not forwarded.client.authenticated:  # its user was deleted, and the name may be in use again
+        # The client's user was deleted. A new user may have the same name, and other permissions.
+        if not forwarded.client.authenticated:
             request_group.user = NO_USER
         is_new = not forwarded.is_connected_to(leader)
         if is_new:
@@ -168,7 +181,8 @@ class Forwarder:
         self.requests += len(request_group.commands)
         try:
             self._send(leader, message)
-        except Exception as error:  # a large group may lack the memory for its copies. Nothing was sent
+        # Encoding a large group may fail for lack of memory. Nothing was sent then, so an error is true.
+        except Exception as error:
             self._group.scheduler.report(self._ask_leader, error)
             self._release_ticket(request_group)
             self._close(forwarded)
@@ -178,9 +192,10 @@ class Forwarder:
             forwarded.on_end_of_input(forwarded.client)
 
     def _awaits_login(self, client: Client) -> bool:
-        """Return whether a client's requests must wait, because its password may have been revoked.
+        """Return whether a client's requests must wait, because the client's password may have been revoked.
 
-        The leader sees only the name of the user. A leader of version 0.4.0 believes every such name.
+        For example, this node was cut off while the password was changed, and has accepted the old one. The
+        leader sees only the name of the user, and a leader of version 0.4.0 believes every such name.
         """
         return provisional_login(client, self._confirmations) is not None
 
@@ -213,7 +228,8 @@ class Forwarder:
             client_info = [request_group.user, client.name, client.address]
         forwarded.user = request_group.user
         requests: Message
-        if request_group.blocks:  # a change of leader must not restart the timeout
+        # A change of leader must not restart the timeout: after 20 s, BLPOP jobs 30 leaves with 10 s.
+        if request_group.blocks:
             command, args = request_group.commands[0]
             waited_ms = self._group.scheduler.steady_ms() - request_group.began_ms
             requests = [with_less_time(command, args, waited_ms)]
@@ -226,10 +242,11 @@ class Forwarder:
         return [*head, request_group.database, client.proto, client_info, requests]
 
     def _withhold_requests(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """Refuse those requests of a group that must not be sent again. This may end the group.
+        """Refuse the requests of a group that must not be sent again. This may end the group.
 
-        None of its requests has happened: the log has said so, or a leader has refused them, or they only
-        read.
+        All requests are refused if two leaders were lost while running the group. The reads are refused if
+        the client may have left. The errors say that nothing was done, which is true at this point: the
+        session has said so, or a leader has refused the requests, or they only read.
         """
         client = forwarded.client
         if is_exhausted(request_group.tried_in, self._group.driver.core.term, self._transferred_terms):
@@ -280,11 +297,12 @@ class Forwarder:
         self._group.wake()
 
     def _wait_for_leader(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
-        """Make a group wait for the next leader, because the last one has not answered all of it."""
+        """Make a group wait for the next leader, because the last leader has not answered all requests."""
         if request_group.is_running:
             request_group.tried_in |= {request_group.term}
             request_group.is_running = False
-        if request_group.blocks:  # it may have been blocked for hours, so its first deadline says nothing
+        # A BLPOP may have been blocked for hours, so the deadline from its start has long passed.
+        if request_group.blocks:
             request_group.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
         request_group.term = 0
         request_group.is_done = False
@@ -310,7 +328,8 @@ class Forwarder:
         if forwarded.request_group is not None:
             self._release_ticket(forwarded.request_group)
             forwarded.request_group.held.clear()
-            forwarded.request_group = None  # its `finished` may refer to `forwarded`, which would be a cycle
+            # The group's `finished` may refer to `forwarded`, which would be a reference cycle.
+            forwarded.request_group = None
 
     # -- messages from the leader
 
@@ -365,8 +384,9 @@ class Forwarder:
             pass_on = partial(self._done, forwarded, request_group, refused, data)
             self._once_applied(request_group, pass_on, *index)
         elif kind == messages.BLOCKED:
-            # The command has run without harm to this leader. That also clears an earlier attempt in this
-            # term, which a broken link has ended.
+            # The command only waits now, so it has done this leader no harm. Otherwise a worker in BLPOP
+            # would get an error after any two failovers. An earlier attempt in this term, which a broken link
+            # has ended, no longer counts either.
             request_group.is_running = False
             request_group.tried_in -= {request_group.term}
         elif kind == messages.RESUMED:
@@ -376,8 +396,9 @@ class Forwarder:
             self._once_applied(request_group, partial(self._resumed, forwarded, request_group, kept), index)
         elif kind == messages.REFUSED:
             self._close(forwarded)
-            # A refused RUN has not begun, and needs its ticket no more. A refused RESUME, which has no
-            # further field, says nothing about the group: it keeps the ticket, and is resumed again.
+            # A refused RUN has not begun, so the ticket can go. The refusal of a RESUME has no further field,
+            # and says nothing about the group. That group keeps the ticket, and is resumed again. Without the
+            # ticket, a write that has happened would be sent a second time.
             if fields and request_group.ticket is not None:
                 has_session_ended = fields[0]
                 if has_session_ended:
@@ -390,10 +411,11 @@ class Forwarder:
     def _once_applied(
         self, request_group: RequestGroup, pass_on: Callable[[], None], index: int | None = None
     ) -> None:
-        """Call `pass_on` once this node has applied the writes that its replies answer.
+        """Call `pass_on` once this node has applied the writes that the replies answer.
 
-        A leader that records the group names its applied `index`. Without one, this node needs a ReadIndex
-        round to learn how far it must apply.
+        Otherwise a client could get OK for SET k 1, and then read the old k from this node with READONLY. A
+        leader that records the group in a session names the `index` up to which this node must apply. Without
+        an index, this node needs a ReadIndex round to learn one.
         """
         held = request_group.held
         if not held and not request_group.recorded:
@@ -415,7 +437,7 @@ class Forwarder:
     # -- replies to the client
 
     def _part(self, forwarded: ForwardedClient, request_group: RequestGroup, data: bytes) -> None:
-        """Pass on a part of large replies. It may end anywhere within a reply."""
+        """Pass on a PART: some bytes of large replies, which may end anywhere within a reply."""
         client = forwarded.client
         forwarded.unacknowledged += len(data)
         transaction = request_group.lone_transaction
@@ -436,7 +458,9 @@ class Forwarder:
     ) -> None:
         """Pass on the leader's replies. The last `refused` requests have not happened, and are sent again.
 
-        After the deadline, the client gets these refusals instead.
+        For example, the leader runs the first of three SETs, and refuses the other two with TRYAGAIN. The
+        client gets one OK now, and the two SETs are sent again. After the group's deadline, the client gets
+        the refusals instead.
         """
         client = forwarded.client
         may_wait = request_group.blocks or self._group.scheduler.steady_ms() < request_group.deadline
@@ -459,9 +483,10 @@ class Forwarder:
     def _resumed(
         self, forwarded: ForwardedClient, request_group: RequestGroup, kept: list[Kept] | None
     ) -> None:
-        """Pass on the kept replies of a resumed group, and send its other requests again.
+        """Pass on the kept replies of a resumed group, and send the remaining requests again.
 
-        `kept` has one element for each request that has happened. It is None if the session has ended.
+        `kept` has one element for each request that has happened, and is None if the session has ended. For
+        example, [b":1\\r\\n"] for INCR a, INCR b means that the client gets 1, and INCR b is sent again.
         """
         client = forwarded.client
         if kept is None and request_group.ticket is not None:
@@ -487,7 +512,9 @@ class Forwarder:
     def _pass_on_kept(self, client: Client, request_group: RequestGroup, kept: list[Kept]) -> None:
         """Pass on kept replies, except for the bytes that the client has got from the former leader.
 
-        `passed_bytes` is 0 afterwards, unless the client has got bytes beyond those that are kept.
+        For example, the client has got 100 bytes, and the kept replies have 60 and 70. The first reply is
+        skipped, and the client gets the last 30 bytes of the second. `passed_bytes` is 0 afterwards, unless
+        the client has got bytes beyond those that are kept.
         """
         client.is_amid_reply = False
         for wire in kept:
@@ -538,7 +565,8 @@ class Forwarder:
             forwarded.forget_watch()
         forwarded.request_group = None
         client.is_amid_reply = False
-        # These keys may have changed since the leader has read them, before this node could track them.
+        # With CLIENT TRACKING, the client may cache what the leader has read for it. A key may have changed
+        # since, before this node could track the key, so the client is told to drop these keys.
         if request_group.cached_reads is not None and (tracked := client.state(TrackedClient)) is not None:
             request_group.cached_reads.invalidate(tracked)
         request_group.finished()
@@ -561,8 +589,9 @@ class Forwarder:
             try:
                 self._continue_waiting(forwarded, request_group, now_ms)
             except Exception as error:
-                # The group may have left `waiting`, and then nothing would ever answer it. And the caller may
-                # be an event of the replicated group, in which an exception would end the process.
+                # Close the client: the group may have left `waiting`, and then nothing would ever answer it.
+                # Do not raise, because the caller may be a Raft event, in which an exception would end the
+                # process.
                 group.scheduler.report(self._poll, error)
                 forwarded.client.kill()
 
@@ -582,8 +611,9 @@ class Forwarder:
     def _leave_former_leaders(self, leader: str | None, term: int, now_ms: float) -> None:
         """Stop waiting for nodes that no longer lead. Such a node may be frozen, with its links still up.
 
-        A group moves at once if there is a new leader, and if the group can be resumed or repeated there.
-        Otherwise the former leader is the best hope for a reply, and gets `Group.timeout_ms` to send one.
+        If there is a new leader, a group moves there at once, provided that the group has a ticket or only
+        reads. A write without a ticket cannot move, and would get UNKNOWN. So for such a write, and while
+        there is no new leader, the former leader gets `Group.timeout_ms` to send a reply after all.
         """
         self._all_groups_at = (leader, term)
         for forwarded in [*self.connections.values()]:
@@ -638,7 +668,11 @@ class Forwarder:
 
 
 def _pass_on(client: Client, request_group: RequestGroup, data: bytes) -> None:
-    """Give a client the next bytes of its group's replies. No such bytes may reach it in another way."""
+    """Give a client the next bytes of a group's replies.
+
+    All such bytes must pass here, or `QueuedReplies` would lose count and put OK and QUEUED in the wrong
+    place.
+    """
     if request_group.queued_replies is not None:
         data = request_group.queued_replies.insert_into(data)
     client.answer_encoded(data)
@@ -652,6 +686,9 @@ def _answer(client: Client, request_group: RequestGroup, reply: Reply) -> None:
 
 
 def _may_have_effects(request_group: RequestGroup) -> bool:
-    """Return whether a group must not simply be repeated. Even a read-only script may have crashed a node."""
+    """Return whether a group must not simply be repeated: it writes, or runs a script.
+
+    Even a read-only script may have crashed the leader.
+    """
     runs_lua = any(command.runs_lua for command, _ in request_group.commands)
     return request_group.recorded > 0 or runs_lua

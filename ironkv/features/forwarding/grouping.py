@@ -1,12 +1,15 @@
 """Grouping: which requests a follower forwards together, as one request group.
 
-A client has only one group in flight. Without groups, a pipeline would therefore cost one round trip to the
-leader and one entry for each request or transaction.
+A client has only one group in flight. Without groups, a pipeline of 100 SETs would therefore cost 100 round
+trips to the leader, and 100 entries. For example, this pipeline leaves as two groups, because the follower
+itself must answer the SELECT in between:
 
-A request that joins a group has not been through the request loop. So it joins only if the loop says that it
-would do nothing but call a plain step (`RequestLoop.preview`). Any other request ends the group, and stays in
-the client's queue. The same holds for a transaction as a whole: it joins only if it has arrived up to its
-EXEC, and if each of its commands would simply be queued.
+    SET a 1, GET a, MULTI, INCR b, EXEC | SELECT 1 | SET c 1
+
+A request that joins a group has not been through the request loop, where a gate might refuse or delay it. So
+the request joins only if the loop says that nothing of the kind would happen (`RequestLoop.preview`). Any
+other request ends the group, and stays in the client's queue. A transaction joins only as a whole: the EXEC
+must have arrived, and each command must be one that would simply be queued.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from ironkv.state.tables.sessions import GROUP_MAX
 
 MULTI: Final = b"MULTI"
 REQUESTS_MAX: Final = GROUP_MAX
-"""Maximum number of members of a group. The leader would divide a longer one, and refuse the rest."""
+"""Maximum number of requests in a group. The leader would refuse those beyond (`DividedGroup`)."""
 
 HAS_PASSWORD: Final = OwnTrait("has_password")
 """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
@@ -56,8 +59,9 @@ class Grouping:
         last = first
         upcoming = client.upcoming()
         while len(taken) < REQUESTS_MAX - 1 and (args := next(upcoming, None)) is not None:
-            # A command that the changed user may no longer send must fail its whole transaction. The leader
-            # would only refuse that command, as it does if a user changes between MULTI and EXEC.
+            # No transaction joins behind a change of users. If ACL SETUSER forbids INCR, a following MULTI,
+            # INCR a, SET b 1, EXEC must fail as a whole. Within the same group, the leader would refuse only
+            # the INCR, as it does if a user changes between MULTI and EXEC.
             takes_transactions = takes_transactions and not _changes_users(last)
             if (command := self._loop.preview(client, args, _may_join)) is not None:
                 last = ForwardedCommand(command, args)
@@ -73,12 +77,14 @@ class Grouping:
 
     def _may_group_transactions(self, client: Client) -> bool:
         """Return whether a transaction of this client may share a group with other requests."""
-        # A transaction may turn out not to join after the gates have seen some of its commands. The loop then
-        # shows them these commands again.
+        # A transaction may turn out not to join after the gates have seen its first commands, for example
+        # because the EXEC has not arrived yet. The loop then shows these commands to the gates again, and a
+        # gate that remembers requests would see them twice.
         if any(gate.remembers for gate in client.gates):
             return False
-        # A watch can be lost with its leader. Only for a transaction that is alone in its group does the
-        # forwarder then answer null, instead of sending it to a leader that knows of no watch.
+        # A watch is lost with the leader that has it, and EXEC must then answer null. The forwarder does that
+        # only for a transaction that is alone in its group. Any other would go to the next leader, and run
+        # there without the watch.
         forwarded = client.state(ForwardedClient)
         if forwarded is not None and (forwarded.watching or forwarded.watch_lost):
             return False
@@ -137,7 +143,11 @@ def _changes_users(request: ForwardedRequest) -> bool:
 
 
 def without_refusals(data: bytes, refused: int) -> bytes | None:
-    """Return encoded replies without the last `refused` ones, or None if these are not all errors."""
+    """Return encoded replies without the last `refused` ones, or None if these are not all errors.
+
+    For example, +OK, -TRYAGAIN, -TRYAGAIN with `refused` = 2 becomes +OK. An error is always one line, so
+    the earlier replies need not be parsed.
+    """
     lines = data.rsplit(b"\r\n", refused + 1)  # [all earlier replies,] each refusal, and b"" behind the last
     refusals = lines[-1 - refused : -1]
     if len(refusals) != refused or not all(line.startswith(b"-") for line in refusals):

@@ -1,13 +1,17 @@
-"""Handover: a node that has lost the lead passes its own clients' refused requests to the next leader.
+"""Former leader: a node that has lost the lead forwards its own clients' writes to the next leader.
 
-When a leader steps down, its clients may be owed replies by batches in flight. The log decides about each
-batch (`replication.in_flight`). If the batch is committed after all, this node applies it and has the
-replies. So the leader's own clients need no session. If the batch was certainly not applied, its clients
-would get errors. Instead, this module takes their items out of the batch and forwards them, as one request
-group after the other. The client is owed the same replies meanwhile, so its later requests cannot overtake.
+Suppose that a client has sent INCR a to the leader, and the leader is replaced while the batch with that INCR
+is in flight. The log decides about the batch (`replication.in_flight`):
 
-One of these requests may have stalled this node until it was replaced. So this node counts as the first
-leader that was lost while running them (`ironkv.repetition`).
+    The batch is committed after all.   This node applies the batch, and so has the reply. That is why the
+                                        leader's own clients need no session.
+    The batch is certainly not applied. The client would get an error. Instead, this module takes the INCR
+                                        out of the batch, and forwards it as a follower would.
+
+The client is owed the same replies meanwhile, so later requests of the client cannot overtake the INCR.
+
+One of the taken requests may have stalled this node until the node was replaced. So this node counts as the
+first leader that was lost while running them (`ironkv.repetition`).
 """
 
 from __future__ import annotations
@@ -55,7 +59,8 @@ class OwedByFormerLeader(Gate):
 class TriedByFormerLeader(Gate):
     """Gate of a client whose blocking command was in its first attempt when this node lost the lead.
 
-    The command runs again as the client's next request. The gate remembers the term until a different
+    The command, such as a BLPOP, goes back into the client's queue, and is then forwarded like a new request.
+    This gate remembers that one leader was already lost with the command (`tried_here`), until a different
     request follows.
     """
 
@@ -89,10 +94,10 @@ class _TakenItems(State):
     term: int
     """Term in which this node has tried them."""
     batch: Batch
-    """The items, each behind the index of its database. The batch is never proposed.
+    """The items, each behind the index of its database: [0, item, 0, item]. The batch is never proposed.
 
-    It is a batch so that it can be the client's newest one. A reply that becomes known meanwhile then joins
-    its end (`Client.reply`), and keeps its place among the replies.
+    The items are kept as a batch so that this can be the client's newest batch. A reply that becomes known
+    meanwhile then joins the end (`Client.reply`), and keeps its place among the replies.
     """
     position: int = 0
     """Position in `batch.items` of the first item that is not forwarded or answered yet."""
@@ -102,7 +107,7 @@ class _TakenItems(State):
 
 
 class Handover:
-    """Handover of the requests of this node's own clients."""
+    """Forwards the requests of this node's own clients that were in refused batches."""
 
     def __init__(self, server: Server, forwarder: Forwarder, transaction_of: TransactionMaker) -> None:
         self._group = server.group
@@ -158,17 +163,19 @@ class Handover:
             self._group.scheduler.call_later(0, partial(self._continue, items))
 
     def _client_of(self, owner: ReplyReceiver, count: int) -> Client | None:
-        """Return the client whose items can be taken if `owner` is owed `count` of them, else None.
+        """Return the client whose `count` refused items may be forwarded, or None. `owner` owns the items.
 
-        The client must be owed nothing else. A later write of it may yet be committed, and the repeated
-        writes would then happen behind that one.
+        The client must be owed nothing else. Suppose that SET k 1 was refused, and the client's later SET k 2
+        may yet be committed. If the first SET were forwarded, k could end as 1.
         """
         client = owner.origin
         if not isinstance(client, Client) or self._clients.get(client.id) is not client:
             return None
-        if client.in_session or client.is_proxied:  # its sender repeats the requests
+        # The proxy or the follower that has sent these requests retries them itself.
+        if client.in_session or client.is_proxied:
             return None
-        if isinstance(client, ConsoleClient):  # no user has its permissions
+        # A forwarded request runs as a user, and no user has the console's permissions.
+        if isinstance(client, ConsoleClient):
             return None
         if owner is client:
             is_owed_nothing_else = client.pending == count
@@ -177,7 +184,7 @@ class Handover:
         return client if is_owed_nothing_else else None
 
     def _continue(self, taken: _TakenItems) -> None:
-        """Forward the next request group of the taken items, or end the handover after the last one."""
+        """Forward the next request group of the taken items, or release the items after the last group."""
         client = taken.client
         request_group = self._next_group(taken)
         if request_group is None:

@@ -1,15 +1,21 @@
 """Leader's side of forwarding: remote connections, which stand for the clients of other nodes.
 
-A remote connection is a connection without a socket. Its requests arrive in request groups, one group at a
-time, over the link from the client's node, and its output goes back there. The request loop cannot tell it
-from any other client. So watches, blocking pops and back-pressure work as usual, and no feature exists twice.
+A remote connection is a connection without a socket. The requests arrive over the link from the client's
+node, one request group at a time, and the replies go back over that link. The request loop cannot tell a
+remote connection from any other client. So watches, blocking pops and back-pressure work as usual, and no
+feature exists twice.
 
-A group may hold transactions that the client's node has queued. Each can be loaded into the connection only
-after all requests in front of it have run. So the group reaches the loop in *chunks*, each of which begins
-with a transaction. As with a socket, no further chunk follows while back-pressure has paused the connection.
+A group may hold transactions that the client's node has queued. A connection has only one open transaction,
+so each can be loaded only after all earlier requests have run. The group therefore reaches the loop in
+*chunks*, and each transaction begins a new chunk:
 
-Both nodes check the permissions. The client's node may not yet have applied the deletion of a user. Only that
-node has seen the password, so the leader refuses the group while the node may lack a revocation.
+    SET a 1 | transaction, GET a, GET b | transaction
+
+As with a socket, no further chunk follows while back-pressure has paused the connection.
+
+Both nodes check the permissions, because the client's node may not yet have applied the deletion of a user.
+But only the client's node has seen the password. So the leader refuses a group while that node may have
+missed a change that revokes the password.
 """
 
 from __future__ import annotations
@@ -121,7 +127,11 @@ class RemoteConnection(Connection):
         self._refused = 0
         """Number of replies in this group that say that nothing was done."""
         self._has_reply_behind_refusal = False
-        """Whether another reply has followed one of these. A repetition would then reorder the requests."""
+        """Whether another reply has followed a refusal. No request of the group may be sent again then.
+
+        For example, SET k 1 is refused and SET k 2 succeeds. If the first SET were sent again, k would end as
+        1.
+        """
 
     @property
     def origin_node(self) -> str:
@@ -149,7 +159,8 @@ class RemoteConnection(Connection):
                     self.server.loop.run(self)
                 if not self._may_run_chunk:
                     break
-        except Exception:  # a chunk may be lost, and later replies would be taken for its replies
+        # A chunk may be lost now. The client would take later replies for the replies to that chunk.
+        except Exception:
             self.abandon()
             raise
         if self.out or not self.pending:  # otherwise the batch that delivers the replies schedules the flush
@@ -197,7 +208,8 @@ class RemoteConnection(Connection):
                 self._has_reply_behind_refusal = True
             super().deliver(settled, skipped)
             return
-        # `Client.deliver` encodes equal replies in bulk, past `answer`. One at a time, only OK goes that way.
+        # `Client.deliver` encodes equal replies in bulk, without calling `answer`, so refusals would not be
+        # counted. If the replies are delivered one at a time, only OK bypasses `answer`.
         for position, reply in enumerate(settled, skipped):
             if reply is OK and self._refused:
                 self._has_reply_behind_refusal = True
@@ -205,8 +217,9 @@ class RemoteConnection(Connection):
 
     def flush(self) -> None:
         if self.waits_for is None and not self.queued:
-            # The end of the client's input concerns only a blocking command. Once that has its reply, the
-            # connection must stay open, because the client's node may hold further requests.
+            # The end of the client's input concerns only a blocking command. Once that command has a reply,
+            # the connection must stay open: after BLPOP, SET and a half-close, the client's node still holds
+            # the SET.
             self.ending = False
         super().flush()
         if self._may_run_chunk:
@@ -283,7 +296,8 @@ class RemoteConnection(Connection):
             self.eof_received()
 
     def close_while_blocked(self) -> None:
-        self.kill()  # the client's node has all earlier replies, and DONE would stand for one more
+        # Close without DONE. The client's node has all earlier replies, and would take DONE for one more.
+        self.kill()
 
     def unblock_group(self, serial: int, with_error: bool) -> None:
         """Handle CLIENT UNBLOCK, unless the command that it was meant for has ended."""
@@ -419,13 +433,15 @@ class RemoteConnections(Feature):
             raise ValueError("a run must name a protocol and a user")
         if not chunks:
             raise ValueError("a run must hold a request")
-        # A node that does not lead refuses the group. If it forwarded the group, two nodes could pass it back
-        # and forth. The message names a user without a password, so it must come from a member.
+        # A node that does not lead refuses the group. If the node forwarded the group instead, two nodes that
+        # each believe the other to lead could pass the group back and forth. The message names a user without
+        # a password, so only a member may send it.
         if not self.group.leading or not self.group.is_member(peer) or (remote is None and not flags & NEW):
             self.group.channel.send(peer, [REFUSED, number, serial, False])
             return
         if client_info and not self._authorizer.stale_logins.believes(peer, client_info[0]):
-            # That node is now asked to catch up, and sends the group again if the login survives that.
+            # That node may have accepted a revoked password. It is now asked to catch up, and sends the group
+            # again if the login is still valid then.
             self.group.channel.send(peer, [REFUSED, number, serial, False])
             return
         if remote is None:
@@ -496,7 +512,9 @@ class RemoteConnections(Feature):
 def _on_user_replaced(client: Client) -> None:
     """End a remote connection that would get the rights of a new user with the name of a deleted one.
 
-    The client's node may have missed both changes. It must catch up before it opens another connection.
+    For example, an operator deletes `app`, and creates another `app` with a new password. The client's node
+    may have missed both changes, and still forwards as `app`. That node must catch up before it opens another
+    connection.
     """
     if isinstance(client, RemoteConnection):
         client.interrupt()

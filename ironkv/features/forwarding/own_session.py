@@ -1,4 +1,9 @@
-"""Own session: the session (`features.sessions`) for the request groups that this node forwards."""
+"""Own session: the session (`features.sessions`) for the request groups that this node forwards.
+
+All clients of this node share one session. Each group in flight has a lane of its own. For example, two
+clients write at once, and get the tickets (lane 0, number 1) and (lane 1, number 2). When the first client
+has its replies, lane 0 is free, and the next group gets (lane 0, number 3).
+"""
 
 from __future__ import annotations
 
@@ -42,7 +47,7 @@ class OwnSession:
         return False
 
     def opened(self, session: bytes | None) -> None:
-        """Handle the leader's answer: the id, b"" if it has no room, or None if it does not lead."""
+        """Handle the answer to OPEN: the id, b"" for lack of room, or None if the node does not lead."""
         self._asked = None
         if session == b"":
             self._without_until_ms = self._group.scheduler.steady_ms() + WITHOUT_MS
@@ -50,7 +55,7 @@ class OwnSession:
             self._id = session
 
     def _on_peer_lost(self, peer: str) -> None:
-        """Allow a new OPEN, because the last one or its answer may be lost."""
+        """Allow a new OPEN, because the last OPEN or the answer may have been lost with the link."""
         self._asked = None
 
     def take_ticket(self) -> Ticket | None:

@@ -1,9 +1,9 @@
-"""Forwarded requests: the members of a request group. The leader sends one reply for each of them.
+"""Forwarded requests: the members of a request group. The leader sends one reply for each member.
 
-A transaction is one member. This node queues its commands, and the leader only gets them as a list, which it
-runs as if EXEC had arrived. So a group can be cut between any two members: by a failover, by a refusal, or by
-a limit. If MULTI and the queued commands were members of their own, a cut could leave commands without their
-MULTI, and the next leader would run them one by one.
+A group can be cut between any two members: by a failover, by a refusal, or by a limit. That is why a whole
+transaction is one member. If MULTI, INCR a, INCR b, EXEC were four members, a cut behind the MULTI would send
+the two INCRs to the next leader as single commands. So this node queues the commands, and the leader gets
+them as one list, which it runs as if EXEC had arrived.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class ForwardedCommand:
 
     @property
     def sent(self) -> Args:
-        """Its form in the message RUN."""
+        """The request as the message RUN holds it."""
         return self.args
 
     @property
@@ -68,7 +68,7 @@ class ForwardedTransaction:
 
     @property
     def sent(self) -> list[Args]:
-        """Its form in the message RUN."""
+        """The transaction as the message RUN holds it."""
         return [args for _, args in self.commands]
 
     @property
@@ -86,8 +86,9 @@ ForwardedRequest: TypeAlias = ForwardedCommand | ForwardedTransaction
 class Selection:
     """Database that a transaction has selected on the leader.
 
-    Only a reply tells whether its SELECT has happened, because the leader may know newer permissions than
-    this node. The reply to EXEC may be far larger than the memory, so it is read in parts, and is not kept.
+    After MULTI, SELECT 1, SET k v, EXEC, this node must switch the client to database 1. But only the reply
+    tells whether the SELECT has happened, because the leader may know newer permissions than this node. The
+    reply to EXEC may be far larger than the memory, so the reply is read in parts, and is not kept.
     """
 
     __slots__ = ("_commands", "_splitter", "database")
@@ -121,9 +122,13 @@ def has_run(reply: bytes) -> bool:
 class QueuedReplies:
     """Replies to MULTI and to the queued commands, which this node puts between the leader's replies.
 
-    A transaction at the beginning of a group has had these replies already. Those of a later one must follow
-    the reply to the member in front of it. Every reply to the group must therefore pass this object exactly
-    once, whether it comes from the leader, from a session or from this node.
+        the client sends     GET a   MULTI  INCR b  EXEC
+        the leader answers   "1"                    [1]
+        the client gets      "1"     OK     QUEUED  [1]
+
+    A transaction at the beginning of a group has had these replies already. For a later one, they are
+    inserted by counting replies. Every reply to the group must therefore pass this object exactly once,
+    whether the reply comes from the leader, from a session or from this node.
     """
 
     __slots__ = ("_owed", "_splitter")
@@ -132,7 +137,7 @@ class QueuedReplies:
         """Prepare the replies for the members of a group behind the first one."""
         self._splitter = ReplySplitter()
         self._owed = deque[bytes]()
-        """What follows the reply to each member, as far as that reply is still to come."""
+        """For each member whose reply is still to come, the bytes to insert behind that reply."""
         for request in later:
             if isinstance(request, ForwardedTransaction):
                 self._owed.append(OK.wire + QUEUED.wire * len(request.commands))

@@ -1,10 +1,13 @@
 """Sessions: a follower or a proxy finds out what happened to its requests after the leader has changed.
 
+Suppose that a proxy sends INCR a, and the leader dies before replying. Sending the INCR again might count
+twice, and not sending it might lose it. So every replica keeps the reply, and the proxy asks the next leader.
+
 A request of a session takes effect at most once, however often the leader changes. The sender learns the true
 reply, or that the request has not happened, or in a few documented cases that the outcome is unknown.
 
 docs/internals/sessions.md has a worked example, and docs/decisions/0032-sessions.md the reasons. Then read:
-    state.tables.sessions    what every replica keeps
+    state.tables.sessions    the terms, and what every replica keeps
     state.machine.receipts   how replies get into the log, and from there into that table
     request_groups           the groups that the leader is recording
     sessions                 how the leader opens and ends sessions, and begins and resumes groups

@@ -120,8 +120,9 @@ class SessionCommands(Feature):
         if not client.authenticated:  # the requests behind the head are refused one by one
             client.answer(CommandError(NOAUTH))
             return True
-        # A new leader may not have applied the freeze of a slot yet. Its slot gate would pass a write that
-        # the slot fence then refuses, and the receipt would keep that refusal as the final reply.
+        # With shards, a new leader must first catch up. Suppose that the former leader has logged the freeze
+        # of a slot, and this one has not applied that yet. A write to the slot would pass the gate, and be
+        # refused only when it is applied. The receipt would keep that refusal as the final reply.
         is_new_leader = self.group.leading and not self._sessions.has_applied_earlier_terms
         if is_new_leader and not self.server.reads.is_exact_for(client):
             return False
@@ -134,13 +135,16 @@ class SessionCommands(Feature):
         return True
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        """Close the connection if a gate has refused a head, for the same reason as `_run_head`."""
+        """Close the connection if a gate has refused a SESSION-RUN, so that no request behind it runs."""
         if heads_group(args):
             client.close_after_replies()
 
 
 def _interrupt(client: Client) -> None:
-    """Send UNKNOWN and close, so that the proxy resumes the group instead of treating this as CLIENT KILL."""
+    """Send UNKNOWN, and close the connection. The proxy then resumes the group.
+
+    Without the error, the proxy would take the end of the connection for a CLIENT KILL.
+    """
     client.close_instead(OutcomeUnknown(UNKNOWN).wire)
     client.forget()
 

@@ -19,9 +19,11 @@ DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
 class DividedGroup(Gate):
     """Gate of a client whose request group has more requests than the leader may record (`GROUP_MAX`).
 
-    The gate refuses all requests behind the recorded ones. They would otherwise happen without a receipt, and
-    happen again after a change of leader. The sender then sends them as a new group: a proxy on a new
-    connection, and a follower on the same remote connection, whose next RUN removes this gate.
+    For example, of 20,000 INCRs in one group, the first 16,384 run, and the gate refuses the rest. The rest
+    would otherwise happen without a receipt, and happen again after a change of leader.
+
+    The sender then sends the refused requests as a new group. A proxy does so on a new connection. A follower
+    uses the same remote connection, whose next RUN removes this gate.
     """
 
     survives_reset = True
@@ -71,7 +73,7 @@ class RecordedGroup(State):
 
 
 class RecordedGroups:
-    """Recorded groups by session and lane. A group goes with its client, so closed connections leave none."""
+    """Recorded groups by session and lane. A group is removed when its client disconnects."""
 
     def __init__(self) -> None:
         self._by_place: dict[Place, dict[RecordedGroup, Client]] = {}

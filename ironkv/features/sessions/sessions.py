@@ -1,10 +1,10 @@
 """Leader's part of sessions: opens and ends them, records request groups, and says what a group has done.
 
-A sender that has lost the leader does not know which requests of its group have happened. It *resumes* the
-group: it asks the current leader for the kept replies, and sends the remaining requests as a new group.
+A sender that has lost the leader does not know which requests of a group have happened. The sender *resumes*
+the group: it asks the current leader for the kept replies, and sends the remaining requests as a new group.
 
-The answer must be final. If the old group could still log a write afterwards, that write would happen twice.
-There are two cases:
+The answer must be final. Suppose that the leader says "INCR a has not happened", and the sender repeats the
+INCR. If the old group could still be logged afterwards, a would be incremented twice. There are two cases:
 
     The group was sent in an earlier term. A group names its term, and is refused in any other. The new leader
     answers only after it has applied its whole log, and no other entry of an earlier term can be committed.
@@ -14,9 +14,10 @@ There are two cases:
     leader sets a *session fence*, and refuses the group if it arrives.
 
 Interruption and fence concern only the groups of the user that resumes, so no user can disturb another one.
-The fence is one number for each user of a session: the leader refuses all groups up to it, in any lane. So
-its memory does not grow with the number of resumed groups. If the fence hits another group, no harm is done,
-because the sender repeats a refused group under a new number.
+The fence is one number for each user of a session, so the fences do not grow with the number of resumed
+groups. For example, after group 41 is resumed, the leader refuses that user's groups up to 41 in every lane.
+That may hit an innocent group 40. No harm is done, because the sender repeats a refused group under a new
+number.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ IDLE_MS: Final = 60_000
 CHECK_S: Final = 1.0
 """Seconds between two searches for idle sessions."""
 SESSIONS_MAX: Final = 10_000
-"""Number of sessions from which a client's new one replaces one of the user that has opened most."""
+"""Number of sessions at which a new session must replace one of the user that has opened most."""
 ASSURED_SHARE: Final = 0.01
 """Share of `SESSIONS_MAX` that each user may open even if no session can be replaced."""
 
@@ -69,24 +70,27 @@ class _CallbackReceiver(ReplyReceiver):
 
 
 class SessionManager(Feature):
-    """What the leader knows of sessions beyond the replicated table. A new leader begins without it."""
+    """What the leader knows of sessions beyond the replicated table. A new leader begins without this."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._recorded = RecordedGroups()
         self._copied = CopiedReplies()
         self._fences: dict[bytes, dict[bytes, int]] = {}
-        """Number of the highest resumed group, by session and user."""
+        """The session fences: the number of the highest resumed group, by session and user."""
         self._active_at_ms: dict[bytes, float] = {}
         """Steady time of the last activity of each session."""
         self._of_members: dict[str, bytes] = {}
         """Session that each member has used last."""
         self._in_flight = Counter[bytes | None]()
-        """Sessions being opened minus sessions being ended, by their opener. The table lags by these."""
+        """Sessions being opened minus those being ended, by user. The table does not show these yet."""
         self._ending: set[bytes] = set()
         """Sessions whose end is in flight. They take no further group."""
         self._shared: set[bytes] = set()
-        """Sessions that another user than their opener has used in this term, perhaps without a receipt."""
+        """Sessions that a user other than their opener has used in this term. `_make_room` spares these.
+
+        The table knows of such a use only once a receipt has been applied.
+        """
         self._replaceable: dict[bytes, list[bytes]] = {}
         """Sessions that each user had opened at the last check, with the longest idle one last."""
         self.resumed = 0
@@ -114,7 +118,11 @@ class SessionManager(Feature):
 
     @property
     def has_applied_earlier_terms(self) -> bool:
-        """Whether a session that the table lacks has really ended. A new leader may yet apply its opening."""
+        """Whether this node has applied all entries of earlier terms.
+
+        Only then has a session really ended if the table lacks it. Before, the entry that opens the session
+        may still be waiting in the log.
+        """
         driver = self.group.driver
         return driver.applied_term == driver.core.term
 
@@ -141,14 +149,16 @@ class SessionManager(Feature):
             self._in_flight[user] -= 1
             done(session if reply is OK else reply)
 
-        # Deletes need a session, too, so a full node must open one. `_make_room` bounds their number.
+        # Even a full node must open a session, because the DEL that would free memory needs one, too.
+        # `_make_room` bounds the number of sessions.
         self.server.admission.submit(_CallbackReceiver(opened), Effects([effect]), need=Need.NOTHING)
         self._in_flight[user] += 1
 
     def _make_room(self, user: bytes) -> bool:
-        """Return whether a user may open a session. This may end one of the user that has opened most.
+        """Return whether a user may open a session. This may end a session of the user that has opened most.
 
-        With a plain limit, one user could fill the table, and no proxy would get a session any more.
+        With a plain limit, one user could open `SESSIONS_MAX` sessions, and no proxy would get one any more.
+        Here the proxy's new session replaces the longest idle session of that user.
         """
         sessions = self.keyspace.tables.sessions
         if len(sessions.reply_limits) + self._in_flight.total() < SESSIONS_MAX:
@@ -158,6 +168,7 @@ class SessionManager(Feature):
             return sessions.opened[name] + self._in_flight[name]
 
         largest = max(sessions.opened, key=held_by, default=user)
+        # The difference must be at least two. Otherwise two users would end each other's sessions in turn.
         if held_by(largest) > held_by(user) + 1 and (session := self._least_needed(largest)) is not None:
             self._end([session])
             return True
@@ -249,8 +260,8 @@ class SessionManager(Feature):
         group = self.group
         if (error := self._unavailable()) is not None:
             return error
-        # The group may have waited in a socket while this node lost the lead and won it again. Another leader
-        # may have told the sender meanwhile that nothing has happened.
+        # For example, a group for term 7 waits in a socket while this node loses the lead, and wins it again
+        # in term 9. The leader of term 8 may have told the sender that nothing has happened.
         if term != group.driver.core.term:
             return NotAvailable(f"NOTLEADER the run is for term {term}, and this is {group.driver.core.term}")
         reply_limit = self.keyspace.tables.sessions.reply_limits.get(ticket.session)
@@ -265,7 +276,8 @@ class SessionManager(Feature):
         is_valid = 0 <= ticket.lane < LANES and count > 0 and not client.in_session
         if ticket.number <= newest or not is_valid:
             return CommandError("ERR the run is invalid, or was resumed already")
-        for recorded in earlier:  # the sender reuses their lane, so it no longer waits for them
+        # The sender has reused the lane, so it no longer waits for the earlier groups there.
+        for recorded in earlier:
             recorded.interrupt()
         recorder = Recorder(
             ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit, self._copied
@@ -302,13 +314,21 @@ class SessionManager(Feature):
         def log_is_applied(reply: Reply) -> None:
             done(self._kept(ticket, user) if reply is OK else reply)
 
-        # Wait like a read behind all writes so far. The replies are looked up only when that read is
-        # delivered, because an entry's receipts are applied after all its items, and so after the read.
+        # Wait like a read behind all writes so far, or the answer could miss a write that is committed a
+        # moment later. Look the replies up only when that read is delivered, and not when it runs: the
+        # receipts of an entry are applied after all items of the entry, and so after the read.
         barrier = Deferred([b"IRONKV"], lambda: OK, reads=True)
         group.defer(_CallbackReceiver(log_is_applied), barrier, behind_all=True)
 
     def _kept(self, ticket: Ticket, user: bytes) -> Reply:
-        """Return the kept replies of a group. An empty list promises that nothing has happened."""
+        """Return the kept replies of a group, or an error if the outcome is unknown.
+
+        An empty list promises that nothing has happened. For a ticket with the number 41, the lane may hold:
+
+            no group, or group 40   No receipt of group 41 was applied, unless the table has forgotten it.
+            group 41                These are the replies.
+            group 42                The replies were replaced, and nobody knows what group 41 has done.
+        """
         sessions = self.keyspace.tables.sessions
         if ticket.session not in sessions.reply_limits:
             return NO_SESSION
@@ -322,9 +342,10 @@ class SessionManager(Feature):
         return [*newest.kept]
 
     def _publish(self, step: Step, client: Client, command: Command, args: Args) -> bool:
-        """Log a message that is part of a request group. This is a `Wrapper`.
+        """Log a PUBLISH that is part of a request group. This is a `Wrapper`.
 
-        PUBLISH normally has no entry, and so no receipt. The sender would then publish it a second time.
+        PUBLISH normally has no entry, and so no receipt. After a failover, the sender would hear that the
+        PUBLISH has not happened, and subscribers would get the message twice.
         """
         if not (client.in_session and client.next_reply_is_kept):
             return step(client, command, args)
@@ -338,7 +359,7 @@ class SessionManager(Feature):
             recorded.interrupt()
 
     def _end_term(self) -> None:
-        """Send all senders to the next leader. The fences can go, because each group names its term."""
+        """Send all senders to the next leader. The fences can go, because a late group names the old term."""
         self._interrupt_all()
         self._recorded.drop_finished()
         self._fences.clear()

@@ -1,10 +1,11 @@
 """Traits: the facts about a command that Redis's flags do not express.
 
-A row names its traits among its flags, each with a leading `+`. So other code asks the row, and never keeps a
-list of names. COMMAND INFO does not show traits. There are two kinds:
+Each command has a *row* in the table of commands. The row names the traits among the flags, each with a
+leading `+`, as in "write denyoom +plain". Other code asks the row, and keeps no list of command names, which
+the author of a new command could overlook. COMMAND INFO does not show traits. There are two kinds:
 
-A *common* trait is read by several parts, or for every request. It is a field of `Traits`, and so an
-attribute of the row: `command.after_pending`.
+A *common* trait is read by several parts, or for every request. Such a trait is a field of `Traits`, and so
+an attribute of the row: `command.after_pending`.
 
 Any other trait belongs to the one part that reads it, and is declared and explained there. So a reader of GET
 need not learn about the console:
@@ -27,99 +28,160 @@ OwnTrait = NewType("OwnTrait", str)
 
 @dataclass(slots=True, kw_only=True, eq=False, repr=False)
 class Traits:
-    """The common traits."""
+    """The common traits. Each says something about "the command", which is the one whose row has the trait.
+
+    A prefix says that the trait is only for commands with that route. A WRITE goes through the log, a READ is
+    answered from the replicated state, and a LOCAL command concerns the connection or the node.
+    """
 
     # -- execution
     heavy: bool = False
-    """WRITE: whether each call is timed for the slow log, instead of its batch. No limit depends on this."""
-    adds_data: bool = False
-    """Whether a full disk rejects it. `denyoom` implies this. Scripts have it: their writes are not known."""
-    deletes: bool = False
-    """WRITE: whether it only frees data, so that it works above `maxmemory` and on a full disk."""
-    plain: bool = False
-    """WRITE: whether its cost follows from its request alone, so that it is logged without a trial.
+    """WRITE: each call is timed for the slow log, because a single call can be slow. Example: DEL.
 
-    Freeing what it removes does not count. A wrong claim lets one request stop all nodes: leave it out unless
-    the command is very common. `costs.plain_forms` names the options that need a trial after all.
+    Other writes are timed only as a whole batch. No limit depends on this trait.
+    """
+    adds_data: bool = False
+    """The command may enlarge the data, so a full disk or memory refuses it. Examples: SET, EVAL.
+
+    Redis's flag `denyoom` implies this trait. Scripts have the trait because their writes are not known in
+    advance.
+    """
+    deletes: bool = False
+    """WRITE: the command only frees data, so it works above `maxmemory` and on a full disk. Example: DEL."""
+    plain: bool = False
+    """WRITE: the cost follows from the request alone, so the write is logged without a trial.
+
+    For example, INCR is plain. SUNIONSTORE is not, because a short request may name huge sets. The time to
+    free removed data does not count, so DEL is plain, too.
+
+    A wrong claim lets one request stop all nodes. So leave the trait out unless the command is very common.
+    `costs.plain_forms` names the options that need a trial after all.
     """
     ends_entry: bool = False
-    """WRITE: whether it changes rules that hold for a whole entry, so no item may follow it there."""
+    """WRITE: the command changes rules that hold for a whole entry, so it must be the entry's last item.
+
+    For example, apply decides at the start of an entry whether to record changes. A SET behind the first
+    CHANGEFEED CREATE in the same entry would be missing from the feed.
+    """
 
     # -- order and state of a connection
     after_pending: bool = False
-    """Whether it waits for all earlier replies: it changes the format of replies or needs earlier results."""
+    """The command runs only after the client has got all earlier replies.
+
+    For example, HELLO 3 must not change the protocol of a reply that is still owed, and ACL LIST must show
+    the effect of an ACL SETUSER in front of it.
+    """
     changes_users: bool = False
-    """WRITE: whether the reply waits until all reachable nodes have applied it."""
+    """WRITE: the reply waits until all reachable nodes have applied the command. Example: ACL SETUSER.
+
+    Otherwise a client could get OK for a new password, and then fail to log in with it at another node.
+    """
     needs_current_state: bool = False
-    """Whether it may have to wait until the state is known to be current, although it is no READ."""
+    """The command is no READ, but like a read it may have to wait for a current state. Example: WATCH."""
 
     # -- transactions
     not_queued: bool = False
-    """Whether it runs at once after MULTI."""
+    """After MULTI, the command is handled at once instead of being queued. Examples: EXEC, QUIT."""
     aborts_multi: bool = False
-    """Whether it discards an open transaction."""
+    """The command discards an open transaction. Examples: DISCARD, RESET."""
 
     # -- forwarding
     any_node: bool = False
-    """LOCAL: whether the leader may answer it in place of the client's node, as part of a transaction."""
+    """LOCAL: in a forwarded transaction, the leader answers the command. Examples: ECHO, TIME.
+
+    Without this trait, the client's own node answers, as it must for INFO or CLIENT ID.
+    """
 
     heads_group: bool = False
-    """LOCAL: whether the following requests must not run without it."""
+    """LOCAL: if the command fails, the requests behind it must not run.
+
+    This is IRONKV SESSION-RUN. The writes behind a refused one would happen without a receipt, and could
+    happen again after a failover.
+    """
 
     # -- shards
     for_all_shards: bool = False
-    """WRITE: whether it changes users, functions or encoding limits. The first shard runs it for all."""
+    """WRITE: the command changes what all shards share, so the first shard runs it for all.
+
+    Examples: ACL SETUSER, FUNCTION LOAD.
+    """
     splits: bool = False
-    """Whether the proxy may divide its keys among the shards, and merge the replies (`commands.routing`)."""
+    """The proxy may divide the keys among the shards, and merge the replies (`commands.routing`).
+
+    For example, MGET a b becomes MGET a at one shard and MGET b at another.
+    """
     on_every_shard: bool = False
-    """Whether it names no key, and the proxy must ask every shard."""
+    """The command names no key, and the proxy must ask every shard. Examples: DBSIZE, FLUSHALL."""
 
     # -- the proxy
     changes_connection: bool = False
-    """LOCAL: whether it sets something for the connection, which the proxy restores at the next leader."""
-    of_proxy: bool = False
-    """LOCAL: whether the proxy sends it by itself, so that it does not use up the rate limits of clients."""
-    is_poll: bool = False
-    """LOCAL: whether the proxy sends it all the time, to find the leader.
+    """LOCAL: the command sets state of the connection, which the proxy must track. Examples: SELECT, HELLO.
 
-    The statistics of commands leave it out, and no pause delays it. A shard that has stopped serving closes
-    the connection, so that the proxy takes the node for lost.
+    The proxy restores that state at the next leader. Otherwise a client in database 3 would write to database
+    0 after a failover.
+    """
+    of_proxy: bool = False
+    """LOCAL: the proxy sends the command by itself, so rate limits ignore it. Example: IRONKV LEADER."""
+    is_poll: bool = False
+    """LOCAL: the proxy sends the command all the time, to find the leader. This is IRONKV LEADER.
+
+    The statistics of commands leave polls out, so that an idle cluster looks idle, and no pause delays a
+    poll. A shard that has stopped serving answers a poll by closing the connection, so that the proxy treats
+    the node as lost.
     """
     not_repeated: bool = False
-    """LOCAL: whether the proxy must not send it to the next leader if its reply is lost."""
+    """LOCAL: if the reply is lost, the proxy must not send the command to the next leader.
+
+    For example, a repeated SHUTDOWN would stop one leader after the other.
+    """
     direct_only: bool = False
-    """LOCAL: whether the proxy refuses it, because it takes over the connection or the proxy's own role."""
+    """LOCAL: the command needs a direct connection to a node, and the proxy refuses it.
+
+    For example, PSYNC would take over the connection, and IRONKV SESSION-RUN would interfere with the proxy's
+    own session.
+    """
     shows_role: bool = False
-    """LOCAL: whether the proxy changes its reply to that of a standalone master."""
+    """LOCAL: the proxy rewrites the reply, so that the client sees a standalone master. Example: ROLE."""
 
     # -- publish and subscribe
     changes_subscriptions: bool = False
-    """Whether it subscribes or unsubscribes, so that its reply is one confirmation for each name."""
-    publishes: bool = False
-    """Whether it sends a message to the channel in its first argument.
+    """The command subscribes or unsubscribes, and so has one confirmation for each name as its reply.
 
-    It runs only after the client's earlier writes, because a subscriber may then read these.
+    For example, SUBSCRIBE a b gets two.
+    """
+    publishes: bool = False
+    """The command sends a message to the channel in the first argument. Example: PUBLISH.
+
+    The message waits for the client's earlier writes. After SET job 1, PUBLISH jobs new, a subscriber that
+    gets the message must find the key.
     """
     subscribes: bool = False
-    """Whether it subscribes to all its arguments."""
+    """All arguments are channels or patterns to which the command subscribes. Example: PSUBSCRIBE."""
     may_replicate: bool = False
-    """Whether Redis replicates it without the flag `write`. It waits in a pause, and is not `no-writes`."""
+    """Redis replicates the command although it lacks the flag `write`. Examples: PUBLISH, PFCOUNT.
+
+    As in Redis, such a command waits during CLIENT PAUSE WRITE, and a read-only script must not call it.
+    """
 
     # -- indexes
     uses_index: bool = False
-    """Whether it names or creates a search index, so that its user needs access to the index's prefixes.
+    """The command names or creates a search index, so the user needs access to the index's key prefixes.
 
-    Only the state on which the command runs tells which prefixes these are. So such a write runs on a draft.
+    The request does not show these prefixes: FT.DROPINDEX idx has only a name, and an earlier write in the
+    same batch may have created that index. So a write with this trait runs on a draft.
     """
     queries_index: bool = False
-    """READ: whether it needs the contents of the index in its first argument, and so may wait for them."""
+    """READ: the command may wait until the index in the first argument is built. Example: FT.SEARCH."""
 
     # -- scripts
     runs_lua: bool = False
-    """Whether it runs a script or a function."""
+    """The command runs a script or a function. Examples: EVAL, FCALL_RO."""
     runs_on_leader: bool = False
-    """WRITE: whether the leader runs it once, on a draft of the state, and logs the effects."""
+    """WRITE: only the leader runs the command, on a draft of the state, and the log gets the effects.
+
+    If every replica ran a script that stores the result of TIME, each could store another value.
+    """
 
     # -- the audit log
     audited: bool = False
-    """Whether the audit log records it."""
+    """The audit log records the command. Examples: CONFIG SET, FLUSHALL."""

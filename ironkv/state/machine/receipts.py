@@ -11,14 +11,19 @@ A receipt stands for the replies of one request group, from position `first` on.
     ~n      the same for an *attempt* of a blocking command. If the result is null or an error, the attempt
             has changed nothing. No reply is kept then, and the request counts as one that has not happened.
 
-A receipt is in the same entry as the writes that it answers. In a later entry, it could be lost while the
-writes are committed, and the sender would repeat them. A receipt also holds all earlier replies of the group
-that the log lacks. So whenever a write has happened, the replies up to it are kept, and no request behind the
-kept replies has changed anything.
+For example, a group is GET a, INCR b, GET b, and the INCR becomes item 5 of an entry. The receipt then has
+`first` = 0 and two forms: the encoded value of a, and 5. Three rules lead to that:
 
-A receipt ends with the last logged item of its group. Replies behind that item wait on the leader, in case
-another write follows. So a group that neither writes nor publishes logs nothing, and a user who may only read
-cannot fill the log.
+A receipt is in the same entry as the writes that it answers. In a later entry, the receipt could be lost
+while the INCR is committed, and the sender would repeat the INCR.
+
+A receipt also holds all earlier replies of the group that the log lacks, here that to GET a. So whenever a
+write has happened, the replies up to that write are kept, and no request behind the kept replies has changed
+anything.
+
+A receipt ends with the last logged item of the group. The reply to GET b waits on the leader, in case another
+write follows. So a group that neither writes nor publishes logs nothing, and a user who may only read cannot
+fill the log.
 
 `Recorder` and `receipts_of` make receipts on the leader. `keep` applies them on every replica.
 """
@@ -42,7 +47,7 @@ An attempt comes last, because a blocking command suspends its client.
 """
 
 LOGGED_REPLIES: Final = 2
-"""Number of replies of the maximum size that the leader puts into the log for one request group."""
+"""Budget for the replies that the leader logs for one request group, in replies of the maximum size."""
 IN_FLIGHT_BYTES: Final = 16 << 20
 """Bytes of large replies that the leader copies for all unfinished request groups of one user.
 
@@ -63,7 +68,11 @@ SKIPPED_REPLY: Final = b"-ERR an operator has removed this write from the log, a
 
 
 class _ReplyBudget:
-    """Bytes that further replies may take. Short requests can have large replies, and each is a copy."""
+    """Bytes that further replies may take.
+
+    Keeping a reply means copying it, and the size of a request does not bound the reply. For example, a
+    thousand short GETs of one value of 1 MB would be copied into 1 GB.
+    """
 
     __slots__ = ("_left",)
 
@@ -171,7 +180,7 @@ class Recorder:
         self._answered = 0
         """Number of replies that the client has got."""
         self._assigned = 0
-        """Position behind the last reply that a batch owed when it was proposed or refused."""
+        """Position behind the last reply of all batches that were proposed or refused so far."""
         self._logged = 0
         """Position behind the last reply in a receipt."""
         self._unlogged: dict[int, Kept] = {}
@@ -184,7 +193,7 @@ class Recorder:
         """Bytes of `memory` with which a waiting batch is charged."""
 
     def covers(self, owed: int) -> bool:
-        """Return whether the reply that follows `owed` outstanding replies is one of the recorded ones."""
+        """Return whether the next reply is recorded, if the client is still owed `owed` earlier ones."""
         return self._answered + owed < self._count
 
     def note(self, reply: Reply, user: bytes) -> bool:
@@ -215,14 +224,16 @@ class Recorder:
     def take_charge(self) -> int:
         """Return the bytes of saved replies with which no batch is charged yet, and count them as charged.
 
-        The receipt adds these bytes to the entry of the group's newest item. Without the charge, short writes
-        behind large reads could build an entry of any size.
+        The receipt will add these bytes to the entry of the group's newest item. For example, after a GET of
+        1 MB, a SET of ten bytes enlarges its entry by 1 MB. Without the charge, many such groups could build
+        an entry of any size.
         """
         charge = self.memory - self._charged
         self._charged = self.memory
         return charge
 
     def _encoded(self, reply: Reply) -> Kept:
+        """Return a reply as it is kept, or None if the limit for a reply, group, user or node is hit."""
         copied = self._copied
         share = max(IN_FLIGHT_BYTES, LOGGED_REPLIES * self._limit)
         left = min(share - copied.by_user.get(self.first_user, 0), IN_FLIGHT_SHARES * share - copied.total)
@@ -237,7 +248,10 @@ class Recorder:
         return max(self._assigned, self._answered)
 
     def _up_to_last_write(self, items: Recorded) -> Recorded:
-        """Return the items that need a receipt: those up to the last recorded one that is logged."""
+        """Return the items that need a receipt: those up to the last recorded one that is logged.
+
+        Of SET a 1, GET a, SET b 1, GET b, these are the first three.
+        """
         position = self._next_position()
         end = 0
         for count, (item, _, is_attempt) in enumerate(items, 1):
@@ -245,20 +259,22 @@ class Recorder:
                 break
             if _is_logged(item):
                 end = count
-            if not is_attempt:  # an attempt that finds nothing is no reply, and the next one has its position
+            # An attempt that finds nothing gives no reply, so the next attempt has the same position.
+            if not is_attempt:
                 position += 1
         return items[:end]
 
     def _earlier(self, position: int) -> Kept:
-        """Return a reply in front of the batch that is being proposed."""
+        """Return a reply in front of the batch that is being proposed, or None if it was dropped."""
         if (known := _known_reply(self._owed.get(position))) is not None:
             return self._encoded(known[0])
         return self._unlogged.get(position)
 
     def receipt(self, items: Recorded) -> Receipt | None:
-        """Return the receipt for the group's items in a batch, or None if it needs none.
+        """Return the receipt for the group's items in a batch, or None if the batch needs none.
 
-        `settle` must follow, unless the log postpones the batch. This is then called again for the same one.
+        The caller must call `settle` next, unless the log postpones the batch. In that case, the caller asks
+        for the receipt of the same batch again later.
         """
         items = self._up_to_last_write(items)
         if not items:
@@ -289,7 +305,9 @@ class Recorder:
                 self._owed.clear()
                 self.memory = 0
                 self._charged = 0
-            # The next receipt needs the replies behind this one, perhaps before the client has got them.
+            # If another write follows, its receipt must hold the replies behind this receipt, such as that to
+            # a GET at the end of this batch. That may be before the client has got them, so remember their
+            # items.
             positions = range(first + count, self._count - 1)
             self._owed.update(zip(positions, answering[count:], strict=False))
         self._assigned = first + len(answering)
@@ -355,11 +373,11 @@ def after_skip(receipt: Receipt, skipped: int) -> Receipt:
 
 
 def _modest_users_first(receipts: Sequence[Receipt], results: Sequence[Reply] | None) -> Sequence[Receipt]:
-    """Sort receipts by the size of their user's replies, smallest first.
+    """Sort receipts by the total size of their user's replies, smallest first.
 
-    The receipts of an entry share one budget. In their original order, a user with huge replies could spend
-    it, and the replies of other users would be dropped. The replies that count are those in the receipts, or
-    those among `results` if these are given.
+    The receipts of an entry share one budget. In the original order, one user's huge replies could spend the
+    budget, and another user's reply of 1 KB would be dropped. On the leader, `results` is None, and the
+    replies in the receipts count. When the entry is applied, the replies among `results` count.
     """
     if len(receipts) < 2 or len({receipt[3] for receipt in receipts}) < 2:
         return receipts

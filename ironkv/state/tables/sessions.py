@@ -1,21 +1,24 @@
 """Sessions: the replies that all replicas keep, so that a request can be sent again and happen only once.
 
 A *sender* is a process that passes on the requests of clients: a follower or a proxy. Each sender has one
-*session* (Raft thesis, section 6.3). It sends a client's requests in *request groups*, and names each group
-by a `Ticket`. docs/internals/sessions.md follows one group through a change of leader.
+*session* (Raft thesis, section 6.3). The sender passes on a client's requests in *request groups*, and names
+each group by a `Ticket`. docs/internals/sessions.md follows one group through a change of leader.
 
 **Lanes.** Each group in flight occupies one *lane* of the session, and has a higher number than all earlier
-groups in that lane. A sender reuses a lane only when it has the replies of the previous group. So a new group
-confirms those replies and replaces them, as with the slots of NFS 4.1, and no message is needed to free them.
+groups in that lane. A sender reuses a lane only when it has the replies of the previous group. For example,
+group 42 in lane 0 proves that the sender is done with group 41 in lane 0, and replaces those replies. So no
+message is needed to free replies. The slots of NFS 4.1 work in the same way.
 
 **Dropped replies.** A reply that is too large or too old is dropped, but the number of requests that have
-happened stays. The sender then learns that an outcome is unknown. Without that number, the sender would
-conclude that the request has not happened, and would send it a second time.
+happened stays: the replies [1, 2] become [None, None], and not []. The sender then learns that two outcomes
+are unknown. From an empty list, the sender would conclude that nothing has happened, and would send both
+requests a second time.
 
 **Forgotten groups.** One session carries the groups of many users, so memory is accounted by user. Above
 `KEPT_BYTES`, the user that holds most loses first: the replies of old groups, and then the groups themselves.
-The session remembers only the number of each user's highest *forgotten* group. Any group of that user up to
-this number has an unknown outcome, unless it is still kept. Ending the session instead would hit all users.
+The session remembers only the number of each user's highest *forgotten* group. If that number is 41, every
+group of the user up to 41 has an unknown outcome, unless the group is still kept. Ending the session instead
+would hit all users.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ REPLY_BYTES: Final = 40
 LANES: Final = 1 << 20
 """Number of lanes of a session."""
 GROUP_MAX: Final = 1 << 14
-"""Maximum number of recorded replies of a request group. So its small replies take 5 MB at most."""
+"""Maximum number of recorded replies of a request group. So a group's small replies take 5 MB at most."""
 
 Place: TypeAlias = tuple[bytes, int]
 """A session and one of its lanes."""
@@ -57,7 +60,7 @@ class Ticket(NamedTuple):
 
 
 def names_in(user: bytes) -> list[bytes]:
-    """Return the users in `KeptGroup.user`. The first one has sent the group."""
+    """Return the users in `KeptGroup.user`, such as b"app admin". The first one has sent the group."""
     return user.split(b" ")
 
 
@@ -108,17 +111,21 @@ class Sessions:
         self.reply_limits: dict[bytes, int] = {}
         """Maximum bytes of a kept reply, by the id of each session."""
         self.openers: dict[bytes, bytes] = {}
-        """User that has opened each session. Those of members have none."""
+        """User that has opened each session. A session that a follower has opened is not listed."""
         self.opened = Counter[bytes]()
         """Number of sessions in `openers`, by user."""
         self.shared: set[bytes] = set()
-        """Sessions in `openers` that have kept a group of another user."""
+        """Sessions in `openers` that have kept a group of a user other than their opener."""
         self._forgotten: dict[bytes, dict[bytes, int]] = {}
         """Number of the highest forgotten group, by session and user."""
         self._all = _KeptGroups()
         self._by_user: dict[bytes, _KeptGroups] = {}
         self._places: dict[bytes, set[Place]] = {}
-        """Places that have a group, by session. Bare lanes could be made to collide (`hash_keys`)."""
+        """Places that have a group, by session.
+
+        A set of bare lanes would be smaller, but a client chooses these integers, and could choose some that
+        collide in a hash table (`hash_keys`).
+        """
         self.due_ms = inf
         """Time before which `trim` finds no reply that is too old."""
 
@@ -145,7 +152,7 @@ class Sessions:
                     del self.opened[user]
 
     def newest(self, ticket: Ticket) -> KeptGroup | None:
-        """Return the newest group in the lane of a ticket. It may have another number."""
+        """Return the newest group in the lane of a ticket. The two may have different numbers."""
         return self._all.recent.get(ticket[:2]) or self._all.dropped.get(ticket[:2])
 
     def may_be_forgotten(self, ticket: Ticket, user: bytes) -> bool:
@@ -153,10 +160,11 @@ class Sessions:
         return ticket.number <= self._forgotten.get(ticket.session, {}).get(user, 0)
 
     def keep(self, ticket: Ticket, user: bytes, first: int, replies: list[Kept], stamp_ms: int) -> None:
-        """Set the replies of a group from position `first` on. `trim` must follow.
+        """Set the replies of a group from position `first` on. The caller must call `trim` afterwards.
 
-        A group whose writes are spread over several entries gets one call for each. Nothing is kept if the
-        session has ended, or if a newer group has taken the lane, because nobody can ask for the replies.
+        A group whose writes are spread over several entries gets one call for each entry. For example,
+        `first` = 0 with two replies, and then `first` = 2 with one, leave three replies. Nothing is kept if
+        the session has ended, or if a newer group has taken the lane, because nobody can ask for the replies.
         """
         place = ticket[:2]
         group = self.newest(ticket)
@@ -164,7 +172,8 @@ class Sessions:
             return
         if group is not None:
             self._remove(place)
-            # The replies of two senders must not mix.
+            # Two users may have sent groups with the same ticket. If their replies were joined, one user
+            # could read the replies of the other.
             is_foreign = user != group.user and names_in(user)[0] != names_in(group.user)[0]
             if group.number < ticket.number or is_foreign:
                 group = None
@@ -197,13 +206,15 @@ class Sessions:
             self._take_from_largest_holders()
 
     def _take_from_largest_holders(self) -> None:
+        """Drop replies, and then groups, of whichever user holds most, until `KEPT_BYTES` is met."""
         largest = [(-held.bytes, user) for user, held in self._by_user.items()]
         heapify(largest)
         while self._all.bytes > KEPT_BYTES:
             user = largest[0][1]
             held = self._by_user[user]
-            # Groups without replies are cheap, and they prove that other groups have not happened. So they
-            # stay until they take half of the user's memory, and would push out even its newest replies.
+            # Drop replies first. A group without replies is cheap, and once group 41 is forgotten, the table
+            # can no longer say that group 40 has not happened. But forget such groups when they take half of
+            # the user's memory. Otherwise they would push out even the user's newest replies.
             if 2 * GROUP_BYTES * len(held.dropped) > held.bytes or not held.recent:
                 self._forget(next(iter(held.dropped)))
             else:
@@ -220,7 +231,8 @@ class Sessions:
     def _forget(self, place: Place) -> None:
         group = self._remove(place)
         highest = self._forgotten.setdefault(place[0], {})
-        for name in names_in(group.user):  # its sender may ask as any of them
+        # The sender may resume the group as any of these users.
+        for name in names_in(group.user):
             highest[name] = max(group.number, highest.get(name, 0))
 
     def _add(self, place: Place, group: KeptGroup) -> None:
