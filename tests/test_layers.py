@@ -41,7 +41,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "interruption": set(),
     "message_pack": set(),
     "refusals": {"errors", "state.commands"},
-    "repetition": {"errors"},
+    "retry_limit": {"errors"},
     "version": {"__version__"},
     "system": {"errors"},
     "resp": {"errors"},
@@ -88,7 +88,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "state", "system.clock", "system.hangup", "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
-        "config", "errors", "histogram", "interruption", "message_pack", "raft", "refusals", "repetition",
+        "config", "errors", "histogram", "interruption", "message_pack", "raft", "refusals", "retry_limit",
         "replication", "resp", "server", "state", "storage", "system", "version",
     },
     "node.http": {
@@ -96,11 +96,11 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
-    "admin.client": {"message_pack", "repetition", "state.slot_ranges", "system.tls"},
+    "admin.client": {"message_pack", "retry_limit", "state.slot_ranges", "system.tls"},
     "admin.diagnosis": {"config.parameters", "storage.disk_space", "system"},
     "admin.local": {"admin.client", "system"},
     "proxy": {
-        "errors", "message_pack", "refusals", "repetition", "resp", "state.commands",
+        "errors", "message_pack", "refusals", "retry_limit", "resp", "state.commands",
         "state.slot_ranges", "state.slots", "state.tables", "system", "version",
     },
     "cli": {
@@ -111,7 +111,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "pytest_plugin": {"testing"},
 }  # fmt: skip
 
-_TOOLS = {*MAY_IMPORT["cli"], "__version__", "cli", "raft.log", "repetition"}
+_TOOLS = {*MAY_IMPORT["cli"], "__version__", "cli", "raft.log", "retry_limit"}
 KIND_MAY_IMPORT: dict[str, set[str]] = {
     "": set(),
     "state": {

@@ -164,7 +164,7 @@ def run(options: argparse.Namespace) -> int:
     # Late, because the help of `ironkv` need not wait for the command table.
     import uvloop
 
-    from ironkv.proxy import handover
+    from ironkv.proxy import socket_handover
     from ironkv.proxy.core import ProxyOptions
     from ironkv.proxy.link import NodeAddress
     from ironkv.proxy.process import ProxyPorts, serve
@@ -172,7 +172,7 @@ def run(options: argparse.Namespace) -> int:
     nodes = _nodes(options)
     if not (options.port or options.tls_port or options.unixsocket):
         raise WrongUsage("the proxy needs --port, --tls-port or --unixsocket")
-    if options.replace and not handover.IS_SUPPORTED:
+    if options.replace and not socket_handover.IS_SUPPORTED:
         raise WrongUsage("--replace needs Linux")
     log_format.begin(options.log_level, options.log_format)
     files = tls.Files(

@@ -9,7 +9,7 @@ from asyncio import TimerHandle
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.features.attachment import Attached
+from ironkv.features.proxied_clients import Attached
 from ironkv.replication.driver import Driver
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client

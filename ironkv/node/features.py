@@ -21,7 +21,6 @@ from ironkv.features.admin.slowlog import CommandLogs
 from ironkv.features.admin.snapshots import Snapshots
 from ironkv.features.admin.sync import Sync
 from ironkv.features.announcements import Announcements
-from ironkv.features.attachment import Attachment
 from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.cluster.cluster import ClusterCommands
@@ -31,8 +30,9 @@ from ironkv.features.cluster.roles import Roles
 from ironkv.features.cluster.sentinel import Sentinel
 from ironkv.features.cluster.standby import Standby
 from ironkv.features.cluster.topology import Topology
+from ironkv.features.connection_restore import ConnectionRestore
 from ironkv.features.forwarding.follower import Forwarding, ReplicaForwarding
-from ironkv.features.forwarding.handover import OwedByFormerLeader, TriedByFormerLeader
+from ironkv.features.forwarding.former_leader import OwedByFormerLeader, TriedByFormerLeader
 from ironkv.features.forwarding.leader import RemoteConnections
 from ironkv.features.health.exchange import FactsExchange
 from ironkv.features.health.proxies import ProxyReports
@@ -52,10 +52,10 @@ from ironkv.features.pause import (
     PausedForTransfer,
     WritesPaused,
 )
+from ironkv.features.proxied_clients import ProxiedClients
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscription_links import SubscriptionLinkCommands
 from ironkv.features.pubsub.subscriptions import Subscriptions
-from ironkv.features.restoration import Restoration
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
@@ -148,7 +148,7 @@ class Features:
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
         self.connection = ConnectionCommands(server, authorizer)
-        self.attachment = Attachment(server, authorizer, transactions, self.lineage)
+        self.proxied_clients = ProxiedClients(server, authorizer, transactions, self.lineage)
         self.client_list = ClientList(server, authorizer.accounts)
         self.config = ConfigCommands(server, authorizer.accounts)
         self.command_logs = CommandLogs(server)
@@ -173,4 +173,6 @@ class Features:
             ReplicaForwarding(server, self.config)
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
         self.audit = Audit(server, authorizer, scripts.runner)
-        self.restoration = Restoration(server, authorizer, transactions, self.rate_limits, self.audit)
+        self.connection_restore = ConnectionRestore(
+            server, authorizer, transactions, self.rate_limits, self.audit
+        )

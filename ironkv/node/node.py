@@ -16,7 +16,7 @@ from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.modules.registry import provided
 from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features
-from ironkv.node.hand_over import hand_over, wait_until
+from ironkv.node.graceful_stop import hand_over, wait_until
 from ironkv.node.join import first_configuration
 from ironkv.node.module_part import ModulePart, ModuleParts, merged
 from ironkv.node.ports import NodePorts, cluster_secret

@@ -51,7 +51,7 @@ What all clients share:
     process             serves the ports, and handles TLS and signals
     departed_clients    frees the memory of clients that have left
     sockets             opens the listening sockets, or inherits them
-    handover            passes them to the proxy that replaces this one
+    socket_handover     passes them to the proxy that replaces this one
     http                serves probes and metrics
 
 Only the last five touch sockets and clocks. All other modules use `link.ProxyNetwork`, so that tests and the

@@ -1,9 +1,9 @@
 """Attempts: which leaders have had a client's open requests without answering them.
 
 A request that has crashed one leader would also crash the next. So the proxy refuses a request once two
-leaders were lost while they ran it (`ironkv.repetition`). The count is kept for each request and not for each
-request group, because groups do not survive a failover: the first requests of a group may have their replies
-already, and the rest may be sent again together with newer requests.
+leaders were lost while they ran it (`ironkv.retry_limit`). The count is kept for each request and not for
+each request group, because groups do not survive a failover: the first requests of a group may have their
+replies already, and the rest may be sent again together with newer requests.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from itertools import islice
 
 from ironkv.proxy.connection_state import OpenTransaction
 from ironkv.proxy.requests import Handling, command_of, handling_of
-from ironkv.repetition import NO_TERMS, Terms, is_exhausted
+from ironkv.retry_limit import NO_TERMS, Terms, is_exhausted
 from ironkv.state.commands.table import READ, Args
 
 

@@ -31,7 +31,7 @@ from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
 from ironkv.proxy.session import OpenRequestGroup
 from ironkv.proxy.shard import ProxyShard
-from ironkv.repetition import (
+from ironkv.retry_limit import (
     BLOCKED_NOTICE,
     FINAL_NOTICE,
     NO_TERMS,
@@ -46,7 +46,7 @@ HARMLESS_BYTES: Final = 64 << 10
 """Bytes up to which a connection state is restored however many leaders were lost while restoring it.
 
 A leader has accepted each part of the state before. But a long transaction now arrives as a single request,
-which could stall one leader after the other. So a larger state falls under the rule of `ironkv.repetition`.
+which could stall one leader after the other. So a larger state falls under the rule of `ironkv.retry_limit`.
 """
 GRACE_S: Final = 1.0
 """Seconds to wait for a former leader's replies to requests whose outcome no other node knows."""

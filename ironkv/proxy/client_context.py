@@ -11,7 +11,7 @@ from ironkv.proxy.core import ProxyCore, ServedClient
 from ironkv.proxy.request_queue import RequestQueue
 from ironkv.proxy.subscriptions import ClientSubscriptions
 from ironkv.proxy.wave import Wave
-from ironkv.repetition import log_refusal
+from ironkv.retry_limit import log_refusal
 
 
 class ClientContext:

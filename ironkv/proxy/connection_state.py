@@ -92,8 +92,8 @@ class SavedWatch:
 
     Merely repeating WATCH at the next leader would miss a change during the failover, and EXEC would succeed
     when it must not. So the leader answers a proxy's WATCH with its position, and the next leader searches
-    the log from there (`features.attachment`). A watch without a position is *lost*: it still works on the
-    present link, but after a failover EXEC returns null, as if a key had changed.
+    the log from there (`features.proxied_clients`). A watch without a position is *lost*: it still works on
+    the present link, but after a failover EXEC returns null, as if a key had changed.
     """
 
     __slots__ = ("is_lost", "keys", "position")

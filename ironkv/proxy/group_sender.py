@@ -28,7 +28,7 @@ from ironkv.proxy.requests import (
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.router import GroupPlan, shard_for_read
 from ironkv.refusals import is_abandoned
-from ironkv.repetition import NOT_REPEATED
+from ironkv.retry_limit import NOT_REPEATED
 from ironkv.state.commands.table import Args, Command
 
 

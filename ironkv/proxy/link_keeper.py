@@ -21,7 +21,7 @@ from ironkv.proxy.requests import (
 )
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.restoring import NODE_IS_FULL
-from ironkv.repetition import NOT_REPEATED
+from ironkv.retry_limit import NOT_REPEATED
 from ironkv.state.commands.table import Args
 
 SETTLED_S: Final = 1.0
@@ -44,7 +44,7 @@ class LinkKeeper(ClientPart):
         self._responder = responder
         self._invalidations = invalidations
         self._token = secrets.token_hex(16).encode()
-        """Secret by which every node recognizes this client (`features.attachment`)."""
+        """Secret by which every node recognizes this client (`features.proxied_clients`)."""
 
     @property
     def state(self) -> ConnectionState:

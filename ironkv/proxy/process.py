@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, cast
 
-from ironkv.proxy import handover
+from ironkv.proxy import socket_handover
 from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
 from ironkv.proxy.client_socket import ClientSocket, SocketOwner
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
@@ -237,8 +237,8 @@ class _ProxyProcess:
     async def run(self) -> None:
         self._watch_signals_and_files()
         self._stack.callback(self._proxy.stop)
-        name = handover.handover_name(self._ports.address)
-        predecessor = handover.Predecessor.find(name) if self._ports.replaces else None
+        name = socket_handover.handover_name(self._ports.address)
+        predecessor = socket_handover.Predecessor.find(name) if self._ports.replaces else None
         self._has_predecessor = predecessor is not None
         sockets = ListeningSockets(systemd.passed_sockets() if predecessor is None else predecessor.sockets)
         try:
@@ -264,15 +264,15 @@ class _ProxyProcess:
             self._stack.callback(certificates.close)
 
     async def _serve(
-        self, sockets: ListeningSockets, name: bytes, predecessor: handover.Predecessor | None
+        self, sockets: ListeningSockets, name: bytes, predecessor: socket_handover.Predecessor | None
     ) -> None:
         """Open the ports, and accept clients until the proxy is to stop."""
         listener = None
         try:
             opened = await _open(self._ports, sockets)
             # systemd would start a replaced proxy again, and both would accept clients.
-            if handover.IS_SUPPORTED and not systemd.is_supervised():
-                listener = handover.open_handover_socket(name, sockets)
+            if socket_handover.IS_SUPPORTED and not systemd.is_supervised():
+                listener = socket_handover.open_handover_socket(name, sockets)
         finally:
             # Also after a failure, because a socket for earlier options may be what occupies the port.
             sockets.drop_unclaimed()
@@ -334,7 +334,7 @@ class _ProxyProcess:
             log.error("keeping the old certificates: %s", error)
 
     async def _offer_ports(self, listener: socket.socket, sockets: ListeningSockets) -> None:
-        await handover.wait_for_successor(listener, sockets)
+        await socket_handover.wait_for_successor(listener, sockets)
         log.info("a new proxy has taken over the ports")
         self._has_successor = True
         self._stopping.set()

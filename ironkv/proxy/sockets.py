@@ -2,7 +2,7 @@
 
 A port that is closed and opened again refuses connections in between. SO_REUSEPORT does not help: each socket
 has its own queue, and closing one resets the connections that wait in it. So the next process must get the
-very same sockets. It gets them from systemd, or from the running proxy (`proxy.handover`).
+very same sockets. It gets them from systemd, or from the running proxy (`proxy.socket_handover`).
 """
 
 from __future__ import annotations

@@ -26,8 +26,8 @@ from ironkv.proxy.replies import UNKNOWN
 from ironkv.proxy.requests import command_of, plan_group
 from ironkv.proxy.router import Piece, RoutingTable, WavePlan, divide, is_part_of
 from ironkv.proxy.shard import ProxyShard
-from ironkv.repetition import NOT_REPEATED
 from ironkv.resp.spans import split_counted
+from ironkv.retry_limit import NOT_REPEATED
 from ironkv.state.commands.table import LOCAL, Args
 
 

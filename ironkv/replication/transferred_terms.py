@@ -1,7 +1,7 @@
 """Transferred terms: the latest terms whose leaders have handed over, as opposed to being lost.
 
 A request that was in flight at two lost leaders is not sent to a third, because it may be what crashes them
-(`ironkv.repetition`). A leader that has handed over on purpose must not count against the request.
+(`ironkv.retry_limit`). A leader that has handed over on purpose must not count against the request.
 
 The successor tells the other nodes when it becomes a candidate. That is a round trip before it can lead, so
 they know of the transfer by the time they know the new leader. Raft's request for a vote says the same, but

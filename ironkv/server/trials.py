@@ -38,7 +38,7 @@ from ironkv.state.commands.table import NEVER, TABLE, Args, Command, Handler, fi
 from ironkv.state.commands.transactions import EXEC, Unlogged, execute
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.machine.application import Application
+from ironkv.state.machine.applier import Applier
 from ironkv.state.machine.items import (
     BatchItem,
     Item,
@@ -232,21 +232,21 @@ class Trials:
 
         Raises Refused, LacksMemory and `_EntryIsFull`. `_replies` then shows which write it was.
         """
-        application = Application(draft, self._handlers, draft.now_ms)
+        applier = Applier(draft, self._handlers, draft.now_ms)
         self._meter = meter
-        self._replies = application.replies
+        self._replies = applier.replies
         began_ns = clock.stopwatch_ns()
         self._full_at_ns = began_ns + admission.ENTRY_WORK_NS
         self._late_from_s = None
         draft.repeats_choices = True
         try:
-            application.apply([database, *writes])
+            applier.apply([database, *writes])
         except Fault as fault:  # only the draft is in doubt
             raise Refused(internal_error("of a trial", fault.__cause__ or fault)) from None
         finally:
             draft.repeats_choices = False
             self._budget.spend(clock.stopwatch_ns() - began_ns)
-        return not application.failed_effects
+        return not applier.failed_effects
 
     # -- the handlers on the draft
 

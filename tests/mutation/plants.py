@@ -10,7 +10,7 @@ WHOLE = "whole"
 SHARDS = "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
-REPETITION: Final = ("tests/features/forwarding/test_repetition.py", "tests/proxy/test_repetition.py")
+RETRY_LIMIT: Final = ("tests/features/forwarding/test_retry_limit.py", "tests/proxy/test_retry_limit.py")
 REFUSALS: Final = ("tests/proxy/test_refusals.py",)
 GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
@@ -1021,17 +1021,17 @@ PLANTS: Final = (
     ),
     Plant(
         "U2: a request is sent to one leader after the other",
-        "repetition.py",
+        "retry_limit.py",
         "return len(lost) >= LOST_LEADERS_MAX",
         "return False",
-        (*REPETITION, WHOLE),
+        (*RETRY_LIMIT, WHOLE),
     ),
     Plant(
         "U2: the proxy repeats the read of a client that may have left",
         "proxy/client_socket.py",
         "self.is_half_closed = True",
         "pass",
-        REPETITION[1:],
+        RETRY_LIMIT[1:],
     ),
     Plant(
         "the proxy leaves its departed clients to Python's own collection",
@@ -1066,39 +1066,39 @@ PLANTS: Final = (
         "features/forwarding/forwarder.py",
         "elif client.ending:",
         "elif False:",
-        REPETITION,
+        RETRY_LIMIT,
     ),
     Plant(
         "U2: a deposed leader does not count itself",
-        "features/forwarding/handover.py",
+        "features/forwarding/former_leader.py",
         "request_group.tried_in = frozenset([taken.term])",
         "pass",
-        REPETITION,
+        RETRY_LIMIT,
     ),
     Plant(
         "U2: a deposed leader forwards what the proxy or a follower repeats, too",
         "server/client.py",
         "return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())",
         "return False",
-        REPETITION,
+        RETRY_LIMIT,
     ),
     Plant(
         "a leader that has handed over counts as lost",
-        "repetition.py",
+        "retry_limit.py",
         "difference(transferred, [term])",
         "difference([term])",
-        REPETITION,
+        RETRY_LIMIT,
     ),
     Plant(
         "a blocked client is refused after two changes of leader",
         "features/blocking/blocking.py",
         "self.server.clients.blocked(waiter.client)",
         "pass",
-        REPETITION,
+        RETRY_LIMIT,
     ),
     Plant(
         "U3: the queued commands of a restoration run behind a refused MULTI",
-        "features/restoration.py",
+        "features/connection_restore.py",
         '        elif command.name == "WATCH":',
         '        elif command.name == "MULTI":\n'
         "            client.put_back(*[*restoring.requests][1:])\n"
@@ -1195,7 +1195,7 @@ PLANTS: Final = (
         "state/commands/local.py",
         '"+restores_connection +always_admitted"',
         '"+restores_connection"',
-        ("tests/features/test_restoration.py",),
+        ("tests/features/test_connection_restore.py",),
     ),
     Plant(
         "U3: the proxy takes a full leader for a final refusal",
@@ -1438,7 +1438,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a stopping leader closes clients with paused writes without a reply",
-        "node/hand_over.py",
+        "node/graceful_stop.py",
         "lambda: not pause.is_transferring and group",
         "lambda: group",
         ("tests/node/test_handing_over.py",),
@@ -2028,9 +2028,9 @@ PLANTS: Final = (
     Plant(
         "a draft accepts writes behind the end of a migration, which the replicas refuse",
         "server/trials.py",
-        "            application.apply([database, *writes])\n",
+        "            applier.apply([database, *writes])\n",
         "            for write in writes:\n"
-        "                Application(draft, self._handlers, draft.now_ms).apply([database, write])\n",
+        "                Applier(draft, self._handlers, draft.now_ms).apply([database, write])\n",
         ("tests/replication/test_batch_order.py",),
     ),
     Plant(
@@ -2467,7 +2467,7 @@ PLANTS: Final = (
     ),
     Plant(
         "V3: a change of users that was handed over stays in flight",
-        "features/forwarding/handover.py",
+        "features/forwarding/former_leader.py",
         "owner.release()",
         "pass",
         ("tests/features/forwarding/test_failover.py",),

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from ironkv.node import hand_over
+from ironkv.node import graceful_stop
 from tests.node.virtual import Maker
 
 
@@ -104,13 +104,13 @@ def test_cluster_clients_get_cluster_errors_at_a_step_down(
 def test_stopping_node_waits_for_the_writes_that_a_transfer_has_paused(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hand_over, "DRAIN_S", 3_600)
+    monkeypatch.setattr(graceful_stop, "DRAIN_S", 3_600)
     node = make_cluster(1).boot().elect()
     events = node.group.events
 
     async def stop() -> None:
         events.transfer_changed(True)
-        stopping = asyncio.create_task(hand_over.hand_over(node.group, node.features))
+        stopping = asyncio.create_task(graceful_stop.hand_over(node.group, node.features))
         await asyncio.sleep(0)
         assert not stopping.done()
         events.transfer_changed(False)

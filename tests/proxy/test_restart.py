@@ -18,12 +18,12 @@ import pytest
 from ironkv import exit_status
 from ironkv.admin.client.connection import Client, info
 from ironkv.admin.local.cluster import TIMEOUT
-from ironkv.proxy import handover
+from ironkv.proxy import socket_handover
 from ironkv.testing import Server, free_ports, surroundings, wait_for
 from ironkv.version import full_version
 from tests.health.observers import tool
 
-pytestmark = [pytest.mark.system, pytest.mark.skipif(not handover.IS_SUPPORTED, reason="needs Linux")]
+pytestmark = [pytest.mark.system, pytest.mark.skipif(not socket_handover.IS_SUPPORTED, reason="needs Linux")]
 
 AS_SYSTEMD = """
 import fcntl, os, sys
@@ -186,13 +186,13 @@ def test_a_proxy_without_a_leader_replaces_none(proxies: Proxies) -> None:
 
 
 def test_no_sockets_are_taken_from_another_user(monkeypatch: pytest.MonkeyPatch) -> None:
-    name = handover.handover_name(f"test {os.getpid()}")
+    name = socket_handover.handover_name(f"test {os.getpid()}")
     with socket.socket(socket.AF_UNIX) as stranger:
         stranger.bind(name)
         stranger.listen()
         monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
         with pytest.raises(OSError, match="another user"):
-            handover.Predecessor.find(name)
+            socket_handover.Predecessor.find(name)
 
 
 @pytest.mark.slow

@@ -8,11 +8,11 @@ from unittest.mock import Mock
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.features.attachment import FIRST_ID
+from ironkv.features.proxied_clients import FIRST_ID
 from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.node.messages import Envelope, MapNews, PartOffer
 from ironkv.proxy.router import route
-from ironkv.repetition import NOT_REPEATED
+from ironkv.retry_limit import NOT_REPEATED
 from ironkv.server.client import Client
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.slots import slot_of

@@ -22,7 +22,7 @@ from ironkv.state.commands.table import TABLE, Args, find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
-from ironkv.state.machine.application import Application
+from ironkv.state.machine.applier import Applier
 from ironkv.state.types.streams import Stream
 from ironkv.system.threads import interrupt_thread, take_interruption
 from tests.node.virtual import Cluster, Maker, VirtualNode
@@ -65,14 +65,14 @@ def test_faulty_write_is_never_logged(
     node = cluster.elect()
     node.script_ms = 1
     applied: list[str] = []
-    apply = Application.apply
+    apply = Applier.apply
 
-    def observed(application: Application, items: Sequence[object]) -> None:
-        if application._keyspace is node.keyspace:
+    def observed(applier: Applier, items: Sequence[object]) -> None:
+        if applier._keyspace is node.keyspace:
             applied.append(repr([getattr(item, "write", item) for item in items]))
-        apply(application, items)
+        apply(applier, items)
 
-    monkeypatch.setattr(Application, "apply", observed)
+    monkeypatch.setattr(Applier, "apply", observed)
     other = node.client()
     failures = []
     requests = {find(each.args): each.args for each in tried_requests()}

@@ -16,5 +16,5 @@ docs/internals/forwarding.md explains the terms, and follows a BLPOP through a f
     forwarder              sends a group, passes on the replies, and follows the leader
     own_session            this node's session, which gives each group that writes a ticket
     leader                 the other end: a connection without a socket for each client
-    handover               the clients of a node that has just lost the lead
+    former_leader          the clients of a node that has just lost the lead
 """

@@ -25,10 +25,10 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.config import ConfigCommands
+from ironkv.features.forwarding.former_leader import FormerLeader, tried_here
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.grouping import Grouping
-from ironkv.features.forwarding.handover import Handover, tried_here
 from ironkv.features.forwarding.requests import (
     CONFIG_SET,
     ForwardedCommand,
@@ -42,8 +42,8 @@ from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watching
-from ironkv.repetition import NO_TERMS, Terms
 from ironkv.resp.replies import NULL_ARRAY
+from ironkv.retry_limit import NO_TERMS, Terms
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
@@ -84,7 +84,7 @@ class _SendsToLeader(Feature):
         if client.pending:
             return False
         # The proxy and other nodes retry their requests themselves, at up to two leaders
-        # (`ironkv.repetition`). If this node retried them, too, a request that crashes leaders could reach
+        # (`ironkv.retry_limit`). If this node retried them, too, a request that crashes leaders could reach
         # more than two.
         if client.is_proxied:
             return self.server.writes.redirect(client, command, args)
@@ -170,7 +170,7 @@ class Forwarding(_SendsToLeader):
         self._authorizer = authorizer
         self._transactions = transactions
         self._grouping = Grouping(server, transactions)
-        Handover(server, self.forwarder, self._transaction_of)
+        FormerLeader(server, self.forwarder, self._transaction_of)
         server.writes.to_leader.provide(self._forward)
         transactions.elsewhere.provide(self._take_transaction)
         self.wrap(

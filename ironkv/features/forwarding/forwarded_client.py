@@ -23,10 +23,10 @@ from ironkv.features.forwarding.requests import (
 )
 from ironkv.features.tracking.tracked_client import ForwardedReads
 from ironkv.refusals import may_wait
-from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.resp.replies import Reply
+from ironkv.retry_limit import NO_TERMS, Terms
 from ironkv.server.client import Client
 from ironkv.server.states import State
 from ironkv.state.commands.table import Args, Command
@@ -65,7 +65,7 @@ class RequestGroup:
     If a leader is lost while this is true, the group may have been the cause (`tried_in`).
     """
     tried_in: Terms = NO_TERMS
-    """Terms in which a leader was running the group, and did not answer (`ironkv.repetition`)."""
+    """Terms in which a leader was running the group, and did not answer (`ironkv.retry_limit`)."""
     deposed_at_ms: float | None = None
     """Steady time at which the node that has the group ceased to be known as the leader of `term`."""
     unblocked: tuple[Reply] | None = None

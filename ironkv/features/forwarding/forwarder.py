@@ -8,7 +8,7 @@ What happens to a group depends on how far it has got:
                              rules to the next request (`replication.barriers`).
     sent and not answered    The group is *resumed*: the next leader says which requests have happened, and
                              has their replies (`features.sessions`). The others are sent again, unless two
-                             leaders were lost while running them (`ironkv.repetition`), or the client of a
+                             leaders were lost while running them (`ironkv.retry_limit`), or the client of a
                              blocking command may have left (`ironkv.refusals`).
 
 If the leader had no room for a session, a write that was sent and not answered has an unknown outcome. Only
@@ -35,11 +35,11 @@ from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.features.forwarding.requests import ForwardedCommand, has_run, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.refusals import is_abandoned
-from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.resp.replies import NULL_ARRAY, Reply, encode
 from ironkv.resp.spans import items_of
+from ironkv.retry_limit import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.state.commands.blocking import with_less_time

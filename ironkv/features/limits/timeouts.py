@@ -6,9 +6,9 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
-from ironkv.features.attachment import is_routed
+from ironkv.features.proxied_clients import is_routed
 from ironkv.features.pubsub.subscriptions import Subscriptions
-from ironkv.repetition import STOP_NOTICE
+from ironkv.retry_limit import STOP_NOTICE
 from ironkv.server.client import Client
 from ironkv.server.clients import ListenerLimit
 from ironkv.server.feature import Feature

@@ -76,7 +76,7 @@ class Transactions(Feature):
         self.reply_to_watch = ExtensionPoint[Callable[[Client, Watch], Reply]](
             "Transactions.reply_to_watch", lambda client, watch: OK
         )
-        """Returns the reply to a WATCH. That to a proxy says more (`features.attachment`)."""
+        """Returns the reply to a WATCH. That to a proxy says more (`features.proxied_clients`)."""
         self.unwatched: Event[[Client]] = Event()
         """A client no longer watches any key."""
         self.route(self._exec, lambda command: command.name == "EXEC")

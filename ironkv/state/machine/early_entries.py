@@ -88,7 +88,7 @@ class EarlyEntries:
 
 
 def _writes(items: Sequence[object]) -> Iterator[list[Any]]:
-    """Yield all writes, also those in transactions and scripts. `Application` rejects malformed items."""
+    """Yield all writes, also those in transactions and scripts. `Applier` rejects malformed items."""
     for item in items:
         match item:
             case [name, list(inner)] if name == EFFECTS:

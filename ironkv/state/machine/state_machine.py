@@ -4,7 +4,7 @@ Its only input is the log. It reads no clock: the time is the timestamp that the
 the state after an entry is the same on every replica, and again after a restart.
 
 An entry is applied in four steps. First the time advances, and some expired keys are purged. Then the items
-run (`application`). Then a module's recorder, if there is one, records these changes (`hooks`). Last, the
+run (`applier`). Then a module's recorder, if there is one, records these changes (`hooks`). Last, the
 entry's receipts store replies for sessions (`receipts`).
 """
 
@@ -23,7 +23,7 @@ from ironkv.state.commands.scripting.effects import CHECK
 from ironkv.state.commands.table import Handler
 from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
 from ironkv.state.machine import entry_codec
-from ironkv.state.machine.application import Application
+from ironkv.state.machine.applier import Applier
 from ironkv.state.machine.early_entries import EarlyEntries
 from ironkv.state.machine.hooks import Recorder
 from ironkv.state.machine.items import Effects, Item
@@ -101,7 +101,7 @@ class StateMachine:
     def run(
         self, index: int, stamp_ms: int, items: Sequence[object], receipts: Sequence[Receipt] = ()
     ) -> list[Reply]:
-        """Apply the items of entry `index` and return their replies in order (see `Application.apply`)."""
+        """Apply the items of entry `index` and return their replies in order (see `Applier.apply`)."""
         keyspace = self.keyspace
         if self.on_check is not None:
             # Replicas compare their states as they were before this entry: if the leader has asked for that
@@ -131,23 +131,23 @@ class StateMachine:
             recorder.purge(PURGE_MAX)
         else:
             keyspace.purge(PURGE_MAX)
-        application = Application(keyspace, self.handlers, stamp_ms, recorder)
-        self.replies = application.replies
-        application.apply(items)
+        applier = Applier(keyspace, self.handlers, stamp_ms, recorder)
+        self.replies = applier.replies
+        applier.apply(items)
         self.replies = None
         if recorder is not None:
             recorder.append()
-        self.failures += application.failures
+        self.failures += applier.failures
         if receipts or stamp_ms >= keyspace.tables.sessions.due_ms:
             with keyspace.tables.changing(Tables.sessions) as sessions:
                 if receipts:
-                    results = None if application.failed_effects else _logged_only(items, application.replies)
+                    results = None if applier.failed_effects else _logged_only(items, applier.replies)
                     keep(sessions, receipts, results, stamp_ms)
                 sessions.trim(stamp_ms)
-        if application.failed_effects:
-            self.failed_effects += application.failed_effects
+        if applier.failed_effects:
+            self.failed_effects += applier.failed_effects
             self.set_suspect(index)
-        return application.replies
+        return applier.replies
 
 
 def _logged_only(items: Sequence[object], replies: list[Reply]) -> list[Reply]:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ironkv import errors, repetition
+from ironkv import errors, retry_limit
 from ironkv.admin.client import cluster_client
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
@@ -145,7 +145,7 @@ def test_no_command_reaches_a_third_leader(nodes: Nodes, any_node: bool) -> None
 
 
 def test_a_command_that_a_node_has_given_up_is_not_sent_again(nodes: Nodes) -> None:
-    nodes.failures = [ErrorReply(str(repetition.NOT_REPEATED))]
+    nodes.failures = [ErrorReply(str(retry_limit.NOT_REPEATED))]
     with pytest.raises(ErrorReply, match="two leaders were lost"):
         ClusterClient(Access(port=1), any_node=True).pipeline([["KEYS", "*"]])
     assert nodes.received == [1]

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ironkv import errors, repetition
+from ironkv import errors, retry_limit
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, outcome_of
@@ -16,8 +16,8 @@ from ironkv.modules.migration.state.migration import READ_ONLY
 from tests.test_layers import PACKAGE, modules, tree_of
 
 CODE = re.compile(r"-?(NOTLEADER|MOVED|READONLY|CLUSTERDOWN|TRYAGAIN|LOADING|BUSY|UNKNOWN) ?")
-MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "repetition.py")
-"""The proxy has a session, and so its own rules for what it sends again. Nodes share them by `repetition`."""
+MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "retry_limit.py")
+"""The proxy has a session, and so its own rules for retries. Nodes share them in `retry_limit`."""
 
 
 @pytest.mark.parametrize(
@@ -28,10 +28,10 @@ MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "repetition.py")
         ("READONLY You can't write against a read only replica.", Outcome.NOTHING_DONE),
         ("TRYAGAIN the slot is moving to another shard", Outcome.NOTHING_DONE),
         ("BUSY Redis is busy running a script.", Outcome.NOTHING_DONE),
-        (repetition.NOT_READ, Outcome.NOTHING_DONE),
+        (retry_limit.NOT_READ, Outcome.NOTHING_DONE),
         (errors.LOADING, Outcome.NOTHING_DONE),
         (errors.UNKNOWN, Outcome.UNKNOWN),
-        (repetition.NOT_REPEATED, Outcome.FINAL),
+        (retry_limit.NOT_REPEATED, Outcome.FINAL),
         (GIVEN_UP, Outcome.FINAL),
         (READ_ONLY, Outcome.FINAL),
         (errors.OUT_OF_MEMORY, Outcome.FINAL),

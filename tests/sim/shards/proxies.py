@@ -22,7 +22,7 @@ import hiredis
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.link import NodeAddress
-from ironkv.repetition import NOT_REPEATED
+from ironkv.retry_limit import NOT_REPEATED
 from ironkv.server.connection import Connection
 from ironkv.state.commands.keys.scan import slot_of_cursor
 from ironkv.state.slots import slot_of

@@ -110,8 +110,8 @@ CONSTANTS: Final[Table] = {
     "resp.replies.LONG": (1, 4),
     "resp.replies._PIECE": (1, 3),
     # sessions
-    "features.attachment.SEARCHED_BYTES": (1, 300),
-    "features.attachment.WATCHED_MAX": (0,),
+    "features.proxied_clients.SEARCHED_BYTES": (1, 300),
+    "features.proxied_clients.WATCHED_MAX": (0,),
     "state.tables.sessions.KEPT_BYTES": (1_500, 4_000),
     "state.tables.sessions.KEPT_MS": (1, 300),
     "state.tables.sessions.GROUP_MAX": (
@@ -134,7 +134,7 @@ CONSTANTS: Final[Table] = {
     "proxy.subscription_links.SILENT_S": (0.03, 0.2),
     "proxy.subscription_links.ASK_EVERY_S": (0.2, 1.0),
     "proxy.restoring.PIECE_BYTES": (7, 100),
-    "features.restoration.PIECES_PER_TURN": (1,),
+    "features.connection_restore.PIECES_PER_TURN": (1,),
     "proxy.backend.PAUSE_MAX_S": (0.0, 0.02),
     "proxy.link.HOLD_MAX": (1, 20),
     "proxy.client_socket.CHUNK_MAX": (0, 100),
@@ -328,6 +328,8 @@ class Knobs:
 
 FIRST_NAMES: Final = {
     "features.pubsub.subscriber_counts.": "features.pubsub.census.",
+    "features.proxied_clients.": "features.attachment.",
+    "features.connection_restore.": "features.restoration.",
     "proxy.core.": "proxy.proxy.",
     "proxy.link_keeper.": "proxy.client.",
     "proxy.subscription_links.": "proxy.feeds.",

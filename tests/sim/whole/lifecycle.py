@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from ironkv.node import hand_over
+from ironkv.node import graceful_stop
 from ironkv.replication.group import Group
 from tests.sim.checks import must
 from tests.sim.whole.bystanders import Actor
@@ -80,7 +80,7 @@ def _sleep(seconds: float) -> Generator[float, None, None]:
 
 
 async def _wait_until(group: Group, reached: Callable[[], bool]) -> None:
-    until_ms = group.scheduler.steady_ms() + 1000 * hand_over.DRAIN_S
+    until_ms = group.scheduler.steady_ms() + 1000 * graceful_stop.DRAIN_S
     while not reached() and group.scheduler.steady_ms() < until_ms:
         await _sleep(POLL_MS / 1000)
 
@@ -89,5 +89,5 @@ async def _wait_until(group: Group, reached: Callable[[], bool]) -> None:
 def applied() -> Iterator[None]:
     """Let a hand-over wait in virtual time during the block."""
     sleeping: Any = types.SimpleNamespace(sleep=_sleep)
-    with mock.patch.multiple(hand_over, asyncio=sleeping, wait_until=_wait_until):
+    with mock.patch.multiple(graceful_stop, asyncio=sleeping, wait_until=_wait_until):
         yield

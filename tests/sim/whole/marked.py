@@ -1,7 +1,7 @@
 """Marked requests: they crash or stall whichever node runs them (`tests.node.marks`).
 
 Each is sent on a connection of its own: to the leader, to a follower or to the proxy. Its client may wait for
-the replies, close its sending side, or leave. These are the checks (`ironkv.repetition`):
+the replies, close its sending side, or leave. These are the checks (`ironkv.retry_limit`):
 
     - A marked request hits at most two leaders, apart from those that hand over.
     - A read gets no further attempt once its sender knows that the client has ended its input.

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from ironkv.errors import SLOT_IS_MOVING, CommandError, NotAvailable, ReplyError
-from ironkv.features.attachment import Attached, is_routed
+from ironkv.features.proxied_clients import Attached, is_routed
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.modules.shards.node.directory import Directory
 from ironkv.modules.shards.node.stopped_links import stop_if_routed, stop_link

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.features.attachment import is_routed
+from ironkv.features.proxied_clients import is_routed
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.modules.shards.node.contact import Contact
 from ironkv.modules.shards.node.coordinator import Coordinator

@@ -11,7 +11,7 @@ is in flight. The log decides about the batch (`replication.in_flight`):
 The client is owed the same replies meanwhile, so later requests of the client cannot overtake the INCR.
 
 One of the taken requests may have stalled this node until the node was replaced. So this node counts as the
-first leader that was lost while running them (`ironkv.repetition`).
+first leader that was lost while running them (`ironkv.retry_limit`).
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.grouping import REQUESTS_MAX
 from ironkv.features.forwarding.requests import ForwardedCommand, ForwardedRequest, ForwardedTransaction
 from ironkv.features.tracking.tracked_client import CachedRead, ForwardedReads, TrackedClient
-from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.resp.replies import NULL_ARRAY
+from ironkv.retry_limit import NO_TERMS, Terms
 from ironkv.server.client import Client, ReplyMode
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
@@ -106,7 +106,7 @@ class _TakenItems(State):
         self.batch.items = []  # they may refer to the departed client, which refers to the batch
 
 
-class Handover:
+class FormerLeader:
     """Forwards the requests of this node's own clients that were in refused batches."""
 
     def __init__(self, server: Server, forwarder: Forwarder, transaction_of: TransactionMaker) -> None:

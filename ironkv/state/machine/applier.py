@@ -1,4 +1,4 @@
-"""Application: the one function by which the items of an entry change a keyspace.
+"""Applier: the one function by which the items of an entry change a keyspace.
 
 The leader, the followers, the replay after a restart and the offline tools use it through `StateMachine`. The
 leader also uses it on a draft, for the writes in front of a script (`replication.preparation`). With a second
@@ -33,8 +33,8 @@ _GUARDS: Final[list[WriteGuard]] = provided(lambda module: module.write_guards)[
 """In reverse order, because each guard wraps the lookup of the one before."""
 
 
-class Application:
-    """Application of one entry to a keyspace, whose time must be that of the entry."""
+class Applier:
+    """Applies the items of one entry to a keyspace, whose time must be that of the entry."""
 
     __slots__ = (
         "_find_handler", "_keyspace", "_now_ms", "_recorder", "failed_effects", "failures", "replies",
@@ -47,7 +47,7 @@ class Application:
         stamp_ms: int,
         recorder: Recorder | None = None,
     ) -> None:
-        """Prepare the application. There is no `recorder` on a draft, nor without a recording."""
+        """Prepare for one entry. There is no `recorder` on a draft, nor without a recording."""
         self._keyspace = keyspace
         self._recorder = recorder
         self._find_handler: FindHandler = handlers.get

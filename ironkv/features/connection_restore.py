@@ -74,7 +74,7 @@ class Restoring(State):
         """The further AUTH requests."""
 
 
-class Restoration(Feature):
+class ConnectionRestore(Feature):
     """IRONKV RESTORE."""
 
     def __init__(
@@ -117,7 +117,7 @@ class Restoration(Feature):
         return True
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        """End a restoration that has failed, or that a gate has refused between two turns."""
+        """End an IRONKV RESTORE that has failed, or that a gate has refused between two turns."""
         if command is not None and command.name == RESTORE:
             restoring = client.leave(Restoring)
             if restoring is not None and restoring.has_changed:
@@ -270,7 +270,7 @@ class Restoration(Feature):
 
 
 def sets_up(command: Command) -> bool:
-    """Return whether a command may be part of a restoration without being queued."""
+    """Return whether a command may be part of an IRONKV RESTORE without being queued."""
     if command.aborts_multi:
         return False
     return (

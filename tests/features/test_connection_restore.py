@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ironkv.errors import CommandError
-from ironkv.features import attachment, restoration
+from ironkv.features import connection_restore, proxied_clients
 from ironkv.proxy.restoring import restore_request
 from ironkv.server.loading import LoadingGate
 from ironkv.state.commands.table import every
@@ -50,7 +50,7 @@ def test_it_runs_no_other_command(leader: VirtualNode) -> None:
 def test_what_it_runs_needs_no_step_of_its_own(leader: VirtualNode) -> None:
     """It calls handlers, so it must know whatever else the step of such a command does."""
     loop = leader.server.loop
-    special = {each.name for each in every() if restoration.sets_up(each)}
+    special = {each.name for each in every() if connection_restore.sets_up(each)}
     # It confirms the state before WATCH, and writes the audit log for MONITOR. The step of CLIENT SETNAME
     # only recognizes Sentinel, which connects to the nodes themselves. A failed login must be confirmed: it
     # does that for AUTH, and the proxy sends no password with HELLO.
@@ -61,7 +61,7 @@ def test_what_it_runs_needs_no_step_of_its_own(leader: VirtualNode) -> None:
 def test_other_clients_are_served_during_a_long_one(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(restoration, "PIECES_PER_TURN", 1)
+    monkeypatch.setattr(connection_restore, "PIECES_PER_TURN", 1)
     client = leader.client()
     request = restore_request([[b"MULTI"], *[[b"INCR", b"n"]] * 2000])
     leader.do(lambda: leader.server.loop.receive(client.connection, [request], 50_000))
@@ -99,7 +99,9 @@ def test_a_stranger_cannot_have_the_log_searched(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     searches: list[object] = []
-    monkeypatch.setattr(attachment, "may_have_touched", lambda entries, keys, feeds: searches.append(keys))
+    monkeypatch.setattr(
+        proxied_clients, "may_have_touched", lambda entries, keys, feeds: searches.append(keys)
+    )
     leader.client().ask("CONFIG SET requirepass other")
     leader.client().ask(*[f"IRONKV WATCHED-SINCE {leader.core.term} {leader.core.last_index} 0"] * 3)
     assert searches == []

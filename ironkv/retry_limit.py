@@ -1,4 +1,4 @@
-"""Repetition: the rule by which IronKV stops sending a request to one leader after the other.
+"""Retry limit: the rule by which IronKV stops sending a request to one leader after the other.
 
 A forwarding node or a proxy sends a request again if the leader was lost and the request has not happened.
 If the request itself has crashed or stalled that leader, it would do the same to each successor, and the

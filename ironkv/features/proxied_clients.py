@@ -8,7 +8,7 @@ the keys are unchanged up to that entry, and none expires before that time (0: n
 proxy repeats the WATCH and passes these words to IRONKV WATCHED-SINCE, which searches the later entries for
 the keys. `log` is the cluster id, because a restored cluster has other entries with the same term and index.
 
-A proxy sends these commands within IRONKV RESTORE (`restoration`).
+A proxy sends these commands within IRONKV RESTORE (`connection_restore`).
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watch, Watching
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
-from ironkv.repetition import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.replication.item_keys import may_have_touched
 from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import OK, Reply, Status
+from ironkv.retry_limit import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
@@ -67,7 +67,7 @@ class Attached(State):
             client.out.append(FINAL_NOTICE)
 
 
-class Attachment(Feature):
+class ProxiedClients(Feature):
     """IRONKV ATTACH and WATCHED-SINCE."""
 
     def __init__(
@@ -87,7 +87,7 @@ class Attachment(Feature):
         The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
-        NOTICES says that the proxy understands the messages of `ironkv.repetition`. A proxy without it is
+        NOTICES says that the proxy understands the messages of `ironkv.retry_limit`. A proxy without it is
         older than 0.4.0, and is refused. MAP names the version of the map that the proxy has.
         """
         words = args[3:]
@@ -173,7 +173,7 @@ def _tell_blocked(client: Client) -> None:
     """Tell the proxy that its client's command is blocked.
 
     A command that only waits cannot be what crashes a leader. So if this leader is lost, the proxy does not
-    count that against the request (`ironkv.repetition`).
+    count that against the request (`ironkv.retry_limit`).
     """
     if client.state(Attached) is not None:
         client.push(BLOCKED_NOTICE)

@@ -1,4 +1,4 @@
-"""Hand-over: a stopping node transfers leadership, and replies to what is in flight."""
+"""Graceful stop: a stopping node transfers leadership, and replies to what is in flight."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handover: `ironkv proxy --replace` takes the listening sockets of the proxy that runs on the same port.
+"""Socket handover: `ironkv proxy --replace` takes the listening sockets of the running proxy on its port.
 
 Each proxy listens on a *handover socket*, whose name follows from its address. The name is in Linux's
 abstract namespace, so like a port it needs no file and ends with its last descriptor.
