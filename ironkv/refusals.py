@@ -89,13 +89,7 @@ def consequence_of(
         return Consequence.NOTHING
     is_expected = _is_of_redis(command, error, is_cluster_client)
     if transaction is None:
-        if is_expected:
-            return Consequence.NOTHING
-        if command.name == "WATCH":
-            return Consequence.FAIL_WATCH
-        if command.name == "MULTI" or is_relied_on(command):
-            return Consequence.CLOSE
-        return Consequence.NOTHING
+        return Consequence.NOTHING if is_expected else _of_own_refusal(command)
     if command.name == "EXEC":
         if transaction.flaw:  # "previous errors" does not say whose they were
             is_expected = _is_of_redis(None, transaction.flaw, is_cluster_client)
@@ -107,6 +101,15 @@ def consequence_of(
     if not is_expected and (command.aborts_multi or is_relied_on(command)):
         return Consequence.CLOSE
     return Consequence.FAIL_TRANSACTION
+
+
+def _of_own_refusal(command: Command) -> Consequence:
+    """Return what follows if a command outside of a transaction gets an error that Redis would not give."""
+    if command.name == "WATCH":
+        return Consequence.FAIL_WATCH
+    if command.name == "MULTI" or is_relied_on(command):
+        return Consequence.CLOSE
+    return Consequence.NOTHING
 
 
 def is_relied_on(command: Command) -> bool:
@@ -124,7 +127,7 @@ def is_relied_on(command: Command) -> bool:
 
 def depends_on_reason(command: Command) -> bool:
     """Return whether the consequence of refusing a command can depend on whose reason it is."""
-    return command.name in ("WATCH", "MULTI") or command.aborts_multi or is_relied_on(command)
+    return command.aborts_multi or _of_own_refusal(command) is not Consequence.NOTHING
 
 
 def _is_of_redis(command: Command | None, error: bytes, is_cluster_client: bool) -> bool:

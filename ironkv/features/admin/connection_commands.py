@@ -21,7 +21,11 @@ from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.slot_checks import ONE_DATABASE
 from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.tables.users import DEFAULT_NAME
+
+LOGS_IN: Final = OwnTrait("logs_in")
+"""The command may check a password. So a node whose users may be out of date confirms them first."""
 
 _WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
 _NO_PASSWORD: Final = (
@@ -44,7 +48,7 @@ class ConnectionCommands(Feature):
     def __init__(self, server: Server, authorizer: Authorizer) -> None:
         super().__init__(server)
         self._authorizer = authorizer
-        self.wrap(self._run_login, lambda command: command.name in ("AUTH", "HELLO"))
+        self.wrap(self._run_login, lambda command: LOGS_IN in command.own_traits)
 
     @serves("PING")
     def ping(self, client: Client, args: Args) -> Reply:

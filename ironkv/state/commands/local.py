@@ -41,14 +41,14 @@ declare(
     "HELLO",
     -1,
     "noscript loading stale fast no_auth allow_busy @connection +after_pending +needs_connection "
-    "+changes_connection +shows_role",
+    "+changes_connection +shows_role +logs_in",
     secrets_from=2,
 )
 declare(
     "AUTH",
     -2,
     "noscript loading stale fast no_auth allow_busy @connection +after_pending +needs_connection "
-    "+changes_connection",
+    "+changes_connection +logs_in",
     secrets_from=1,
 )
 declare("SELECT", 2, "loading stale fast @connection +any_node +harmless +changes_connection")
