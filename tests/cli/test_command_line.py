@@ -18,6 +18,7 @@ from ironkv.admin.client.connection import PASSWORDS, Client
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection_options import access_from
 from ironkv.cli.parser import SUBCOMMANDS, build_parser, parse, subparsers
+from ironkv.modules.registry import MODULES
 from ironkv.version import full_version
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -46,9 +47,13 @@ def imports_of(*words: str) -> set[str]:
 def test_help_imports_almost_nothing() -> None:
     """This keeps it within 150 ms, which a test on a busy machine cannot measure."""
     modules = imports_of("--help")
-    assert {name for name in modules if name.startswith("ironkv.")} <= {
+    # Of each optional feature, the parser needs the description and the list of its subcommands.
+    descriptions = {f"{module.package}{part}" for module in MODULES for part in ("", ".cli")}
+    assert {name for name in modules if name.startswith("ironkv.")} - descriptions <= {
         "ironkv.cli", "ironkv.cli.__main__", "ironkv.cli.arguments", "ironkv.cli.parser",
-        "ironkv.exit_status", "ironkv.system", "ironkv.system.redaction", "ironkv.version",
+        "ironkv.cli.subcommand", "ironkv.errors", "ironkv.exit_status", "ironkv.modules",
+        "ironkv.modules.module", "ironkv.modules.registry", "ironkv.system", "ironkv.system.redaction",
+        "ironkv.version",
     }  # fmt: skip
     assert not modules & {"asyncio", "ssl", "subprocess"}
     if sys.version_info < (3, 14):  # from then on, argparse imports it for its colors

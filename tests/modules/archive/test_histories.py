@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -27,11 +27,21 @@ def stop_reason(node: Node) -> str:
         return ""
 
 
-def now_ms() -> int:
-    """Return a time that is after all earlier writes, and before all later ones."""
-    time.sleep(0.005)
-    now = time.time_ns() // 1_000_000
-    time.sleep(0.005)
+def now_ms(*leaders: Node) -> int:
+    """Return a time that is after all earlier writes at these leaders, and before all later ones.
+
+    The clock of this process would not do. A leader sets its own clock at its election, and on a busy machine
+    that clock can be several milliseconds ahead.
+    """
+
+    def times_ms() -> Iterator[int]:
+        for leader in leaders:
+            with leader.connect() as client:
+                seconds, microseconds = client.call("TIME")
+            yield 1000 * int(seconds) + int(microseconds) // 1000
+
+    now = max(times_ms()) + 1
+    wait_for(lambda: min(times_ms()) > now, "all clocks have passed that time")
     return now
 
 
@@ -46,7 +56,7 @@ def test_restore_takes_the_history_that_was_in_use(tmp_path: Path) -> None:
 
         def write(value: str) -> None:
             at_owner(second.access, "SET", OF_SECOND, value)
-            times[value] = now_ms()
+            times[value] = now_ms(first, second)
             at_owner(first.access, "SET", OF_FIRST, value)
 
         def upload() -> None:

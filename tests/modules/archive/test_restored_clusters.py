@@ -79,7 +79,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
     with Server() as old, Server() as new:
         write(url, old, "good")
         fork = state_of(old).index
-        before_ms = now_ms()
+        before_ms = now_ms(old)
         write(url, old, "mistake")
         replace_data(new, url, "--at", fork)
         write(url, new, "repaired")
