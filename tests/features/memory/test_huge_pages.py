@@ -61,9 +61,8 @@ def test_memory_is_moved_when_it_has_grown(monkeypatch: pytest.MonkeyPatch) -> N
     for megabytes in sizes:
         resident[0] = megabytes << 20
         pages.check()
-        for thread in huge_pages.threading.enumerate():
-            if thread.name == "huge pages":
-                thread.join()
+        if pages._thread is not None:  # `threading.enumerate` omits a thread shortly before it has ended
+            pages._thread.join()
     assert moved == [100, 40 + 17], "not at the start of the node, nor for a small growth"
     assert GROWTH_MIN == 16 << 20
 

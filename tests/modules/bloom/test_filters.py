@@ -68,7 +68,7 @@ def test_a_full_filter_has_the_requested_error_rate(error_rate: float) -> None:
 )
 def test_a_huge_filter_is_refused_before_anything_is_allocated(local: Local, line: str) -> None:
     local.do("DEL k")
-    with allocating_at_most(100_000):
+    with allocating_at_most(1_000_000):  # the filter would have more than 500 MB
         assert "may have 512 MB" in str(local.do(line))
     assert local.do("EXISTS k") == 0
 
