@@ -95,6 +95,8 @@ class PeerProber:
 
     def check(self, now: float) -> bool:
         """Return whether the peer is busy according to the newest probe, and send the next one."""
+        if self._socket.fileno() < 0:  # with TLS, the link hears of the close one turn of the loop later
+            return False
         waits = self._unanswered_since is not None
         if waits and (now - self._asked_s < ANSWER_S or _unacknowledged(self._socket)):
             return False

@@ -132,3 +132,12 @@ def test_a_busy_heartbeat_reaches_probing_peers() -> None:
         await b.links.close()
 
     run(test)
+
+
+def test_a_peer_whose_socket_is_already_closed_is_not_busy() -> None:
+    """With TLS, a link learns only one turn of the event loop later that its socket is closed."""
+    sock = socket.socket()
+    probe = PeerProber(sock, lambda: None)
+    assert not probe.check(1.0)
+    sock.close()
+    assert not probe.check(2.0)
