@@ -32,7 +32,7 @@ class ModulePart:
     Gates that follow the same one keep the order of the modules, and within a module that of this mapping.
     """
     wrappers: ClassVar[Mapping[type, type]] = {}
-    """The same for the features that wrap steps, and `node.features.WRAPPERS`."""
+    """Each feature that wraps steps, with the one in `node.features.WRAPPERS` that it follows."""
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         """Build the part after all `features` of the core. `earlier` has those of the needed modules."""

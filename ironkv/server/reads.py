@@ -61,7 +61,8 @@ class Reads:
             "Reads.check_index_access"
         )
         """Raises CommandError unless the client may use the index of a read. `features.acl` provides it."""
-        # Whoever has commands with the trait `queries_index` or `uses_cursor` provides these three.
+        # A module with commands that have the trait `queries_index` or `uses_cursor` must provide the
+        # next three extension points.
         self.may_query = ExtensionPoint[Callable[[Client, Args, Iterable[tuple[Command, Args]]], bool]](
             "Reads.may_query"
         )

@@ -129,6 +129,18 @@ def test_a_new_leader_logs_the_level_before_any_write(make_cluster: Maker) -> No
     assert [item[0] for item in items] == [b"EFFECTS", b"XGROUP"]
 
 
+def test_a_new_leader_has_the_level_in_its_batch_before_its_features_act(make_cluster: Maker) -> None:
+    """The writes of clients wait for the level at a gate, but those of the leader itself pass no gate."""
+    cluster = make_cluster(1)
+    cluster.automatic_disk = False
+    group = cluster.boot().nodes["node1"].group
+    items: list[Any] = []
+    group.events.role_changed.subscribe(lambda: items.extend(group.proposals.open_batch.items))
+    cluster.automatic_disk = True
+    cluster.elect()
+    assert [item.write[1][0][0] for item in items] == [b"FEATURE-LEVEL"]
+
+
 @pytest.mark.system
 @pytest.mark.parametrize("name", ["node1", "node3"], ids=["stopped", "killed"])
 def test_a_directory_of_version_0_3_is_refused(tmp_path: Path, make_cluster: Maker, name: str) -> None:
