@@ -22,6 +22,7 @@ from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.table import Table
 from ironkv.state.types.packing import IMMUTABLE
+from ironkv.state.types.stream_blocks import Entries
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import Value
 from tests.sim.checks import must
@@ -155,7 +156,8 @@ def _is_equal(copy: _Copy | None, value: Value, deadline_ms: int | None) -> bool
 
 
 def _image_of(value: Value) -> list[bytes]:
-    """Return a value as a snapshot holds it, but without consumer groups."""
+    """Return a value as a snapshot holds it, but without a stream's consumer groups and empty blocks."""
     if type(value) is Stream:
-        value = value._with(value.entries, {})
+        blocks = [block for block in value.entries.blocks if block]
+        value = value._with(Entries.of_blocks(blocks), {})
     return list(encode_slot({b"": value}, None))

@@ -8,9 +8,9 @@ follows from the state. Each is an `Observer`. Together, its methods report ever
     table_changed   a table, such as the users
 
 So a copy of the keys that is read again only where an observer was called always equals the keyspace. Both
-simulations check that after every entry. Two things are left out on purpose. Reading a stream as a consumer
-group changes the group, but Redis does not count that as a change of the key. And on a shard, the keys of
-slots that it does not own do not exist for commands, so they do not exist for observers either.
+simulations check that after every entry. Two things are left out on purpose. As in Redis, a stream does not
+count as changed if a consumer group reads it, or if a trim frees a block that holds no entry. And on a shard,
+the keys of slots that it does not own do not exist for commands, so they do not exist for observers either.
 
 No trial measures an observer. So a notice must take about constant time, or remove what it visits. An
 observer that has more to do only notes the change, and does its work once after the entry.
