@@ -152,7 +152,7 @@ STYLES: Final = {
 """ioredis, Lettuce and StackExchange.Redis multiplex by themselves.
 
 The aims are what version 0.3 has reached. The minimums are a tenth lower, for
-the noise of a shared machine. docs/decisions/0021-interpreted.md says why there is no higher aim.
+the noise of a shared machine. docs/decisions/0021-python.md says why there is no higher aim.
 """
 LOWEST: Final = Target("applications: lowest speed", 0.06, 0.07)
 

@@ -26,7 +26,7 @@ or NOPERM to such a request only once it knows that its users are current (`feat
 shows their `close()` only as the end of their input. Their BLPOPs would take jobs that nobody receives. So no
 blocking command begins once that end has arrived, whatever has delayed the command (`is_abandoned`).
 
-`ironkv.retry_limit` limits the number of leaders that one request may reach. Decision 64 gives the reasons.
+`ironkv.retry_limit` limits the number of leaders that one request may reach. Decision 32 gives the reasons.
 """
 
 from __future__ import annotations

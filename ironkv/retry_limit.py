@@ -10,7 +10,7 @@ only count. For each open request, it keeps the terms in which a leader had the 
     A blocked command                was not running. The leader tells the sender when it begins to wait.
 
 Only one party repeats a request, because the counts of two would add up. So a node forwards nothing for a
-proxy or for another node. Decision 38 gives the reasons.
+proxy or for another node. Decision 32 gives the reasons.
 """
 
 from __future__ import annotations

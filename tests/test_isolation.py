@@ -1,4 +1,4 @@
-"""Rules that keep the machine and earlier tests out of a test (docs/decisions/0059-one-clock.md)."""
+"""Rules that keep the machine and earlier tests out of a test."""
 
 from __future__ import annotations
 

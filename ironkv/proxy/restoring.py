@@ -1,7 +1,7 @@
 """Restoring: the request that sets up a link to a node, and which of its refusals are worth another attempt.
 
-The node's side is `features.connection_restore`. docs/decisions/0037-restoring-a-connection.md explains why a
-pipeline of ordinary commands is not safe.
+The node's side is `features.connection_restore`, which explains why a pipeline of ordinary commands is not
+safe.
 """
 
 from __future__ import annotations

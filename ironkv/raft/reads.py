@@ -31,7 +31,7 @@ LEASE_FRACTION: Final = 0.8
 The leader times its lease and the follower times its promise, each with its own clock. If these run at rates
 1-r and 1+r, safety requires LEASE_FRACTION / (1-r) < 1 / (1+r). So 0.8 tolerates clocks that are both off by
 r = 11 %, in opposite directions. CLOCK_BOOTTIME is slewed by at most 0.05 %. A clock that stops with its
-machine is not covered: no lease may rest on it (docs/decisions/0022-clocks-that-stop.md).
+machine is not covered: no lease may rest on it (docs/decisions/0003-reads-and-time.md).
 """
 
 

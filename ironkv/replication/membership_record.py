@@ -5,7 +5,7 @@ DIR.members/record   JSON: name of the cluster and its members. It exists while 
 
 A node with an empty directory founds a cluster with the nodes in its settings. That would be wrong if the
 cluster already exists and its data is on members that were added later. The record survives the loss of the
-data directory, and tells the node to wait for those members instead (docs/decisions/0007-a-lost-disk.md).
+data directory, and tells the node to wait for those members instead (docs/decisions/0007-members.md).
 
 The record has a directory of its own, because a service may not write to the parent of its data directory.
 """

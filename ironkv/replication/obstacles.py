@@ -1,8 +1,8 @@
 """Obstacles: failures of work that did not touch the replicated state, so that the node keeps running.
 
 A node that stopped for such a failure would only pass it on: the next leader takes up the same work, and
-fails in the same way (docs/decisions/0043-two-guards.md). So the node logs the failure, shows it in INFO,
-and tries the work again when it is next due.
+fails in the same way (docs/decisions/0026-faults-of-a-node.md). So the node logs the failure, shows it in
+INFO, and tries the work again when it is next due.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Scheduler: the clocks, timers and threads of a node.
 
-Work runs in one of two ways (docs/decisions/0043-two-guards.md):
+Work runs in one of two ways (docs/decisions/0026-faults-of-a-node.md):
 
     guarded     It applies entries, drives the Raft core or writes to the disk. An exception leaves the
                 replicated state in doubt, so it ends the process.

@@ -4,8 +4,8 @@ A *tick* is an entry without commands, which only advances the time of the state
 
 A follower reads at the time that the leader sent with the read index. If a deadline lies between the time of
 the state and that time, the key is no longer alive, but it may not be reported as expired either: the clock
-of the next leader could be behind (docs/decisions/0004-two-times.md). So the read waits for an entry with a
-later timestamp.
+of the next leader could be behind (docs/decisions/0003-reads-and-time.md). So the read waits for an entry
+with a later timestamp.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 It is Linux's asynchronous I/O (io_submit(2)) on a file opened with O_DIRECT and O_DSYNC. When the pages are
 on the disk, the kernel makes an eventfd readable. So a write needs no thread, which would cost five context
-switches and compete with the event loop for the interpreter (docs/decisions/0005-journal-in-lmdb.md).
+switches and compete with the event loop for the interpreter (docs/decisions/0005-journal-and-snapshots.md).
 
 The system calls are made through ctypes, because libc has no functions for them. The library caio has some,
 but they cannot write from aligned memory, which O_DIRECT needs.

@@ -1,8 +1,8 @@
 """Clocks: the one clock of a node, and the cluster clock, which a wrong clock of one machine cannot shift.
 
 Code in a node or a proxy reads time only through this module, as in `clock.boot_s()`. So a test that injects
-another `Clock` controls all time (docs/decisions/0059-one-clock.md). Call the functions through the module
-each time: a reference that was stored earlier would still read the earlier clock.
+another `Clock` controls all time. Call the functions through the module each time: a reference that was
+stored earlier would still read the earlier clock.
 
 `ClusterClock` gives a leader the time for expiry.
 """

@@ -7,5 +7,5 @@ Here each node has a host of its own (`tests.chaos.network`).
     faults         partitions, restarts of a proxy, and workers that leave while all nodes are down
     run            the stages of one run
 
-docs/internals/testing.md#partitions describes the checks, and has the results.
+docs/internals/testing.md#partitions describes the checks.
 """

@@ -11,6 +11,4 @@ Reading order
     outcomes         what an error says about its command: nothing done, unknown, or final
     cluster_client   finds the leader, and continues after a failover
     shard_status     the shards of a cluster, as one node knows them
-
-docs/decisions/0047-one-client-of-a-cluster.md gives the reasons.
 """

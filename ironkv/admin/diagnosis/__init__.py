@@ -1,7 +1,7 @@
 """Diagnosis: judges a cluster by the facts that its nodes report, and says what to do.
 
 `judgment.judge` is the only judge of health. The doctor, `ironkv status`, the console, /health and the alerts
-all show its findings (docs/decisions/0052-one-judgment.md). This package collects nothing itself.
+all show its findings. This package collects nothing itself.
 
     findings           one finding: its severity and its text
     node_status        facts about one node

@@ -8,5 +8,5 @@ Read the modules in this order:
     subscriber_counts   tells every node about the subscriptions of the others
     subscription_links  the connections on which `ironkv proxy` receives messages for its clients
 
-docs/decisions/0035-subscribers.md gives the reasons for this design.
+docs/decisions/0029-caches-and-subscribers.md gives the reasons for this design.
 """

@@ -10,7 +10,7 @@ is stuck in one of Lua's C functions, which nothing else can interrupt.
 
 A report goes to the other members over their cluster ports. It also goes to a file in the data directory, in
 case no other node is up. `features.scripts.crash_reports` brings the report into the log. See
-docs/decisions/0024-crashed-scripts.md.
+docs/decisions/0008-scripts.md.
 """
 
 from __future__ import annotations

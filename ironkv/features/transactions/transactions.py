@@ -2,7 +2,7 @@
 
 The log holds only the writes. The client's node runs the reads and local commands between them while it
 applies the item. A transaction without writes is not logged at all; it is a single read.
-docs/decisions/0006-transactions.md explains why WATCH misses no change.
+docs/decisions/0006-the-leader-decides.md explains why WATCH misses no change.
 """
 
 from __future__ import annotations

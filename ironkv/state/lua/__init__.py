@@ -3,5 +3,5 @@
 `interpreter` runs scripts in one Lua state, and `conversion` translates replies and results. The `.lua` files
 build the sandbox inside that state. Each begins with its purpose.
 
-See docs/decisions/0023-lua-sandbox.md.
+See docs/decisions/0008-scripts.md.
 """

@@ -1,7 +1,7 @@
 """Packing: a small hash, set, sorted set or list that is not in use is stored as one string of bytes.
 
 As a structure, such a value needs an object for each element and several tables: up to 14 times the memory
-that Redis needs. Handlers never see the packed form, because `Database.find` unpacks it (decision 33):
+that Redis needs. Handlers never see the packed form, because `Database.find` unpacks it (decision 21):
 
     a write  gets a structure that has already replaced the packed value in its slot, so the handler need not
              store its changes back. The key is noted (`Keyspace.pack_later`) and packed again some commands

@@ -1,8 +1,8 @@
 """IRONKV THRESHOLDS: the log entry with which CONFIG SET changes encoding limits.
 
 An encoding limit is the size above which Redis uses another encoding for a value. Replicas must agree on the
-encodings, so these parameters belong to the cluster and not to a node:
-see docs/decisions/0013-encoding-limits.md.
+encodings, so these parameters belong to the cluster and not to a node
+(`state.tables.encoding_limits`).
 """
 
 from __future__ import annotations
