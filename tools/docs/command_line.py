@@ -21,17 +21,24 @@ and `-` in place of a file means standard input or output. The programs `ironkv-
 `ironkv-compact` are the same as `ironkv serve`, `ironkv dump` and `ironkv compact`."""
 CONNECTION = "connection"
 """Title of the group of options that all commands which talk to a node share."""
+COMMON = frozenset({"print the result as JSON", "do not ask for confirmation", "do not show progress"})
+"""Help of the options that many commands have. The page explains them once, and each synopsis names them."""
 
 
 def text() -> str:
     """Return the page."""
-    commands = _subcommands(build_parser())
+    program = build_parser()
+    commands = _subcommands(program)
+    common = {action.help: action for action in _actions(program) if action.help in COMMON}
     rows = [(f"[`{e.name}`](#ironkv-{e.name})", e.summary) for group in GROUPS.values() for e in group]
     parts = [
         HEAD,
         table(("command", "purpose"), rows),
+        "## Common options",
+        "A command accepts these options if its synopsis shows them.",
+        _options(common.values()),
         "## Connection options",
-        "Commands that talk to a node accept these options, as redis-cli does.",
+        "Commands with `[CONNECTION]` in their synopsis accept these options, as redis-cli does.",
         _options(_connection(commands["status"])),
         "## Exit statuses",
         "The same cause has the same status in every command, as in `sysexits.h`. After 64, 66 and 70, the "
@@ -52,15 +59,16 @@ def _command(words: list[str], parser: argparse.ArgumentParser) -> Iterator[str]
         for action in parser._actions
         if action not in shared and not isinstance(action, skipped) and action.help != argparse.SUPPRESS
     ]
+    explained = [action for action in own if action.help not in COMMON]
     usage = [*words, *(_synopsis(each) for each in own if each.required or not each.option_strings)]
-    usage += ["[COMMAND]"] * bool(nested) + ["[OPTION ...]"] * any(e.option_strings for e in (*own, *shared))
+    usage += ["[COMMAND]"] * bool(nested) + ["[CONNECTION]"] * bool(shared)
+    usage += [f"[{action.option_strings[-1]}]" for action in own if action.help in COMMON]
+    usage += ["[OPTION ...]"] * any(action.option_strings for action in explained)
     yield f"{'#' * len(words)} {' '.join(words)}"
     yield from _paragraphs(parser.description)
     yield code(" ".join(usage), "text")
-    if own:
-        yield _options(own)
-    if shared:
-        yield "The [connection options](#connection-options) name the node."
+    if explained:
+        yield _options(explained)
     yield from _paragraphs(parser.epilog)
     for name, each in nested.items():
         yield from _command([*words, name], each)
@@ -68,6 +76,13 @@ def _command(words: list[str], parser: argparse.ArgumentParser) -> Iterator[str]
 
 def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
     return next((e.choices for e in parser._actions if isinstance(e, argparse._SubParsersAction)), {})
+
+
+def _actions(parser: argparse.ArgumentParser) -> Iterator[argparse.Action]:
+    """Yield the arguments of a command and of all its subcommands."""
+    yield from parser._actions
+    for nested in _subcommands(parser).values():
+        yield from _actions(nested)
 
 
 def _connection(parser: argparse.ArgumentParser) -> list[argparse.Action]:

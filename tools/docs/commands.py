@@ -7,6 +7,7 @@ from typing import Final
 from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.table import UNSUPPORTED, Command, Route, every
+from tools.docs import markdown
 
 ABSENT: Final = {
     "MIGRATE": "nodes do not connect to other servers: use DUMP and RESTORE, or `ironkv export`",
@@ -106,7 +107,7 @@ DIFFERING: Final = {
     "PFCOUNT": "only reads: it does not update the cached count in the string",
     "PSYNC, SYNC": "sends the state as an RDB file, for `redis-cli --rdb`, but no changes after it: a Redis server cannot be a "
     "replica",
-    "PUBLISH, SPUBLISH": "reaches the subscribers of all nodes, but returns the number on this node",
+    "PUBLISH, SPUBLISH": "reaches and counts the subscribers of all nodes; in `redirect` mode, it counts those of this node",
     "RANDOMKEY, SPOP, SRANDMEMBER, HRANDFIELD, ZRANDMEMBER": "the random choice differs from that of Redis",
     "ROLE": "offsets are indexes of log entries",
     "SCAN, HSCAN, SSCAN, ZSCAN": "the guarantees are those of Redis; cursors and order differ",
@@ -151,17 +152,12 @@ def text() -> str:
     for name, docs in documentation().items():
         if "differences" in docs:
             differing[name.replace("|", " ")] = docs["differences"]
-    absent = _spread(ABSENT) | {name.decode(): why for name, why in UNSUPPORTED.items()}
     rows = {_shown(row): row for row in every()}
     unknown = [name for name in differing if name not in rows]
     assert not unknown, f"no such commands: {unknown}"
     where = {Route.LOCAL: "node", Route.READ: "read", Route.WRITE: "log"}
     lines = []
-    for name in sorted({*rows, *absent}):
-        if name not in rows:
-            lines.append(f"| {name} | absent | | {absent[name]} |")
-            continue
-        row = rows[name]
+    for name, row in sorted(rows.items()):
         if row.subcommands:
             continue
         state = "IronKV's own" if name.startswith(OF_OUR_OWN) else "differs" if name in differing else "done"
@@ -171,12 +167,30 @@ def text() -> str:
         lines.append(
             f"| {name}{' ' if arguments else ''}{_code(arguments)} | {state} | {where[row.route]} | {note} |"
         )
-    done, differs, missing = (
-        sum(f"| {e} |" in line for line in lines) for e in ("done", "differs", "absent")
+    done, differs = (sum(f"| {state} |" in line for line in lines) for state in ("done", "differs"))
+    missing = absent()
+    summary = (
+        f"{done} commands are done, {differs} differ as their notes say, "
+        f"and {len(missing)} are [absent](#absent-commands)"
     )
-    summary = f"{done} commands are done, {differs} differ as their notes say, and {missing} are absent"
     table = "| command | state | route | notes |\n|---|---|---|---|\n" + "\n".join(lines)
-    return f"{HEAD}{summary}.\n\n{table}\n"
+    return f"{HEAD}{summary}.\n\n{table}\n\n## Absent commands\n\n{_by_reason(missing)}\n"
+
+
+def absent() -> dict[str, str]:
+    """Return the commands of Redis and Valkey that IronKV lacks, each with the reason."""
+    reasons = _spread(ABSENT) | {name.decode(): why for name, why in UNSUPPORTED.items()}
+    present = {_shown(row) for row in every()}
+    return {name: why for name, why in sorted(reasons.items()) if name not in present}
+
+
+def _by_reason(reasons: dict[str, str]) -> str:
+    """Return a table with one row for all commands that have the same reason."""
+    names: dict[str, list[str]] = {}
+    for name, why in reasons.items():
+        names.setdefault(why, []).append(name)
+    rows = ((markdown.escaped(", ".join(group)), why) for why, group in names.items())
+    return markdown.table(("commands", "why"), rows)
 
 
 def _code(arguments: str) -> str:

@@ -133,7 +133,7 @@ def test_every_command_of_redis_is_in_the_overview(oracle: Oracle) -> None:
     listed = {line.split(" | ")[0].removeprefix("| ").partition(" `")[0] for line in lines}
     containers = {row.name for row in commands() if row.subcommands}
     theirs = {name.decode().upper().replace("|", " ") for name in meaning(oracle.ask([b"COMMAND", b"LIST"]))}
-    assert theirs - containers <= listed
+    assert theirs - containers <= listed | command_overview.absent().keys()
 
 
 def test_requests_without_a_check_need_no_other_treatment() -> None:
