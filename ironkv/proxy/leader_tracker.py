@@ -8,6 +8,7 @@ The tracker starts with the addresses on the command line, the *seeds*, and lear
 answers. But these are the addresses by which the members know each other. From the proxy's machine, one of
 them may lead to a different server, as 127.0.0.1 does. So an answer from a member's address counts only if it
 has that member's id and the id of the cluster. Otherwise the proxy could write to a stranger's database.
+A restore puts a cluster with another id at the same addresses. The proxy follows it only through the seeds.
 
 With shards, each shard has a tracker. The seeds serve the first shard. The other trackers get their addresses
 from the map, and accept only nodes that name their shard.
@@ -113,7 +114,7 @@ class _PolledNode(LinkOwner):
 
     @property
     def is_seed(self) -> bool:
-        """Whether the address is from the command line, and not from a node's list of members."""
+        """Whether the address is a seed without an id, behind which any node may answer."""
         return not self.address.node
 
     def expect_cluster(self, cluster: int) -> None:
@@ -169,7 +170,11 @@ class _PolledNode(LinkOwner):
             return False
         if self._tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint
             return answer.node != self.address.node or answer.map_report.shard != self._tracker.shard_key
-        return answer.node != self.address.node or self._cluster not in (0, answer.cluster)
+        if answer.node != self.address.node:
+            return True
+        if self._cluster in (0, answer.cluster):
+            return False
+        return not self._tracker.accepts_other_cluster(self.address, self._cluster)
 
     def _may_be_starting(self, answer: _PollAnswer) -> bool:
         """Return whether an answer has the member's id, and names no cluster or shard instead of another one.
@@ -307,6 +312,15 @@ class LeaderTracker:
             polled.close()
 
     # -- what the polled nodes report
+
+    def accepts_other_cluster(self, address: NodeAddress, known_cluster: int) -> bool:
+        """Return whether another cluster may take the place of the known one at a member's address.
+
+        With `--dir`, the seeds have ids, and so equal the members' addresses. No other seed would lead to a
+        cluster that was restored there. While the known cluster answers, the other one is a stranger.
+        """
+        is_alive = any(answer.cluster == known_cluster for _, answer in self._answers())
+        return address in self._seeds and not is_alive
 
     def note_alive(self, address: NodeAddress) -> None:
         """Record that a node has replied with an error. If it is the leader, the leader is not silent."""

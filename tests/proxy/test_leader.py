@@ -13,6 +13,9 @@ from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Cluster
 from tests.proxy.virtual import VirtualProxy
 
+OF_DIRECTORY = tuple(NodeAddress("10.0.0.1", 7000 + number, f"node{number + 1}") for number in range(3))
+"""The nodes as `--dir` names them: with their ids."""
+
 
 def test_a_load_balancer_only_names_the_members(cluster: Cluster) -> None:
     nodes = cycle([cluster.nodes[name] for name in ("node2", "node3", "node1")])
@@ -39,6 +42,32 @@ def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, fiel
     assert tracker.leader is not None
     assert tracker.leader.id == "node2"
     assert "this is not the cluster's node3" in tracker.problems()
+
+
+def test_another_cluster_is_ignored_while_the_known_one_answers(cluster: Cluster) -> None:
+    tracker = VirtualProxy(cluster, nodes=OF_DIRECTORY).proxy.shards.first.tracker
+    handlers = cluster.nodes["node3"].server.loop.handlers
+    answer = handlers["IRONKV|LEADER"]
+    handlers["IRONKV|LEADER"] = lambda *args: [99, b"node3", *answer(*args)[2:5], b"1", *answer(*args)[6:]]
+    cluster.advance(500)
+    assert tracker.leader is not None
+    assert tracker.leader.id == "node2"
+
+
+def test_a_cluster_that_is_restored_in_place_is_followed(cluster: Cluster) -> None:
+    proxy = VirtualProxy(cluster, nodes=OF_DIRECTORY)
+    before = cluster.leader().links.cluster_id
+    assert proxy.client().ask("INCR n") == [1]
+    for name in cluster.names:
+        proxy.kill(name)
+    cluster.wires.clear()
+    cluster.path /= "restored"
+    cluster.name = "restored"
+    cluster.advance(1_000).boot().elect()
+    assert cluster.leader().links.cluster_id != before
+    app = proxy.client().send("INCR n")
+    cluster.advance(1_000)
+    assert app.take() == [1]
 
 
 def test_a_member_that_restarts_is_not_called_a_stranger(cluster: Cluster) -> None:

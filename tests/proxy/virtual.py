@@ -36,7 +36,8 @@ class VirtualProxy:
         """Nodes from which nothing reaches the proxy."""
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
-        self.proxy = ProxyCore(ProxyOptions((NodeAddress("10.0.0.1", seed),), **options), self)
+        options.setdefault("nodes", (NodeAddress("10.0.0.1", seed),))
+        self.proxy = ProxyCore(ProxyOptions(**options), self)
         self.proxy.start()
         cluster.advance(300)
 
