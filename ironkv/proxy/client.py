@@ -23,9 +23,7 @@ from ironkv.proxy.dispatcher import Dispatcher
 from ironkv.proxy.group_sender import GroupSender
 from ironkv.proxy.invalidations import Invalidations
 from ironkv.proxy.link_keeper import LinkKeeper
-from ironkv.proxy.requests import (
-    READS,
-)
+from ironkv.proxy.requests import READS, is_write
 from ironkv.proxy.responder import Responder
 from ironkv.resp.parser import SINGLE
 
@@ -38,13 +36,14 @@ _has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNOREC
 class ProxyClient(ClientPart):
     """One client of the proxy. Implements `ServedClient` and `SocketOwner`, which document its methods."""
 
-    __slots__ = ("_dispatcher", "_invalidations", "_keeper", "_sender")
+    __slots__ = ("_dispatcher", "_has_abandoned", "_invalidations", "_keeper", "_sender")
 
     def __init__(
         self, proxy: ProxyCore, make_socket: Callable[[ProxyCore, SocketOwner], ClientSocket] = ClientSocket
     ) -> None:
         client = ClientContext(proxy, self, make_socket(proxy, self))
         super().__init__(client)
+        self._has_abandoned = False
         self._invalidations = Invalidations(client)
         responder = Responder(client, self._invalidations)
         self._keeper = LinkKeeper(client, responder, self._invalidations)
@@ -96,6 +95,12 @@ class ProxyClient(ClientPart):
 
     def evict(self) -> None:
         self._socket.evict()
+
+    def on_leave(self) -> None:
+        """Count the client if a write is open. The write may still happen, and its library may repeat it."""
+        if not self._has_abandoned and self._state.reply_mode == b"ON" and any(map(is_write, self._requests)):
+            self._has_abandoned = True
+            self._proxy.count_abandoning_client()
 
     def on_close(self) -> None:
         self._backends.close()
@@ -183,6 +188,8 @@ class ProxyClient(ClientPart):
             parser = socket.parser
             if not self._requests and (socket.has_input or not parser.idle) and self._client.id:
                 self._queue.refill()
+                if socket.is_half_closed:  # for example, the client has come and gone during an election
+                    self.on_leave()
 
             # 4. Send the first requests. Without any, close the connection, get a link, or rest.
             if self._requests:

@@ -110,6 +110,9 @@ class SocketOwner(Protocol):
     def wait_for_tick(self) -> None:
         """Have `ClientSocket.check_progress` called at the next tick."""
 
+    def on_leave(self) -> None:
+        """Learn that the application has closed the connection, or its own side of it."""
+
     def on_close(self) -> None:
         """Release all that the client holds. This is called exactly once."""
 
@@ -198,11 +201,13 @@ class ClientSocket(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self.is_half_closed = True
+        self.owner.on_leave()
         self.finish()
         # True keeps the connection open for the remaining replies, which asyncio cannot do with TLS.
         return self._transport.get_extra_info("sslcontext") is None
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.owner.on_leave()
         self._end()
 
     def pause_writing(self) -> None:

@@ -67,6 +67,7 @@ class ProxyStatistics:
     unknown_replies: int = 0
     refused_requests: int = 0
     unrestored_connections: int = 0
+    abandoning_clients: int = 0
 
 
 class ServedClient(Protocol):
@@ -136,6 +137,8 @@ class ProxyCore:
         self._idle: dict[ServedClient, None] = {}
         self._ticked_at = network.now()
         self._identity = f"id={secrets.token_hex(8)},name={options.name},version={full_version()}"
+        self._abandoned_at = 0.0
+        """Time at which a client last left with a write in flight."""
         self.is_draining = False
         self._is_stopped = False
 
@@ -166,7 +169,9 @@ class ProxyCore:
         silent_s = max(shard.silent_s for shard in self.shards.all)
         return (
             f"{self._identity},clients={len(self.clients)},maxclients={self.options.maxclients},"
-            f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)}"
+            f"uptime={int(self.now)},leaderless={int(silent_s)},stopping={int(self.is_draining)},"
+            f"abandoning={self.statistics.abandoning_clients},"
+            f"abandoned_ago={int(self.now - self._abandoned_at)}"
         ).encode()
 
     # -- the clients
@@ -194,6 +199,11 @@ class ProxyCore:
         if self._by_id.get(id_) is client:
             del self._by_id[id_]
         self.end_subscribing(client)
+
+    def count_abandoning_client(self) -> None:
+        """Count a client that has left with a write in flight."""
+        self.statistics.abandoning_clients += 1
+        self._abandoned_at = self.now
 
     # -- time and the leader
 

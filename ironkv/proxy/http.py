@@ -21,6 +21,7 @@ COUNTERS: Final = {
     "rejected_connections": "Connections rejected by a limit, by protected mode, or for lack of a leader.",
     "evicted_clients": "Clients closed because of --maxmemory-clients.",
     "unrestored_connections": "Clients closed because their connection could not continue at a new leader.",
+    "abandoning_clients": "Clients that left with a write in flight, usually because of a short timeout.",
     "requests": "Requests received.",
     "leader_changes": "Leaders that the proxy has followed.",
     "resumed_runs": "Runs of requests whose outcome was asked of a leader after the loss of a connection.",

@@ -81,6 +81,14 @@ def handling_of(args: Args) -> Handling:
     return _handling_of_command(command)
 
 
+def is_write(args: Args) -> bool:
+    """Return whether a request writes or publishes without blocking, as an idle worker's BLPOP would."""
+    command = command_of(args)
+    if command is None or may_wait(command, args):
+        return False
+    return Handling.RECORDED in _handling_of_command(command)
+
+
 def _names_with(handling: Handling) -> frozenset[bytes]:
     return frozenset(
         name

@@ -14,6 +14,8 @@ SILENT_S: Final = 3.0
 LEADERLESS_S: Final = 3.0
 """Seconds for which a proxy may lack a leader that the nodes have."""
 NEAR: Final = 0.9
+ABANDONED_S: Final = 600
+"""Seconds for which a client that has left with a write in flight is reported."""
 
 
 class ProxyStatus(NamedTuple):
@@ -31,6 +33,10 @@ class ProxyStatus(NamedTuple):
     """Seconds since a leader last answered the proxy."""
     silent_s: float
     """Seconds since any node last heard from the proxy."""
+    abandoning_clients: int
+    """Clients that have left with a write in flight since the proxy's start."""
+    abandoned_ago_s: int
+    """Seconds from the last of these clients to the report."""
 
     @property
     def state(self) -> str:
@@ -61,6 +67,8 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(each["uptime"]),
             float(each["leaderless"]),
             float(each["silent_seconds"]),
+            int(each.get("abandoning", 0)),  # version 0.4.0 does not report these
+            int(each.get("abandoned_ago", 0)),
         )
 
     def has_successor(proxy: ProxyStatus) -> bool:
@@ -75,6 +83,15 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     versions = {node.info.get("ironkv_version") for node in nodes}
     for proxy in proxies_of(nodes):
         name = proxy.name
+        if proxy.abandoning_clients and proxy.abandoned_ago_s + proxy.silent_s < ABANDONED_S:
+            yield warning(
+                "client timeouts",
+                f"clients have left the proxy {name} with a write in flight: {proxy.abandoning_clients:,} "
+                f"since its start, the last one {duration(proxy.abandoned_ago_s)} ago. Such a write may "
+                "still take effect, and happens twice if the client sends it again. Unless these clients "
+                "were killed, their timeout is too short: make it longer than --failover-timeout, such as "
+                "15 s",
+            )
         if proxy.state == "silent":
             yield warning(
                 "proxies",
