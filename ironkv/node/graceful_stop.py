@@ -25,6 +25,7 @@ REDIRECT_S: Final = 0.1
 
 async def hand_over(group: Group, features: Features) -> None:
     """Transfer leadership and answer the requests in flight. The client ports must already be closed."""
+    features.recent.note_stop()
     features.priority.leave()
     group.end_hold(group.redirects.write_lost())
     driver = group.driver

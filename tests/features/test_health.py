@@ -58,6 +58,33 @@ def test_counts_cover_only_the_recent_past(make_cluster: Maker, monkeypatch: pyt
     assert (fields(node)["recent_rejected_connections"], fields(node)["recent_starts"]) == (0, 0)
 
 
+@pytest.mark.parametrize("is_orderly", [True, False])
+def test_only_starts_after_a_crash_are_reported(make_cluster: Maker, is_orderly: bool) -> None:
+    cluster = make_cluster(3).boot()
+    for _ in range(5):
+        cluster.elect()
+        cluster.advance(100)
+        for node in [*cluster.nodes.values()]:
+            if is_orderly:
+                node.features.recent.note_stop()
+            cluster.crash(node.id)
+        cluster.boot()
+    subjects = {each.subject for each in verdict(cluster, cluster.elect()).findings}
+    assert subjects & {"elections", "restarts"} == (set() if is_orderly else {"elections", "restarts"})
+
+
+def test_the_log_says_that_maxmemory_leaves_no_room(
+    make_cluster: Maker, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = make_cluster(1, maxmemory=1 << 20).boot()
+    client = cluster.elect().client()
+    assert caplog.text.count("without any key, so it can store nothing") == 1
+    for limit in ("100gb", "0", "2mb"):
+        client.ask(f"CONFIG SET maxmemory {limit}")
+        cluster.advance(2_100)
+    assert caplog.text.count("without any key, so it can store nothing") == 2
+
+
 def test_proxies_that_die_or_lack_the_leader_are_found(make_cluster: Maker) -> None:
     cluster = make_cluster(1).boot()
     node = cluster.elect()

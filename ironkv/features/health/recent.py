@@ -5,7 +5,8 @@ the node would not do: a disk that has become slow disappears behind a month of 
 recovered looks slow for days. So the node keeps samples of its counters, and reports the differences.
 
 Starts and elections are also kept in a file. When one leader after another crashes, every node has only just
-started, and none of them would remember the earlier elections.
+started, and none of them would remember the earlier elections. The file also tells whether the last stop was
+orderly. If so, neither the start nor the first leader after it is a sign of trouble.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -34,13 +35,16 @@ STALL_US: Final = 500_000
 EVENTS_MAX: Final = 100
 FILE: Final = "recent"
 
+_Kind: TypeAlias = Literal["start", "stop", "orderly start", "first leader", "election", "transfer"]
+"""`orderly start` follows a `stop`, and `first leader` is the leader that the node meets then."""
+
 
 class _RecentEvent(NamedTuple):
-    """A start of this node, or a new leader that it has seen."""
+    """A start or an orderly stop of this node, or a new leader that it has seen."""
 
     at_s: float
     """Unix time."""
-    kind: Literal["start", "election", "transfer"]
+    kind: _Kind
     term: int = 0
 
 
@@ -62,7 +66,9 @@ class RecentPast(Feature):
         self._file = Path(self.settings.node.data_dir) / FILE
         self._events = deque(_load(self._file), maxlen=EVENTS_MAX)
         self._is_saved = False
-        self._add_event("start")
+        self._expects_leader = bool(self._events) and self._events[-1].kind == "stop"
+        """Whether the node has started after an orderly stop, and has met no leader yet."""
+        self._add_event("orderly start" if self._expects_leader else "start")
         self._samples = deque([self._sample()], maxlen=RECENT_S // SAMPLE_EVERY_S)
         self._last_indexes: deque[tuple[float, int]] = deque(maxlen=RECENT_S)
         """(Steady time in ms, last index of the log), for each second in which the log has grown."""
@@ -74,16 +80,30 @@ class RecentPast(Feature):
 
     # -- starts and leaders
 
-    def _add_event(self, kind: Literal["start", "election", "transfer"], term: int = 0) -> None:
+    def _add_event(self, kind: _Kind, term: int = 0) -> None:
         self._events.append(_RecentEvent(self.group.scheduler.wall_ms() / 1000, kind, term))
         self._is_saved = False
 
     def _on_role(self) -> None:
         core = self.group.driver.core
-        if core.leader is None or any(each.term == core.term for each in self._events):
+        if core.leader is None:
             return
-        is_transfer = core.term - 1 in self.server.transferred_terms
-        self._add_event("transfer" if is_transfer else "election", core.term)
+        is_expected = self._expects_leader
+        self._expects_leader = False
+        if any(each.term == core.term for each in self._events):
+            return
+        if is_expected:  # if a leader was lost meanwhile, the nodes that kept running report that
+            self._add_event("first leader", core.term)
+        elif core.term - 1 in self.server.transferred_terms:
+            self._add_event("transfer", core.term)
+        else:
+            self._add_event("election", core.term)
+
+    def note_stop(self) -> None:
+        """Record that an orderly stop begins. The changes of leader that it causes here do not count."""
+        self.group.events.role_changed.unsubscribe(self._on_role)
+        self._add_event("stop")
+        self._save()
 
     def _save(self) -> None:
         """Write the events in the background, without a flush: their loss costs only a count."""
@@ -148,7 +168,8 @@ class RecentPast(Feature):
         now_s = self.group.scheduler.wall_ms() / 1000
         events = [each for each in self._events if abs(now_s - each.at_s) < RECENT_S]
         yield "recent_starts", sum(each.kind == "start" for each in events)
-        yield "recent_leader_terms", ",".join(f"{each.term}={each.kind}" for each in events if each.term)
+        changes = (each for each in events if each.kind in ("election", "transfer"))
+        yield "recent_leader_terms", ",".join(f"{each.term}={each.kind}" for each in changes)
         before = self._samples[0]
         now = self._sample()
         for name, count in now.counts.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from functools import partial
 from typing import Final, NamedTuple
@@ -23,6 +24,9 @@ from ironkv.server.server import Fields, Server
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import Args
 from ironkv.state.types.packing import shared_copy
+from ironkv.system import units
+
+log = logging.getLogger(__name__)
 
 HUGE_PAGES_INTERVAL_S: Final = 5.0
 DOCTOR_SHARE: Final = 0.8
@@ -51,6 +55,8 @@ class NodeMemory(Feature):
         cron = self.group.cron
         self._admission = server.admission
         self._admission.memory.provide(self)
+        self._judged_limit = 0
+        """Value of `limits.maxmemory` that `_warn_of_small_limit` has last seen."""
         self.counted = CountedMemory(
             self.keyspace, lambda: buffers.log_bytes(group), lambda: buffers.client_bytes(server.clients)
         )
@@ -74,6 +80,7 @@ class NodeMemory(Feature):
         cron.every(1.0, process_memory.return_unused)
         cron.every(1.0, Defragmenter(server).check)
         cron.every(1.0, self.check)
+        cron.every(1.0, self._warn_of_small_limit)
         cron.every(HUGE_PAGES_INTERVAL_S, HugePages().check)
 
     def _configure(self) -> None:
@@ -84,6 +91,23 @@ class NodeMemory(Feature):
             applied.unsubscribe(self.eviction.applied)
         self.eviction.configure()
         self.check()
+
+    def _warn_of_small_limit(self) -> None:
+        """Log once for each value if `limits.maxmemory` leaves no room for keys."""
+        limit = self.settings.limits.maxmemory
+        if limit == self._judged_limit:
+            return
+        self._judged_limit = limit
+        empty = self.counted.empty
+        if not any(map(len, self.keyspace.used())):  # the start has added Lua and the HTTP port since
+            empty = max(empty, self.counted.bytes())
+        if 0 < limit <= empty:
+            log.warning(
+                "maxmemory is %s, but this node needs %s without any key, so it can store nothing while it "
+                "leads: add that much to maxmemory",
+                units.size(limit),
+                units.size(empty),
+            )
 
     # -- admission
 
