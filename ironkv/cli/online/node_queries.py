@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from ironkv.admin.client.access import Access, StillLoading, Unreachable
 from ironkv.admin.client.connection import (
@@ -33,12 +33,32 @@ def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) 
     first = ask_node(access, "", access.host, access.port, sections, parameters)
     if first.why:
         raise Unreachable(first.why)
-    others = [member for member in first.members if member["id"] != first.id]
-    with ThreadPoolExecutor(max(len(others), 1)) as pool:
-        rest = pool.map(
-            lambda o: ask_node(access, o["id"], o["host"], o["port"], sections, parameters), others
+    # Behind a proxy or a load balancer, the first node has another address. A proxy also changes its INFO.
+    asked = [each for each in first.members if each["id"] != first.id or _is_indirect(access, first, each)]
+    with ThreadPoolExecutor(max(len(asked), 1)) as pool:
+        answers = pool.map(
+            lambda each: ask_node(access, each["id"], each["host"], each["port"], sections, parameters), asked
         )
-        return sorted([first, *rest], key=lambda each: each.id)
+        nodes = {member["id"]: answer for member, answer in zip(asked, answers, strict=True)}
+    direct = nodes.get(first.id)
+    if direct is None or direct.why or direct.info.get("run_id") != first.info.get("run_id"):
+        nodes[first.id] = first  # only the given address leads to this node, as through a tunnel
+    return sorted(nodes.values(), key=lambda each: each.id)
+
+
+def _is_indirect(access: Access, node: NodeStatus, listed: Mapping[str, Any]) -> bool:
+    """Return whether a node that has answered should be asked again, at its own address."""
+    if (listed["host"], listed["port"]) == (node.host, node.port):
+        return False
+    if len(node.members) > 1:
+        return True
+    # A single server in a container lists an address at which a stranger could get the password here.
+    try:
+        with access.connect(timeout=ANSWER_S) as client:
+            client.call("IRONKV", "LEADER")
+    except (OSError, ErrorReply, ProtocolFault) as error:
+        return "not available through the proxy" in str(error)
+    return False
 
 
 def ask_node(
