@@ -37,6 +37,7 @@ from ironkv.features.forwarding.leader import RemoteConnections
 from ironkv.features.health.exchange import FactsExchange
 from ironkv.features.health.proxies import ProxyReports
 from ironkv.features.health.recent import RecentPast
+from ironkv.features.health.warm_up import WarmUp
 from ironkv.features.hot_keys import HotKeys
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
@@ -118,7 +119,7 @@ class Features:
         """Build the features. `stop` makes the node stop in good order."""
         self.feature_level = FeatureLevel(server.group)
         self.comparison = ReplicaComparison(server.group)
-        self.priority = Priority(server.group)
+        self.priority = Priority(server.group, lambda: self.warm_up.is_active)
         self.lineage = Lineage(server.group)
         self.info = Info(server)
         self.memory = NodeMemory(server)
@@ -160,6 +161,7 @@ class Features:
         self.roles = Roles(server)
         self.standby = Standby(server)
         self.recent = RecentPast(server, self.comparison)
+        self.warm_up = WarmUp(server)
         self.facts = FactsExchange(server, self.info, self.config)
         self.topology = Topology(server, authorizer.accounts)
         self.cluster = ClusterCommands(server, self.topology)

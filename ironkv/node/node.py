@@ -138,6 +138,7 @@ class Node:
         else:  # a single node is its own majority, so clients never need to see it without a leader
             await wait_until(self.group, lambda: self.group.driver.settled)
         self.group.serve()
+        self.features.warm_up.begin()
         log.info("%s is ready", self.settings.node.id)
         sd_notify("READY=1\nSTATUS=Ready")
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -48,8 +49,9 @@ class _OfferSeries:
 class Priority:
     """Offers of this node, and those that it gets as leader."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, is_warming_up: Callable[[], bool]) -> None:
         self._group = group
+        self._is_warming_up = is_warming_up
         self._me = group.settings.node.id
         self._gap_ms = 2.0 * group.settings.raft.election_timeout_ms
         self._offers: dict[str, _OfferSeries] = {}
@@ -132,7 +134,8 @@ class Priority:
     def _could_lead(self) -> bool:
         group = self._group
         is_leaving = self._is_drained or self._is_stopping
-        return group.is_serving and not is_leaving and not group.persistence.disk.lacking
+        is_fit = group.is_serving and not self._is_warming_up() and not group.persistence.disk.lacking
+        return is_fit and not is_leaving
 
     # -- on the leader
 

@@ -8,6 +8,8 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 SINCE: Final = "{since}"
+WARM_UP: Final = "warm-up"
+"""Subject of the error that follows each start of a node for a while (`features.health.warm_up`)."""
 
 
 class Level(IntEnum):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.findings import WARM_UP, Finding, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fields
 from ironkv.system.progress import progress_of
 from ironkv.system.units import duration, size
@@ -22,7 +22,7 @@ SLOW_COMMIT_US: Final = 250_000
 COMMITS_MIN: Final = 100
 """Minimum number of commits for a meaningful percentile."""
 STARTS_MAX: Final = 4
-"""Recent starts of one node that maintenance can explain."""
+"""Recent starts of one node without an orderly stop before them that a few failures can explain."""
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -32,7 +32,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         else:
             checks = [
                 _membership, _replicas, _writes, _maxmemory, _storage, _progress, _followers, _standby,
-                _held_clients, _clients, _obstacles, _starts,
+                _held_clients, _clients, _obstacles, _starts, _warm_up,
             ]  # fmt: skip
         for check in checks:
             for finding in check(node):
@@ -58,6 +58,12 @@ def _difference(node: NodeStatus) -> str:
 
 def _loading(node: NodeStatus) -> Iterator[Finding]:
     yield trouble("state", f"{node.id}: {_difference(node) or progress_of(node.info)}")
+
+
+def _warm_up(node: NodeStatus) -> Iterator[Finding]:
+    work = node.info.get("ironkv_warming_up", "no")
+    if work != "no" and not node.is_recovering:
+        yield trouble(WARM_UP, f"{node.id} is still {work} after its start. Do not restart another node yet")
 
 
 def _membership(node: NodeStatus) -> Iterator[Finding]:
@@ -254,6 +260,6 @@ def _starts(node: NodeStatus) -> Iterator[Finding]:
     if (count := node.number("recent_starts")) > STARTS_MAX:
         yield warning(
             "restarts",
-            f"{node.id} has started {count} times {RECENTLY}. Its log says why it stopped. If the log just "
-            "ends, the node was killed, for example for lack of memory",
+            f"{node.id} has started {count} times {RECENTLY} without an orderly stop. Its log says why it "
+            "ended. If the log just ends, the node was killed, for example for lack of memory",
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from ironkv.admin.diagnosis.findings import Finding, warning
@@ -43,4 +43,11 @@ def _failed_documents(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     )
 
 
-CHECKS: Final = HealthChecks(of_loaded_nodes=[judge])
+def _note(info: Mapping[str, str]) -> str:
+    count = int(info.get("search_indexes_building", 0))
+    if not count:
+        return ""
+    return f"search indexes that the leader is building: {count:,}. Their queries wait"
+
+
+CHECKS: Final = HealthChecks(of_loaded_nodes=[judge], notes=[_note])

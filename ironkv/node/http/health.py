@@ -38,6 +38,7 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
         "running": "stopping" if stats["stopping"] else "",
         "leader": "" if raft["leader"] else _NO_LEADER,
         "complete": _RECOVERING if raft["fresh"] else "",
+        "warm": stats["warm_up"]["work"] if stats["warm_up"]["delays_readiness"] else "",
         **_history(stats),
     }
 

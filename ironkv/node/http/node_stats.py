@@ -23,6 +23,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
     group = node.group
     statistics = node.server.statistics
     loaded = node.group.persistence.progress
+    warm_up = node.features.warm_up
     commands_s, in_s, out_s = statistics.rates()
     return {
         "id": node.settings.node.id,
@@ -37,6 +38,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "loading_left_s": loaded.left_s,
         "recovery_seconds": loaded.took_s,
         "stopping": node.stopping,
+        "warm_up": {"work": warm_up.work, "delays_readiness": warm_up.delays_readiness},
         "raft": _raft(node),
         "nodes": _nodes(node),
         "clients": _clients(node),

@@ -324,6 +324,13 @@ class Indexing(Feature, Observer):
 
     # -- reports
 
+    def builds(self) -> str:
+        """Describe the builds in progress; return an empty string without any. A broken index is not one."""
+        count = sum(each.is_building for each in self.indexer.indexes.values())
+        if not count:
+            return ""
+        return "building 1 search index" if count == 1 else f"building {count:,} search indexes"
+
     def status(self) -> SearchStatus:
         """Return the figures for INFO, the metrics and the console."""
         indexes = [_status_of(index) for index in self.indexer.indexes.values()]

@@ -23,6 +23,7 @@ class SearchPart(ModulePart):
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         self.indexing = Indexing(server)
         self.cursors = Cursors(server, features.authorizer)
+        features.warm_up.wait_for(self.indexing.builds)
 
     def stats(self) -> dict[str, Any]:
         status = self.indexing.status()

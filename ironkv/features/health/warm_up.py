@@ -1,0 +1,104 @@
+"""Warm-up: the time after a start in which a node catches up, and modules derive their data from the keys.
+
+The node serves its clients meanwhile. But the next node of a rolling restart must not stop yet, or soon no
+node would have its search indexes. So `ironkv status` and /readyz fail during the warm-up.
+
+The warm-up happens once in a process. Later work, such as the build after FT.CREATE, begins on all nodes at
+the same moment, and would make all of them unready. That is also why the node first catches up with the
+leader: the entries or the snapshot that it has missed may bring such work.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+
+log = logging.getLogger(__name__)
+
+LIMIT_S: Final = 600
+"""Maximum seconds of the warm-up, from the moment at which the node knows a leader."""
+CATCHING_UP: Final = "catching up with the leader"
+
+
+class WarmUp(Feature):
+    """Warm-up of this node. It delays no request."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self._sources: list[Callable[[], str]] = []
+        self.is_active = False
+        self._first_term = 0
+        """Term of the node at its start."""
+        self._until_ms = inf
+        """Steady time at which the warm-up ends at the latest; infinite until a leader is known."""
+        self._is_current = False
+        """Whether the node has all writes that were acknowledged before its start."""
+        self._is_needed = False
+        """Whether the cluster may have no other node that is ready."""
+
+    def wait_for(self, work: Callable[[], str]) -> None:
+        """Continue the warm-up while `work` returns a text, such as `building 2 search indexes`."""
+        self._sources.append(work)
+
+    def begin(self) -> None:
+        """Begin the warm-up. The node must have loaded its state."""
+        self.is_active = True
+        self._first_term = self.group.driver.core.term
+        self.group.events.role_changed.subscribe(self._on_role)
+        self._on_role()
+
+    @property
+    def work(self) -> str:
+        """What the warm-up is waiting for; empty once it has ended."""
+        if self.is_active and self._until_ms < inf:
+            return self._unfinished()
+        return ""
+
+    @property
+    def delays_readiness(self) -> bool:
+        """Whether a load balancer should leave the clients to other nodes until the warm-up has ended."""
+        return self.is_active and not self._is_needed
+
+    def _unfinished(self) -> str:
+        of_modules = ", ".join(text for source in self._sources if (text := source()))
+        if of_modules or self._is_current:
+            return of_modules
+        return CATCHING_UP
+
+    def _on_role(self) -> None:
+        group = self.group
+        core = group.driver.core
+        has_met_leader = self._until_ms < inf
+        # After a start of all nodes, all of them warm up, and waiting would keep clients from plain keys.
+        # The node recognizes that case by its vote in an election before it has met any leader.
+        has_voted = core.term > self._first_term and core.leader is None and core.voted_for is not None
+        if group.leading or (has_voted and not has_met_leader):
+            self._is_needed = True
+        if core.leader is not None and not has_met_leader:
+            self._until_ms = group.scheduler.steady_ms() + 1000 * LIMIT_S
+            group.events.flush.subscribe(self._check)
+            group.confirm(self._on_caught_up, patience_ms=1000 * LIMIT_S)
+
+    def _on_caught_up(self, _: bool) -> None:
+        """Note the end of the round. It fails only after the time limit, or on a node that was removed."""
+        self._is_current = True
+
+    def _check(self) -> None:
+        """End the warm-up if its work is done or its time is up. The Raft timer also leads here."""
+        work = self._unfinished()
+        if work and self.group.scheduler.steady_ms() < self._until_ms:
+            return
+        if work:
+            log.warning("this node counts as ready after %d s, although it is still %s", LIMIT_S, work)
+        self.is_active = False
+        self.group.events.flush.unsubscribe(self._check)
+        self.group.events.role_changed.unsubscribe(self._on_role)
+
+    @reports("persistence")
+    def _info(self) -> Fields:
+        yield "ironkv_warming_up", self.work or "no"
