@@ -11,19 +11,22 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client
 from ironkv.admin.local.nodes import Facts
 from ironkv.admin.local.processes import Process, port_is_free
-from ironkv.admin.local.proxy import LocalProxy
+from ironkv.admin.local.proxy import LocalProxy, accepts_connections
 from ironkv.cli.__main__ import main
 from ironkv.cli.local import lifecycle, status
 from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
+from ironkv.cli.online.node_queries import read_status
 from ironkv.system.process_info import command_line, port_holder
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
@@ -199,6 +202,77 @@ def test_restart_keeps_the_data(script: Script) -> None:
     assert restarted.returncode == 0, restarted
     assert not set(pids) & set(script.pids())
     assert script.cluster.write("GET", "kept") == b"yes"
+
+
+@pytest.mark.system
+def test_rolling_restart_keeps_the_clients_of_the_proxy_served(script: Script) -> None:
+    (port,) = free_ports(1)
+    directory = str(script.cluster.directory)
+    try:
+        assert script.run("start", "--proxy-port", str(port)).returncode == 0
+        pids = script.pids()
+        leader = script.cluster.wait_for_leader()
+        with Client("127.0.0.1", port, 60.0) as client, ThreadPoolExecutor(1) as pool:
+            client.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+            restart = pool.submit(script.run, "restart", "--rolling")
+            count = 0
+            while not restart.done():
+                count += 1
+                assert client.call("HINCRBY", "doc", "n", 1) == count
+                assert client.call("FT.SEARCH", "i", "*", "NOCONTENT") == [1, b"doc"]
+                time.sleep(0.1)
+        restarted = restart.result()
+        assert restarted.returncode == 0, restarted
+        assert re.findall(r"stopping (\w+)", restarted.stdout)[2:] == [leader.id]
+        assert not set(pids) & set(script.pids())
+        shown = read_status(Access("127.0.0.1", port))
+        assert [each.port for each in shown] == [node.port for node in script.nodes], "not the proxy's port"
+        script.nodes[0].stop()
+        refused = script.run("restart", "--rolling", "node2")
+        assert refused.returncode == 1
+        assert "node1 is not running, so no further node is restarted" in refused.stderr
+        assert "stopping" not in refused.stdout
+    finally:
+        main(["cluster", "stop", "--dir", directory])
+
+
+@pytest.mark.system
+def test_orderly_starts_cause_no_finding(script: Script) -> None:
+    script.cluster.start()
+    for _ in range(5):
+        restarted = script.run("restart")
+        assert restarted.returncode == 0, restarted
+    assert "✓" in restarted.stdout
+    assert "last ten minutes" not in restarted.stdout
+
+
+@pytest.mark.system
+def test_a_proxy_that_reaches_no_leader_is_not_up(script: Script, capsys: pytest.CaptureFixture[str]) -> None:
+    (port,) = free_ports(1)
+    proxy = LocalProxy(port, script.nodes[0], script.cluster.directory)
+    proxy.start()
+    try:
+        wait_for(lambda: accepts_connections(port), "the proxy listens")
+        status.ProxyRow.read(proxy, are_nodes_up=True, after_start=False).print()
+    finally:
+        proxy.kill()
+    assert "✗ the proxy does not reach the leader" in capsys.readouterr().out
+
+
+def test_start_waits_for_a_node_that_is_slow_to_answer_and_to_follow(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+    monkeypatch.setattr(status, "time", SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses)))
+    first: Any = SimpleNamespace(id="node1")
+    second: Any = SimpleNamespace(id="node2")
+
+    def rows(_: object) -> list[status.Row]:
+        leader = Facts.of({"raft_role": "leader", "raft_leader": "node1"})
+        follower = Facts.of({"raft_role": "follower", "raft_leader": "node1" if sum(pauses) > 8 else ""})
+        return [status.Row(first, 1, leader), status.Row(second, 2, follower if sum(pauses) > 3 else None)]
+
+    monkeypatch.setattr(status, "_read_status", rows)
+    assert not status._are_up(status._read_settled(first, after_start=False))
+    assert status._are_up(status._read_settled(first, after_start=True))
 
 
 @pytest.mark.system
@@ -491,6 +565,6 @@ def test_status_shows_the_progress_of_a_loading_node(
 @pytest.mark.system
 def test_status_shows_the_proxy_above_the_verdict(capsys: pytest.CaptureFixture[str], script: Script) -> None:
     node = script.nodes[0]
-    proxy = status.ProxyRow(LocalProxy(7006, node, node.directory), 1, is_up=True)
+    proxy = status.ProxyRow(LocalProxy(7006, node, node.directory), 1, is_listening=True, is_up=True)
     status.print_table([status.Row(node, None, None)], proxy)
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["node1", "proxy", "✗"]

@@ -109,6 +109,12 @@ class Facts:
         """Progress of a loading node, such as `loading, 62 %, 8 s left`; empty for other nodes."""
         return progress_of(self.all)
 
+    @property
+    def warm_up(self) -> str:
+        """Work that follows the node's start, such as `building 1 search index`; empty once it is done."""
+        work = self.all.get("ironkv_warming_up", "no")
+        return "" if work == "no" else work
+
     @classmethod
     def of(cls, fields: Mapping[str, str]) -> Facts:
         def number(name: str) -> int:

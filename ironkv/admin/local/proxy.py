@@ -7,11 +7,13 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.nodes import Node
 
 HOST: Final = "127.0.0.1"
 PROXY_ID: Final = "proxy"
+ANSWER_S: Final = 3.0
 
 
 class LocalProxy(BackgroundProgram):
@@ -24,6 +26,17 @@ class LocalProxy(BackgroundProgram):
 
     def _command_line(self) -> list[str]:
         return [*proxy_command_line(self.port, self._node), "--dir", str(self.directory)]
+
+    def serves(self) -> bool:
+        """Return whether a leader answers through the proxy, if only by asking for a password."""
+        try:
+            with Client(HOST, self.port, ANSWER_S, self._node.access.context) as client:
+                client.call("PING")
+        except ErrorReply as error:
+            return error.code != "CLUSTERDOWN"
+        except (OSError, ProtocolFault):
+            return False
+        return True
 
 
 def proxy_command_line(port: int, node: Node) -> list[str]:

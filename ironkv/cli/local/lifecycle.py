@@ -12,7 +12,7 @@ from ironkv import exit_status
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
-from ironkv.admin.local.nodes import Node
+from ironkv.admin.local.nodes import FOLLOWER, LEADER, Node
 from ironkv.admin.local.processes import port_is_free
 from ironkv.admin.local.proxy import HOST, LocalProxy, accepts_connections
 from ironkv.cli.failure import Refused
@@ -43,18 +43,7 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
     if not absent:
         _print_console(wanted[0], directory.share_token(cluster))
         return
-    _check_ports(absent)
-    for name in PER_NODE:
-        if os.environ.pop(name, None) is not None:
-            print(f"· ignoring {name}: it cannot apply to all nodes")
-    share_secret(cluster, make=True)
-    directory.share_mode(cluster)
-    token = directory.share_token(cluster)
-    command = directory.command("start {id}")
-    for node in absent:
-        node.environment = {"IRONKV_NODE_START_COMMAND": command, **(node.environment or os.environ)}
-        print(f"· starting {node.id} on {node.address}", flush=True)
-        node.start()
+    token = _launch(directory, cluster, absent)
     for name, shard in directory.shards(cluster).items():
         if not (own := [node for node in absent if node in shard.nodes]):
             continue
@@ -64,6 +53,83 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
             logs = directory.command("logs")
             print(f"✗ no leader within {START_TIMEOUT:g} s: see `{logs}`", file=sys.stderr)
     _print_console(absent[0], token)
+
+
+def _launch(directory: ClusterDirectory, cluster: NodeSet, nodes: Sequence[Node]) -> str:
+    """Start the processes of stopped nodes, and return the token of the console. Raises Refused."""
+    _check_ports(nodes)
+    for name in PER_NODE:
+        if os.environ.pop(name, None) is not None:
+            print(f"· ignoring {name}: it cannot apply to all nodes")
+    share_secret(cluster, make=True)
+    directory.share_mode(cluster)
+    token = directory.share_token(cluster)
+    command = directory.command("start {id}")
+    for node in nodes:
+        node.environment = {"IRONKV_NODE_START_COMMAND": command, **(node.environment or os.environ)}
+        print(f"· starting {node.id} on {node.address}", flush=True)
+        node.start()
+    return token
+
+
+def restart_in_turn(
+    directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node], grace_s: float
+) -> None:
+    """Restart one node after the other, each once all nodes of its shard are ready.
+
+    The leader comes last, so that it hands over only once. Raises Refused, and then stops no further node.
+    """
+    for shard in directory.shards(cluster).values():
+        own = [node for node in shard.nodes if node in wanted]
+        if not own:
+            continue
+        left = [node for node in own if node.process() is not None]
+        if absent := [node for node in own if node not in left]:
+            _launch(directory, cluster, absent)
+        leader = _wait_until_ready(shard)
+        while left:
+            node = next((each for each in left if each.id != leader), left[0])
+            left.remove(node)
+            stop([node], grace_s)
+            _launch(directory, cluster, [node])
+            leader = _wait_until_ready(shard)
+        _make_preferred_lead(shard, own)
+
+
+def _wait_until_ready(shard: NodeSet) -> str:
+    """Wait until all nodes follow one leader and have warmed up, and return that leader's id.
+
+    Loading may take as long as it progresses, and each node limits its own warm-up. Raises Refused.
+    """
+    deadline = time.monotonic() + START_TIMEOUT
+    reported = time.monotonic()
+    loading = ""
+    while True:
+        for node in shard.nodes:
+            if node.process() is None:
+                why = f"{node.id} is not running, so no further node is restarted (see {node.log_path})"
+                raise Refused(why, max(node.last_status, exit_status.FAILED))
+        facts = shard.facts()
+        known = [each for each in facts.values() if each is not None and each.role in (LEADER, FOLLOWER)]
+        leaders = {each.all.get("raft_leader", "") for each in known}
+        warming = "; ".join(
+            f"{name} is {each.warm_up}" for name, each in facts.items() if each and each.warm_up
+        )
+        is_whole = len(known) == len(facts) and not any(each.recovering for each in known)
+        if is_whole and not warming and len(leaders) == 1 and (leader := leaders.pop()):
+            return leader
+        now = time.monotonic()
+        before = loading
+        loading = loading_nodes(facts)
+        if warming or loading != before:
+            deadline = now + START_TIMEOUT
+        if now >= deadline:
+            why = wrong_password(shard.nodes, facts) or "not all nodes follow one leader"
+            raise Refused(f"{why}, so no further node is restarted")
+        if (loading or warming) and now - reported > REPORT_INTERVAL:
+            reported = now
+            print(f"· {loading or warming}", flush=True)
+        time.sleep(0.1)
 
 
 def start_proxy(proxy: LocalProxy) -> None:

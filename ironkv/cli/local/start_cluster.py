@@ -95,6 +95,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "--timeout", type=arguments.seconds, default=GRACE_S, metavar="SECONDS",
             help="time from SIGTERM to SIGKILL (default: %(default)g)",
         )  # fmt: skip
+    restarting.add_argument(
+        "--rolling", action="store_true",
+        help="restart one node at a time, each once the others are ready, so that clients are still served. "
+        "The proxy is restarted only if it is named",
+    )  # fmt: skip
     showing.epilog = (
         "If all nodes are up and follow one leader, this also shows the errors and warnings of "
         "`ironkv doctor`. The exit status is 0 if they are up and there is no error, and 1 otherwise."
@@ -229,6 +234,11 @@ def _restart(options: argparse.Namespace) -> int:
     chosen = _chosen(cluster, options.ids)
     proxy = _chosen_proxy(directory, cluster, options.ids)
     with _changing(directory, options):
+        if options.rolling:
+            lifecycle.restart_in_turn(directory, cluster, chosen, options.timeout)
+            chosen = []
+            if PROXY_ID not in options.ids:  # its clients would lose their connections
+                proxy = None
         _shut_down(chosen, proxy, options.timeout)
         _bring_up(directory, cluster, chosen, proxy)
     return _show(directory, cluster, options, after_start=True)

@@ -16,8 +16,17 @@ from dataclasses import dataclass
 from ironkv import exit_status
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import ErrorReply, info
-from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, trouble, warning, worst, worst_first
-from ironkv.admin.local.cluster import NodeSet
+from ironkv.admin.diagnosis.findings import (
+    WARM_UP,
+    Finding,
+    Level,
+    texts_at,
+    trouble,
+    warning,
+    worst,
+    worst_first,
+)
+from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.admin.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
 from ironkv.admin.local.proxy import LocalProxy, accepts_connections
 from ironkv.system.process_info import port_holder
@@ -26,6 +35,8 @@ ELECTION_TIMEOUT = 2.0
 """Seconds for which `status` waits until an election is over and all nodes follow the leader."""
 SETTLING_TIMEOUT = 2.0
 """Seconds for which it then waits while the checks find an error. Nodes that have just started cause some."""
+JOINING_TIMEOUT = 30.0
+"""Seconds for which a start waits until all running nodes answer and follow, and the proxy serves."""
 ROLES = {
     LEADER: "👑 LEADER",
     FOLLOWER: "📋 FOLLOWER",
@@ -54,20 +65,30 @@ class ProxyRow:
 
     proxy: LocalProxy
     pid: int | None
+    is_listening: bool
     is_up: bool
+    """Whether the proxy listens, and serves its clients if the nodes do."""
 
     @classmethod
-    def read(cls, proxy: LocalProxy) -> ProxyRow:
+    def read(cls, proxy: LocalProxy, *, are_nodes_up: bool, after_start: bool) -> ProxyRow:
         process = proxy.process()
         if process is None:
-            return cls(proxy, None, is_up=False)
-        return cls(proxy, process.pid, accepts_connections(proxy.port))
+            return cls(proxy, None, is_listening=False, is_up=False)
+        is_listening = is_up = accepts_connections(proxy.port)
+        if is_listening and are_nodes_up:
+            try:
+                wait_for(proxy.serves, "the proxy serves", JOINING_TIMEOUT if after_start else 0.0)
+            except NeverHappened:
+                is_up = False
+        return cls(proxy, process.pid, is_listening, is_up)
 
     def print(self) -> None:
-        cells = _process_cells(self.proxy.id, is_running=self.pid is not None, is_listening=self.is_up)
+        cells = _process_cells(self.proxy.id, is_running=self.pid is not None, is_listening=self.is_listening)
         print(" | ".join([*cells, f"port {self.proxy.port}"]))
-        if not self.is_up:
+        if not self.is_listening:
             print("✗ the proxy is not up")
+        elif not self.is_up:
+            print(f"✗ the proxy does not reach the leader: see {self.proxy.log_path}")
 
 
 def show(
@@ -78,10 +99,12 @@ def show(
     `after_start` says that the exit status only tells whether the nodes are up. A developer who restarts the
     cluster often causes an error of the checks, but each of these starts has succeeded.
     """
-    rows = _read_settled(cluster)
+    rows = _read_settled(cluster, after_start=after_start)
     status = _exit_status(rows)
-    problems = [] if status else _settled_problems(rows)
-    proxy_row = None if proxy is None else ProxyRow.read(proxy)
+    problems = [] if status else _settled_problems(rows, after_start=after_start)
+    proxy_row = None
+    if proxy is not None:
+        proxy_row = ProxyRow.read(proxy, are_nodes_up=not status, after_start=after_start)
     status = status or _proxy_status(proxy_row)
     has_error = worst(problems) is Level.TROUBLE
     if as_json:
@@ -107,15 +130,17 @@ def show_shards(
     after_start: bool = False,
 ) -> int:
     """Print the state of the nodes of all shards, and return the exit status for it, as `show` does."""
-    tables = {name: _read_settled(shard) for name, shard in shards.items()}
+    tables = {name: _read_settled(shard, after_start=after_start) for name, shard in shards.items()}
     fields = {name: _cluster_fields(rows) for name, rows in tables.items()}
     slots = {name: _slot_count(each) for name, each in fields.items()}
     unjoined = [name for name, each in fields.items() if "shard_unjoined" in each]
     is_whole = is_formed and not unjoined
     status = max([*map(_exit_status, tables.values()), 0 if is_whole else exit_status.FAILED])
     first = next(iter(tables.values()))
-    problems = [] if status else _settled_problems(first)
-    proxy_row = None if proxy is None else ProxyRow.read(proxy)
+    problems = [] if status else _settled_problems(first, after_start=after_start)
+    proxy_row = None
+    if proxy is not None:
+        proxy_row = ProxyRow.read(proxy, are_nodes_up=not status, after_start=after_start)
     status = status or _proxy_status(proxy_row)
     has_error = worst(problems) is Level.TROUBLE
     if as_json:
@@ -143,15 +168,19 @@ def show_shards(
     return exit_status.FAILED if has_error and not after_start else status
 
 
-def _settled_problems(rows: Sequence[Row]) -> list[Finding]:
+def _settled_problems(rows: Sequence[Row], *, after_start: bool) -> list[Finding]:
     """Return the errors and warnings of the cluster to which these running nodes belong, the worst first."""
     leader = next(row.node for row in rows if _role(row) == LEADER)
     deadline = time.monotonic() + SETTLING_TIMEOUT
-    found = _findings(leader)
-    while worst(found) is Level.TROUBLE and time.monotonic() < deadline:
-        time.sleep(0.2)
+    while True:
         found = _findings(leader)
-    return [each for each in worst_first(found) if each.is_problem]
+        if after_start:  # the nodes serve during their warm-up, so the start has succeeded
+            found = [
+                each._replace(level=Level.WARNING) if each.subject == WARM_UP else each for each in found
+            ]
+        if worst(found) is not Level.TROUBLE or time.monotonic() >= deadline:
+            return [each for each in worst_first(found) if each.is_problem]
+        time.sleep(0.2)
 
 
 def _findings(node: Node) -> list[Finding]:
@@ -255,14 +284,30 @@ def _read_status(cluster: NodeSet) -> list[Row]:
     return rows
 
 
-def _read_settled(cluster: NodeSet) -> list[Row]:
-    """Query the nodes, and wait for up to ELECTION_TIMEOUT until an election is over."""
-    rows = _read_status(cluster)
-    deadline = time.monotonic() + ELECTION_TIMEOUT
-    while (_is_electing(rows) or _not_following(rows)) and time.monotonic() < deadline:
-        time.sleep(0.1)
+def _read_settled(cluster: NodeSet, *, after_start: bool) -> list[Row]:
+    """Query the nodes, and wait until an election is over, or after a start until the nodes have joined."""
+    began = time.monotonic()
+    while True:
         rows = _read_status(cluster)
-    return rows
+        patience_s = 0.0
+        if after_start and _is_joining(rows):
+            patience_s = JOINING_TIMEOUT
+        elif _is_electing(rows) or _not_following(rows):
+            patience_s = ELECTION_TIMEOUT
+        if time.monotonic() - began >= patience_s:
+            return rows
+        time.sleep(0.1)
+
+
+def _is_joining(rows: Sequence[Row]) -> bool:
+    """Return whether the nodes are not up, but may soon be without help.
+
+    On a busy machine, a node may miss one query, or need seconds to hear from the leader.
+    """
+    if _are_up(rows) or leader_elsewhere({row.node.id: row.facts for row in rows}):
+        return False
+    is_removed = any(row.facts and row.facts.all.get("raft_member") == "0" for row in rows)
+    return not is_removed and all(row.pid is not None and _role(row) != LOCKED for row in rows)
 
 
 def _are_up(rows: Sequence[Row]) -> bool:
