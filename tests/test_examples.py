@@ -6,6 +6,8 @@ redis-cli and of Python programs must be those on the page, except for times.
 A comment `<!-- not run here: … -->` before a block names what covers it instead. A block of Python that
 begins with a file name in a comment is saved under that name. A page that installs packages runs only at
 night, in a new virtual environment, with the newest releases of these packages.
+
+Each page must work alone, and also behind the pages before it, whose folder and keys it then finds.
 """
 
 from __future__ import annotations
@@ -52,14 +54,19 @@ PAGES = [
     for page in (ROOT / "README.md", *sorted((ROOT / "docs" / "get-started").glob("*.md")))
     if any(examples(page.read_text()))
 ]
+READING_ORDER = [
+    "README.md",
+    *(f"docs/get-started/{name}.md" for name in ("index", "python-tests", "cluster", "agent")),
+]
+GUIDES = [f"docs/guides/{name}.md" for name in ("json", "search", "bloom-filters", "change-feed")]
+"""Guides whose examples need only a server. Readers try them on the cluster of the tutorial."""
 
 
 def installs_packages(page: str) -> bool:
     return any(command.startswith("pip install") for command, _ in examples((ROOT / page).read_text()))
 
 
-def with_free_ports(text: str) -> str:
-    port = port_for_a_cluster()
+def with_ports_from(port: int, text: str) -> str:
     return re.sub(r"\b700\d\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), text)
 
 
@@ -123,10 +130,31 @@ class Terminal:
 
         wait_for(is_ready, "the server is ready")
 
-    def close(self) -> None:
-        for server in self._servers:
+    def follow(self, text: str) -> None:
+        """Run the examples of a page, and check their output. Then end its servers, as Ctrl-C would."""
+        for name, code in PYTHON_FILE.findall(text):
+            (self.folder / name).write_text(code)
+        for command, shown in examples(text):
+            if command.startswith("ironkv serve"):
+                self.serve(command, int(command.partition("--port ")[2].split()[0]))
+                continue
+            done = self.run(command)
+            fails = re.search("^[!✗] ", shown, re.MULTILINE) is not None
+            assert done.returncode == int(fails), f"$ {command}\n{done.stdout}{done.stderr}"
+            if shown and command.startswith(("redis-cli", "python ")):
+                assert without_times(done.stdout) == without_times(shown), command
+            else:
+                assert "(error)" not in done.stdout, command
+        self._end_servers()
+
+    def _end_servers(self) -> None:
+        while self._servers:
+            server = self._servers.pop()
             server.kill()
             server.wait()
+
+    def close(self) -> None:
+        self._end_servers()
         for pid_file in self.folder.glob("*/ironkv_node1.pid"):
             self.run(f"ironkv cluster stop --dir {pid_file.parent.name}")
 
@@ -137,21 +165,28 @@ class Terminal:
     [pytest.param(page, marks=pytest.mark.nightly) if installs_packages(page) else page for page in PAGES],
 )
 def test_examples_work_as_shown(page: str, tmp_path: Path) -> None:
-    text = with_free_ports((ROOT / page).read_text())
     with contextlib.closing(Terminal(tmp_path)) as terminal:
         if installs_packages(page):
             terminal.enter_new_environment()
-        for name, code in PYTHON_FILE.findall(text):
-            (terminal.folder / name).write_text(code)
-        for command, shown in examples(text):
-            if command.startswith(("ironkv serve", "ironkv proxy")):
-                terminal.serve(command, int(command.partition("--port ")[2].split()[0]))
-                continue
-            done = terminal.run(command)
-            fails = re.search("^[!✗] ", shown, re.MULTILINE) is not None
-            assert done.returncode == int(fails), f"$ {command}\n{done.stdout}{done.stderr}"
-            if command.startswith(("redis-cli", "python ")):
-                assert without_times(done.stdout) == without_times(shown), command
+        terminal.follow(with_ports_from(port_for_a_cluster(), (ROOT / page).read_text()))
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("with_packages", [False, pytest.param(True, marks=pytest.mark.nightly)])
+def test_examples_work_in_a_readers_order_on_one_cluster(with_packages: bool, tmp_path: Path) -> None:
+    assert {*PAGES} <= {*READING_ORDER}
+    port = port_for_a_cluster()
+    with contextlib.closing(Terminal(tmp_path)) as terminal:
+        if with_packages:
+            terminal.enter_new_environment()
+            assert terminal.run("pip install pytest redis").returncode == 0
+        for page in READING_ORDER:
+            if with_packages or not installs_packages(page):
+                terminal.follow(with_ports_from(port, (ROOT / page).read_text()))
+        assert terminal.run("ironkv cluster start --dir demo").returncode == 0
+        for page in GUIDES:
+            text = re.sub("(?m)^    ", "", (ROOT / page).read_text())  # blocks within a numbered list
+            terminal.follow(text.replace("redis-cli ", f"redis-cli -p {port} "))
 
 
 def test_recording_shows_the_commands_of_the_readme() -> None:

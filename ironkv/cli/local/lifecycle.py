@@ -103,7 +103,7 @@ def _wait_until_ready(shard: NodeSet) -> str:
     """
     deadline = time.monotonic() + START_TIMEOUT
     reported = time.monotonic()
-    loading = ""
+    loading = shown = ""
     while True:
         for node in shard.nodes:
             if node.process() is None:
@@ -126,9 +126,11 @@ def _wait_until_ready(shard: NodeSet) -> str:
         if now >= deadline:
             why = wrong_password(shard.nodes, facts) or "not all nodes follow one leader"
             raise Refused(f"{why}, so no further node is restarted")
-        if (loading or warming) and now - reported > REPORT_INTERVAL:
+        work = loading or warming
+        if work and work != shown and now - reported > REPORT_INTERVAL:
             reported = now
-            print(f"· {loading or warming}", flush=True)
+            shown = work
+            print(f"· {work}", flush=True)
         time.sleep(0.1)
 
 
