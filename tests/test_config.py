@@ -282,7 +282,7 @@ def test_values_of_another_type_are_converted(write: Write, key: str, toml: str,
         (
             "[zoo]\nape = 1",
             "zoo (node.toml): no such setting; known sections are node, server, cluster, tls, raft, limits, "
-            "journal, archive, snapshot, disk, slowlog, latency, http, log, audit",
+            "journal, archive, snapshot, disk, slowlog, latency, search, http, log, audit",
         ),
     ],
 )

@@ -108,6 +108,20 @@ def test_each_directive_has_one_meaning() -> None:
     assert len(names) == len(set(names))
 
 
+def test_directives_and_options_of_modules_are_obeyed_or_ignored() -> None:
+    settings = loaded(
+        "loadmodule redisearch.so NOGC MAXSEARCHRESULTS -1 workers 4 DEFAULT_DIALECT 2 _NUMERIC_COMPRESS no\n"
+        "loadmodule redisbloom.so ERROR_RATE 0.01 CF_MAX_EXPANSIONS 9\n"
+        "loadmodule libsearch.so --reader-threads 2\n"
+        "search-timeout 1000\nsearch-on-timeout fail\nsearch-min-prefix 2\nts-num-threads 3"
+    )
+    search = settings.search
+    assert (search.timeout_ms, search.default_dialect, search.max_search_results) == (1000, 2, 1 << 31)
+    assert settings.ignored == ("search-on-timeout", "search-min-prefix", "ts-num-threads")
+    assert "MINPREFIX: not supported" in refusal("loadmodule redisearch.so MINPREFIX 1")
+    assert "the module has no option SPEED" in refusal("loadmodule redisearch.so SPEED 1")
+
+
 def test_only_the_modules_that_are_built_in_may_be_loaded() -> None:
     accepted = "loadmodule /usr/lib/redis/modules/rejson.so\nloadmodule ./redisearch.so MAXSEARCHRESULTS 10"
     said = refusal(f"{accepted}\nloadmodule ./redistimeseries.so")
@@ -120,7 +134,7 @@ def test_only_the_modules_that_are_built_in_may_be_loaded() -> None:
     "line",
     [
         "replicaof 10.0.0.1 6379", "slaveof 10.0.0.1 6379", 'rename-command FLUSHALL ""', "loadmodule a.so",
-        "cluster-enabled yes",
+        "cluster-enabled yes", "search-min-stem-len 2", "search-default-scorer TFIDF", "bf-error-rate 0.001",
         "min-slaves-to-write 1", "databases 17",
         "tls-ciphers HIGH", "tls-protocols TLSv1.1", "sentinel monitor a 10.0.0.1 6379 2",
     ],

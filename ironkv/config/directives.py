@@ -79,6 +79,29 @@ NO_EFFECT: Final = {
         backupdirname backup-sealed-ttl hash-min-template-entries hash-max-template-entries
         hash-rdb-load-min-template-entries hash-rdb-load-max-template-entries
         hash-rdb-load-template-disassembly-threshold""",
+    "They tune parts of Redis's query engine that IronKV does not have": """
+        search-bg-index-sleep-duration-us search-bg-index-sleep-gap search-bm25std-tanh-factor
+        search-conn-per-shard search-connect-timeout search-cursor-reply-threshold
+        search-disk-buffer-percentage search-enable-unstable-features search-fork-gc-clean-numeric-empty-nodes
+        search-fork-gc-clean-threshold search-fork-gc-retry-interval search-fork-gc-run-interval
+        search-fork-gc-sleep-before-exit search-friso-ini search-gc-policy search-gc-scan-size
+        search-indexer-yield-every-ops search-io-threads search-max-doctablesize search-min-operation-workers
+        search-min-phonetic-term-len search-mt-mode search-no-gc search-no-mem-pools
+        search-partial-indexed-docs search-raw-docid-encoding search-threads search-tiered-hnsw-buffer-limit
+        search-topology-validation-timeout search-union-iterator-heap search-vss-max-resize search-workers
+        search-workers-priority-bias-threshold search-_bg-index-mem-pct-thr search-_bg-index-oom-pause-time
+        search-_fallback-to-main-thread-when-block-client-unavailable search-_free-resource-on-thread
+        search-_info-on-zero-indexes search-_max-trim-delay-ms search-_min-trim-delay-ms
+        search-_numeric-compress search-_numeric-ranges-parents search-_print-profile-clock
+        search-_prioritize-intersect-union-children search-_simulate-in-flex
+        search-_trimming-state-check-delay-ms""",
+    "A query gives its whole result, or fails at one of IronKV's own limits": """
+        search-index-cursor-limit search-max-aggregate-groups search-max-prefix-expansions search-on-oom
+        search-on-timeout""",
+    "They concern cuckoo filters and time series, which IronKV does not have": """
+        cf-bucket-size cf-expansion-factor cf-initial-size cf-max-expansions cf-max-iterations
+        ts-chunk-size-bytes ts-compaction-policy ts-duplicate-policy ts-encoding ts-ignore-max-time-diff
+        ts-ignore-max-val-diff ts-num-threads ts-retention-policy""",
     "IronKV always takes the safest choice": """
         enable-module-command enable-protected-configs sanitize-dump-payload""",
 }
@@ -86,6 +109,7 @@ NO_EFFECT: Final = {
 
 _OWN_CERTIFICATE: Final = "a node uses tls-cert-file and tls-key-file in both directions"
 _CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
+_RESERVE: Final = "create the filter with BF.RESERVE or BF.INSERT"
 UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "replicaof": (("", "no one"), "nodes join a cluster with --join, and `ironkv migrate` follows a Redis"),
     "rename-command": ((), "restrict commands with ACL SETUSER, such as `ACL SETUSER default -flushall`"),
@@ -111,8 +135,39 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "tls-dh-params-file": (("",), _CIPHERS),
     "tls-expected-peer-name": (("",), "nodes check certificates against cluster.nodes"),
     "tls-auth-clients-user": (("off",), "clients log in with AUTH"),
+    "search-cursor-max-idle": (("300000",), "a cursor ends after 300,000 ms, or earlier with MAXIDLE"),
+    "search-default-scorer": (("bm25std",), "the default is BM25STD, and a query may name its own SCORER"),
+    "search-ext-load": (("",), "search has no extensions"),
+    "search-min-prefix": (("2",), "a prefix always needs 2 bytes"),
+    "search-min-stem-len": (("4",), "words are always stemmed from 4 bytes on"),
+    "search-monitor-expiration": (("yes",), "a query never finds an expired key or field"),
+    "search-multi-text-slop": (("100",), "a phrase stays within one value of an array"),
+    "bf-error-rate": (("0.01",), f"for another error rate than 0.01, {_RESERVE}"),
+    "bf-expansion-factor": (("2",), f"for another expansion than 2, {_RESERVE}"),
+    "bf-initial-size": (("100",), f"for another capacity than 100, {_RESERVE}"),
 }
 """Directive -> the values with which Redis behaves as IronKV does, and the advice for any other value."""
+
+MODULE_OPTIONS: Final = {
+    "ERROR_RATE": "bf-error-rate",
+    "EXTLOAD": "search-ext-load",
+    "FORKGC_SLEEP_BEFORE_EXIT": "search-fork-gc-sleep-before-exit",
+    "FRISOINI": "search-friso-ini",
+    "GCSCANSIZE": "search-gc-scan-size",
+    "INITIAL_SIZE": "bf-initial-size",
+    "MAXAGGREGATERESULTS": "search-max-aggregate-results",
+    "MAXDOCTABLESIZE": "search-max-doctablesize",
+    "MAXPREFIXEXPANSIONS": "search-max-prefix-expansions",
+    "MAXEXPANSIONS": "search-max-prefix-expansions",
+    "MAXSEARCHRESULTS": "search-max-search-results",
+    "MINPREFIX": "search-min-prefix",
+    "MINSTEMLEN": "search-min-stem-len",
+    "NOGC": "search-no-gc",
+    "PRIVILEGED_THREADS_NUM": "search-workers-priority-bias-threshold",
+    "SEARCH_THREADS": "search-threads",
+    "WORKER_THREADS": "search-workers",
+}
+"""Option of `loadmodule` or FT.CONFIG -> its directive, unless the names follow `directive_of_option`."""
 
 FLAGS: Final = {
     "node-id": "node.id",
@@ -146,6 +201,25 @@ def canonical(name: str) -> str:
     if name.endswith("_cpulist"):
         return name.replace("_", "-")
     return ALIASES.get(name) or name.replace("slave", "replica")
+
+
+def directive_of_option(option: str) -> str | None:
+    """Return the directive for an option of a module, such as search-on-timeout for ON_TIMEOUT, or None."""
+    name = option[:1].lower() + option[1:].lower().replace("_", "-")
+    for directive in (MODULE_OPTIONS.get(option.upper(), ""), f"search-{name}", name):
+        is_known = directive in PARAMETERS or directive in _IGNORED or directive in UNSUPPORTED
+        if is_known and directive.startswith(("search-", "bf-", "cf-")):
+            return directive
+    return None
+
+
+def settings_of_option(directive: str, text: str) -> dict[str, object]:
+    """Return the settings for a result of `directive_of_option`, perhaps none. Raises InvalidParameter."""
+    if directive in PARAMETERS:
+        return PARAMETERS[directive].changes(text, Settings())
+    if directive in UNSUPPORTED:
+        _check_harmless(directive, (text,))
+    return {}
 
 
 class Translation:
@@ -211,12 +285,10 @@ class Translation:
         if name == "user":
             return self._add_user(directive.words)
         if name == "loadmodule" and directive.words and _is_built_in(directive.words[0]):
-            return {}
+            return _settings_of_module(directive.words[1:])
         if name in UNSUPPORTED:
-            harmless, advice = UNSUPPORTED[name]
-            if directive.words and text.lower() in harmless:
-                return {}
-            raise InvalidParameter(f"not supported; {advice}")
+            _check_harmless(name, directive.words)
+            return {}
         if "." in name:
             return {name: _one_value(directive)}
         if name in PARAMETERS or name in ("requirepass", "databases", "tls-protocols", "tls-replication"):
@@ -255,6 +327,32 @@ class Translation:
         login = f"#{hashlib.sha256(password).hexdigest()}" if password else "nopass"
         rules = set(words[1:]) - {"sanitize-payload", "alldbs"}
         return words[:1] == ("default",) and rules == _UNRESTRICTED | {login}
+
+
+def _check_harmless(name: str, words: Sequence[str]) -> None:
+    """Raise InvalidParameter unless Redis behaves as IronKV does with this value of an `UNSUPPORTED` name."""
+    harmless, advice = UNSUPPORTED[name]
+    if not words or " ".join(words).lower() not in harmless:
+        raise InvalidParameter(f"not supported; {advice}")
+
+
+def _settings_of_module(options: Sequence[str]) -> dict[str, object]:
+    """Return the settings for the options behind the file of `loadmodule`. Raises InvalidParameter."""
+    changes: dict[str, object] = {}
+    words = iter(options)
+    for option in words:
+        if option.startswith("--"):  # Valkey's search module has such flags, for its threads and its log
+            break
+        directive = directive_of_option(option)
+        if directive is None:
+            raise InvalidParameter(f"the module has no option {without_secrets(option)}")
+        if directive in ("search-no-gc", "search-no-mem-pools"):  # only these have no value
+            continue
+        try:
+            changes |= settings_of_option(directive, next(words, ""))
+        except InvalidParameter as refused:
+            raise InvalidParameter(f"{option}: {refused}") from None
+    return changes
 
 
 def _place(directive: Directive, earlier: Sequence[Directive]) -> str:

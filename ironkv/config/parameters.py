@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
-from ironkv.config.settings import Settings
+from ironkv.config.settings import ALL_RESULTS, Settings
 from ironkv.config.validation import UNITS
 from ironkv.resp import keyspace_events as events
 
@@ -96,6 +96,14 @@ class MemoryShare(MemorySize):
         if int(percent) > 100:
             raise InvalidParameter("percentage argument must be less or equal to 100")
         return settings.limits.maxmemory * int(percent) // 100
+
+
+class ResultLimit(Changeable):
+    """A number of results of a query. A negative or very large number stands for no limit."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        number = -1 if text.lower() == "unlimited" else parse_integer(text)
+        return number if 0 <= number < ALL_RESULTS else ALL_RESULTS
 
 
 def parse_integer(text: str) -> int:
@@ -333,6 +341,10 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "commandlog-large-request-max-len": Changeable("slowlog.large_request_max_len"),
     "commandlog-reply-larger-than": Changeable("slowlog.reply_larger_than"),
     "commandlog-large-reply-max-len": Changeable("slowlog.large_reply_max_len"),
+    "search-default-dialect": Changeable("search.default_dialect"),
+    "search-max-aggregate-results": ResultLimit("search.max_aggregate_results"),
+    "search-max-search-results": ResultLimit("search.max_search_results"),
+    "search-timeout": Changeable("search.timeout_ms"),
     "tcp-keepalive": Changeable("server.tcp_keepalive"),
     "timeout": Changeable("server.timeout"),
     "tracking-table-max-keys": Changeable("limits.tracking_table_max_keys"),

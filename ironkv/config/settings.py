@@ -51,6 +51,8 @@ class ConfigError(IronKVError):
 
 HTTP_ABOVE: Final = 2000
 """Offset of the default HTTP port from the client port: 8379 for 6379."""
+ALL_RESULTS: Final = 1 << 31
+"""Value that stands for no limit on the results of a query, as in Redis."""
 
 Size = Annotated[int, IS_SIZE]
 Natural = Annotated[int, Meta(ge=0, le=2**31 - 1)]
@@ -281,6 +283,13 @@ class LatencySection(Struct):
     monitor_threshold_ms: Natural = 0
 
 
+class SearchSection(Struct):
+    default_dialect: Annotated[int, Meta(ge=1, le=4)] = 1
+    max_search_results: Annotated[int, Meta(ge=0, le=ALL_RESULTS)] = 1_000_000
+    max_aggregate_results: Annotated[int, Meta(ge=0, le=ALL_RESULTS)] = ALL_RESULTS
+    timeout_ms: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 30_000
+
+
 class HttpSection(Struct):
     enabled: bool = True
     bind: Text = "127.0.0.1"
@@ -353,6 +362,10 @@ LIVE: Final = frozenset(
         "slowlog.reply_larger_than",
         "slowlog.large_reply_max_len",
         "latency.monitor_threshold_ms",
+        "search.default_dialect",
+        "search.max_search_results",
+        "search.max_aggregate_results",
+        "search.timeout_ms",
         "limits.busy_reply_threshold",
         "journal.max_archive_backlog",
         "snapshot.after_journal_bytes",
@@ -382,6 +395,7 @@ class Settings(Struct, dict=True):
     disk: DiskSection = field(default_factory=DiskSection)
     slowlog: SlowlogSection = field(default_factory=SlowlogSection)
     latency: LatencySection = field(default_factory=LatencySection)
+    search: SearchSection = field(default_factory=SearchSection)
     http: HttpSection = field(default_factory=HttpSection)
     log: LogSection = field(default_factory=LogSection)
     audit: AuditSection = field(default_factory=AuditSection)

@@ -10,14 +10,24 @@ import pytest
 from ironkv.testing import Cluster
 from tests.clients.conftest import programs
 from tests.clients.crew import run
+from tests.programs import NODE
 
 pytestmark = pytest.mark.system
 
 
-@pytest.mark.parametrize("name", ["redis_py_search", "redisvl_search"])
-def test_program_succeeds_at_a_follower(name: str, cluster: Cluster, tmp_path: Path) -> None:
-    """The follower forwards the writes, and answers the queries from its own indexes."""
+@pytest.fixture
+def url(cluster: Cluster) -> str:
+    """Return the URL of a follower. It forwards the writes, and answers the queries from its own indexes."""
     leader = cluster.wait_for_leader()
     follower = next(node for node in cluster.nodes if node is not leader)
-    url = f"redis://127.0.0.1:{follower.port}/0"  # no other database has indexes
+    return f"redis://127.0.0.1:{follower.port}/0"  # no other database has indexes
+
+
+@pytest.mark.parametrize("name", ["redis_py_search", "redisvl_search"])
+def test_python_program_succeeds(name: str, url: str, tmp_path: Path) -> None:
     run([sys.executable, str(programs("python") / f"{name}.py"), url], tmp_path)
+
+
+@pytest.mark.parametrize("name", ["node_redis_4_search", "redis_om", "langchain"])
+def test_node_program_succeeds(name: str, url: str, tmp_path: Path) -> None:
+    run([NODE.require(), str(programs("node") / f"{name}.mjs"), url], tmp_path)

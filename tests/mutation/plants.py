@@ -48,6 +48,7 @@ CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 JSON_LIMITS: Final = ("tests/modules/json/test_limits.py",)
+DROPS: Final = ("tests/modules/search/node/test_drop.py",)
 BROKEN_INDEXES: Final = ("tests/modules/search/node/test_broken_indexes.py",)
 JSON: Final = ("tests/modules/json",)
 BLOOM_FILTERS: Final = ("tests/modules/bloom/test_filters.py",)
@@ -2089,6 +2090,20 @@ PLANTS: Final = (
         "    if index.breakage is not None:",
         "    if False:",
         BROKEN_INDEXES,
+    ),
+    Plant(
+        "the log gets FT.DROPINDEX DD without the leader's decision",
+        "modules/search/commands/drop.py",
+        '@leader_handler_of("FT.DROPINDEX")\n',
+        "",
+        DROPS,
+    ),
+    Plant(
+        "a drop deletes a document that an earlier write of its batch has spoiled",
+        "modules/search/state/view.py",
+        "zip(self.layers, self.visible, strict=True)",
+        "[(contents, contents.numbers) for contents in self.layers]",
+        DROPS,
     ),
     Plant(
         "the timer of an extraction counts the time of earlier documents",

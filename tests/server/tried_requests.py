@@ -25,7 +25,7 @@ _TEXTS: Final = {
         XREADGROUP GROUP g d STREAMS @a >""",
     _INDEX: """
         FT.CREATE j SCHEMA f TEXT; FT.ALTER i SCHEMA ADD g TAG; FT.ALIASADD new i; FT.ALIASUPDATE alias i;
-        FT.ALIASDEL alias; FT.DROPINDEX i DD""",
+        FT.ALIASDEL alias""",
     "ACL SETUSER u on": "ACL SETUSER u off ~k* +get; ACL DELUSER u",
     "CHANGEFEED CREATE feed PREFIX x MAXLEN 9": "CHANGEFEED CREATE n PREFIX y MAXLEN 9; CHANGEFEED DROP feed",
 }
@@ -40,9 +40,10 @@ class Tried(NamedTuple):
 
 
 def tried_rows() -> list[Command]:
-    """Return the rows of which some requests are tried. Those that log only the effects of Lua are not."""
+    """Return the rows of which some requests are tried. Those that log only effects are not."""
     writes = (row for row in every() if row.route is WRITE and row.tried_from != NEVER)
-    return [row for row in writes if not (row.subcommands or row.runs_on_leader or row.name == "EXEC")]
+    logged = (row for row in writes if not (row.runs_on_leader or row.leader_handler))
+    return [row for row in logged if not (row.subcommands or row.name == "EXEC")]
 
 
 @cache

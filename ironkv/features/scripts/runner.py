@@ -489,12 +489,14 @@ def _refusal(call: ScriptCall, error: ReplyError) -> ReplyError:
 def _run_command(context: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
     """Run a script or a write, and return its reply. As in Redis, the writes before an error remain."""
     try:
+        if command.uses_index and context.env is not None:
+            context.env.check_index_access(context.client, command, db, args)
         if command.runs_lua or command.runs_on_leader:
             return command.handler(db, args, now_ms, context)
         if command.publishes:
             return context.publish(db.index, args)
-        if command.uses_index and context.env is not None:
-            context.env.check_index_access(context.client, command, db, args)
+        if command.leader_handler is not None:
+            return command.leader_handler(db, args, now_ms, context)
         return carry_out_write(context, command, db, args, now_ms)
     except CommandError as error:  # any other exception discards all effects of the call
         return error.as_reply()

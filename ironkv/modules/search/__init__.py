@@ -9,7 +9,13 @@ MODULE = Module(
     __name__,
     needs=["json"],
     tables=["state.indexes:INDEXES"],
-    commands=["commands.definitions", "commands.index_info", "commands.queries", "commands.unsupported"],
+    commands=[
+        "commands.definitions",
+        "commands.drop",
+        "commands.index_info",
+        "commands.queries",
+        "commands.unsupported",
+    ],
     acl_categories=["search"],
     redis_modules={"search": 80002},
     # All changes of an index pass through `contents` and `indexer`.

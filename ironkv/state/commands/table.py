@@ -179,6 +179,7 @@ class Command(Traits):
         "key_flags_of",
         "key_specs",
         "keys",
+        "leader_handler",
         "level",
         "lower_name",
         "maximum",
@@ -262,6 +263,11 @@ class Command(Traits):
         """Finds the keys of commands that (first, last, step) cannot describe."""
         self.find_prefixes: FindPrefixes | None = None
         """With `uses_index`: finds the prefixes that it uses."""
+        self.leader_handler: Handler | None = None
+        """With `uses_index`: runs on the leader's draft in place of `handler`, and records other effects.
+
+        It is a handler with a `context`. The row's own handler still applies what the log has.
+        """
         self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
         """Use of the keys at (first, last, step), for ACL rules. The default is the widest of its kind."""
         self.key_flags_of = key_flags_of
@@ -516,6 +522,16 @@ def allocation_of(*names: str) -> Callable[[Allocation], Allocation]:
         for command in map(_named, names):
             command.allocates = allocates
         return allocates
+
+    return enter
+
+
+def leader_handler_of(name: str) -> Callable[[F], F]:
+    """Add the function that decides on the leader which effects the log gets for a request."""
+
+    def enter(handler: F) -> F:
+        _named(name).leader_handler = handler
+        return handler
 
     return enter
 

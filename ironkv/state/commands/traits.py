@@ -171,7 +171,7 @@ class Traits:
     same batch may have created that index. So a write with this trait runs on a draft.
     """
     queries_index: bool = False
-    """READ: the command may wait until the index in the first argument is built. Example: FT.SEARCH."""
+    """The command may wait until the index in the first argument is built. Example: FT.SEARCH."""
 
     # -- scripts
     runs_lua: bool = False

@@ -81,7 +81,8 @@ def test_the_defaults_are_those_of_redis(session: Session, oracle: Oracle) -> No
     }
     assert "hash-max-listpack-entries" in same
     assert {name: ours[name] for name in same} == {name: theirs[name] for name in same}
-    named = {name for name in ours if "." not in name and not name.startswith("commandlog-")}  # Valkey's
+    # The first are Valkey's, and the others belong to a module that this Redis lacks.
+    named = {name for name in ours if "." not in name and not name.startswith(("commandlog-", "search-"))}
     assert named <= set(theirs), "no name that Redis does not know"
 
 

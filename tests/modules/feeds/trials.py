@@ -73,7 +73,7 @@ _TEXTS: Final = {
         BF.ADD @a y; BF.ADD @b y; BF.MADD @a x y z; BF.INSERT @b CAPACITY 1 NONSCALING ITEMS x y;
         BF.LOADCHUNK @a 5 bits; BF.RESERVE @b 0.01 2000; COPY @a @b; PEXPIRE @a 20; RENAME @a @b""",
     "SELECT 0 & HSET @a f 1 & FT.CREATE @a PREFIX 1 @a SCHEMA f TAG & SELECT 12": """
-        SELECT 0 & FT.DROPINDEX @a DD & SELECT 12""",
+        SELECT 0 & FT.DROPINDEX @a DD & SELECT 12; SELECT 0 & FT.DROP @a & SELECT 12""",
     "SET @a 1": "FLUSHALL; FLUSHDB; SWAPDB 0 12",
 }
 """Preparation -> the trials that need it. `&` joins commands, and `@a` and `@b` are the keys of the trial."""

@@ -173,7 +173,7 @@ CONSTANTS: Final[Table] = {
     "modules.search.node.indexing.SLICE_STEPS": (1, 3),
     "modules.search.node.indexing.PAUSE_S": (0.002, 0.02),
     "modules.search.node.indexing.BACKLOG_KEYS": (0, 2),
-    "modules.search.node.indexing.TIMEOUT_MS": (0, 60),
+    "modules.search.commands.drop.KEYS_PER_DEL": (1, 2),
     "modules.search.node.cursors.IDLE_MAX_MS": (20, 300),
     "modules.search.node.cursors.CURSORS_MAX": (2, 6),
     "modules.search.state.aggregation.pages.PAGE_BYTES_MAX": (1,),
@@ -239,6 +239,7 @@ SETTINGS: Final[Table] = {
     "limits.max_read_work_ms": (0, 500),
     "journal.max_archive_backlog": (0,),
     "limits.max_json_document_bytes": (55, 62),
+    "search.timeout_ms": (1, 60),
 }
 """Settings of the nodes, as `section.name`."""
 

@@ -1,4 +1,4 @@
-"""Search indexes on hashes and on JSON, their clients, and five checks.
+"""Search indexes on hashes and on JSON, their clients, and six checks.
 
     After each slice and each query, an index without work must equal a new one that is built from the keys.
     Each query must give the result of a scan of the state on which it runs, which may be a draft.
@@ -6,6 +6,7 @@
     writes.
     The pages of a cursor must together be the scan of the state on which its aggregation ran, unless a
     READ fails. Each row carries the name of its request, so that the rows of another cursor would show.
+    A drop with the documents must delete exactly the keys that such a scan finds.
     In some runs, extractions overrun or fail. An index may stay broken only while its key is unchanged.
 
 The scan here shares no code with the engine. It knows only the few queries that the clients send.
@@ -26,6 +27,7 @@ import hiredis
 
 from ironkv.errors import ReplyError
 from ironkv.modules.json.state.document import JsonDocument
+from ironkv.modules.search.commands import drop
 from ironkv.modules.search.node.indexing import Indexing
 from ironkv.modules.search.state.extraction import Extractor
 from ironkv.modules.search.state.extraction_timer import LIMIT_S, running_timer
@@ -247,6 +249,17 @@ class Searches:
         index_for_a_while = Indexing._index_for_a_while
         index_dirty_key = LocalIndex.index_dirty_key
         index_key = LocalIndex._index
+        decide = drop._decide
+
+        def checked_decision(context: Any, db: Database, args: Args) -> list[bytes]:
+            keys = decide(context, db, args)
+            draft = db.keyspace
+            definition = draft.tables.indexes.get(args[1])
+            assert definition is not None
+            expected = [*scan(draft.database(0), definition, b"*", draft.now_ms)]
+            if sorted(keys) != expected:
+                raise Broken(f"{args} deletes {keys}, and a scan finds {expected}")
+            return keys
 
         def checked_read(
             reads: Reads, client: Any, command: Command, db: Database, args: Args, *more: Any
@@ -283,6 +296,7 @@ class Searches:
 
         with (
             mock.patch.object(LocalIndex, "_index", failing),
+            mock.patch.object(drop, "_decide", checked_decision),
             mock.patch.object(Reads, "execute", checked_read),
             mock.patch.object(Indexing, "_index_for_a_while", checked_slice),
             mock.patch.object(LocalIndex, "index_dirty_key", interrupted),
@@ -479,6 +493,7 @@ class Searcher(Caller):
             *[[*map(_creation, INDEXES)]] * 2,
             [b"FT.DROPINDEX " + name, _creation(name)],
             [b"FT.DROPINDEX %b DD" % chance.choice(PARTIAL_INDEXES)],
+            [b"HSET doc:b1 n " + chance.choice((b"1", b"no-number")), b"FT.DROP some-hashes"],
             [b"FT.ALTER %b SCHEMA ADD %b TAG" % (name, field)],
             [b"FT.ALIASUPDATE alias " + name],
             [b"FT.INFO " + name],

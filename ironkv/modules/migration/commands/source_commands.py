@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
-from ironkv.modules.search.commands import definitions
+from ironkv.modules.search.commands import definitions, drop
 from ironkv.modules.search.commands.schema import parse_alter, parse_create
 from ironkv.modules.search.commands.views import catalog_of
 from ironkv.modules.search.state.indexes import IndexDefinition
@@ -292,7 +292,7 @@ def _create_index(db: Database, args: Args, now_ms: int) -> Reply:
     if present == parse_create(args):
         return OK
     if present is not None:
-        definitions.ft_dropindex(db, [b"FT.DROPINDEX", args[1]], now_ms)
+        drop.ft_dropindex(db, [b"FT.DROPINDEX", args[1]], now_ms)
     return definitions.ft_create(db, args, now_ms)
 
 
@@ -311,7 +311,7 @@ def _keep_documents(args: Args) -> Args:
 
 def _drop_index(db: Database, args: Args, now_ms: int) -> Reply:
     _known_index(db, args[1])
-    return definitions.ft_dropindex(db, args, now_ms)
+    return drop.ft_dropindex(db, args, now_ms)
 
 
 def _known_index(db: Database, name: bytes) -> IndexDefinition:

@@ -1,4 +1,4 @@
-"""Writes that change the definitions of indexes: FT.CREATE, FT.ALTER, FT.DROPINDEX and the aliases.
+"""Writes that change the definitions of indexes: FT.CREATE, FT.ALTER and the aliases.
 
 Each of them only replaces the catalog (`modules.search.state.indexes`). The nodes then build or drop the
 contents by themselves. The error texts are those that libraries compare.
@@ -31,11 +31,9 @@ from ironkv.modules.search.state.indexes import (
     IndexDefinition,
     IndexField,
 )
-from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.commands.costs.model import Cost
-from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.table import (
     WRITE,
     Args,
@@ -43,7 +41,6 @@ from ironkv.state.commands.table import (
     command,
     cost_of_arguments,
     prefixes_of,
-    tried_when,
 )
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables import users
@@ -116,41 +113,12 @@ def ft_alter(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-def _deletes_documents(args: Args) -> bool:
-    """Return whether FT.DROPINDEX has the option DD. Raises CommandError."""
-    if len(args) > 3:
-        raise CommandError("ERR wrong number of arguments for 'ft.dropindex' command")
-    # Older versions of redis-py send an empty argument in place of DD.
-    option = args[2].upper() if len(args) == 3 else b""
-    if option not in (b"", b"DD"):
-        raise CommandError(f"Unknown argument `{c_text(args[2][:128])}`")
-    return option == b"DD"
-
-
-@command(
-    "FT.DROPINDEX",
-    -2,
-    WRITE,
-    f"{_WRITE} @write @slow @dangerous +deletes +plain",
-    check=_deletes_documents,
-)
-def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
-    """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD]."""
-    deletes_documents = _deletes_documents(args)
+def remove_index(db: Database, dropped: IndexDefinition) -> None:
+    """Remove an index and its aliases from the catalog."""
     catalog = catalog_of(db)
-    dropped = catalog.get(args[1])
-    if dropped is None:
-        raise CommandError("Unknown Index name")
     definitions = {name: each for name, each in catalog.definitions.items() if each is not dropped}
     aliases = {alias: name for alias, name in catalog.aliases.items() if name != dropped.name}
     _store(db, definitions, aliases)
-    if deletes_documents:
-        # The keys come from the keyspace. The contents of the index differ between replicas at this moment.
-        indexed = db.keyspace.database(INDEXED_DATABASE)
-        for key in [key for key in indexed.keys() if key.startswith(dropped.prefixes)]:  # noqa: SIM118
-            if document_at(indexed, dropped.on, key) is not None:
-                delete(indexed, key)
-    return OK
 
 
 # -- aliases
@@ -197,12 +165,6 @@ def _created_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]
     return _preview(args).prefixes, users.READ
 
 
-@prefixes_of("FT.DROPINDEX")
-def _dropped_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]:
-    uses = users.READ | users.WRITE if _deletes_documents(args) else users.READ
-    return _prefixes_of_names(tables, args[1:2]), uses
-
-
 @prefixes_of("FT.ALIASADD", "FT.ALIASUPDATE")
 def _aliased_prefixes(tables: Tables, args: Args) -> tuple[Sequence[bytes], int]:
     """Return the prefixes of both indexes: the one that loses the alias, and the one that gets it."""
@@ -222,7 +184,6 @@ def _prefixes_of_names(tables: Tables, names: Sequence[bytes]) -> list[bytes]:
 
 # -- estimates
 
-tried_when("FT.DROPINDEX", minimum=3)(lambda args: True)  # DD searches all keys
 cost_of_arguments(5_000, "FT.CREATE", "FT.ALTER")
 
 

@@ -1,14 +1,15 @@
 """FT.INFO, FT._LIST and FT.ALIASLIST.
 
-Libraries rebuild their schema from FT.INFO, and read its RESP2 form by position. So the order of the fields
-is that of Redis. https://redis.io/docs/latest/commands/ft.info/
+Libraries rebuild their schema from FT.INFO, and read its RESP2 form by position. So it has all fields of
+Redis, in the same order. A figure that IronKV does not keep is 0. For example, node-redis 4 fails unless the
+reply has 50 elements. https://redis.io/docs/latest/commands/ft.info/
 """
 
 from __future__ import annotations
 
 import contextlib
 from itertools import chain
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ironkv.modules.search.commands import views
 from ironkv.modules.search.commands.definitions import named_prefixes
@@ -20,15 +21,26 @@ from ironkv.modules.search.commands.views import (
     local_index,
     no_such_index,
 )
+from ironkv.modules.search.state.indexer import LocalIndex
 from ironkv.modules.search.state.indexes import INDEXES, FieldType, IndexDefinition, IndexField
 from ironkv.resp.replies import ByProtocol, Members, Reply
 from ironkv.state.commands.costs.model import Cost, Sizes
 from ironkv.state.commands.table import READ, Args, command, cost_of, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
 
+if TYPE_CHECKING:
+    from ironkv.modules.search.state.contents import IndexContents
+
 MEGABYTE: Final = 1 << 20
 COUNTED_APART_MAX: Final = 20
 """Maximum documents that FT.INFO indexes by itself. Clients repeat it often while an index is being built."""
+
+_GC_STATS: Final = (
+    b"bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms "
+    b"gc_numeric_trees_missed gc_blocks_denied"
+).split()
+_CURSOR_STATS: Final = b"global_idle global_total index_capacity index_total".split()
+_DIALECT_STATS: Final = b"dialect_1 dialect_2 dialect_3 dialect_4".split()
 
 
 @command("FT._LIST", 1, READ, "readonly noscript @admin @slow @search")
@@ -48,18 +60,46 @@ def ft_aliaslist(db: Database, args: Args, now_ms: int) -> Reply:
 
 @command("FT.INFO", 2, READ, "readonly noscript @search +uses_index +queries_index +shows_progress")
 def ft_info(db: Database, args: Args, now_ms: int) -> Reply:
-    """Describe an index, and its contents on this node: FT.INFO index."""
+    """Describe an index, and its contents on this node: FT.INFO index.
+
+    Unlike a query, this never waits for the index to be built.
+    """
     definition = definition_of(db, args[1])
-    reply: dict[bytes, Reply] = {
+    index = local_index(db.keyspace, definition)
+    view = None
+    with contextlib.suppress(NotBuilt, IndexBroken):
+        view = views.view_of(db, definition.name, apart_max=COUNTED_APART_MAX)
+    # While `indexing` is 0, `num_docs` is exactly the number that a query for all documents would find. So
+    # `indexing` is 1 for a broken index, too.
+    if view is not None:
+        layers = view.layers
+        documents = len(view)
+        share = 1.0
+    else:
+        layers = [] if index is None or index.contents is None else [index.contents]
+        documents = sum(map(len, layers))
+        share = 0.0 if index is None else index.scanned_share
+    errors = _errors_of_index(index, layers)
+    stopwords = {} if definition.stopwords is None else {b"stopwords_list": list(definition.stopwords)}
+    return {
         b"index_name": definition.name,
         b"index_options": [option.encode() for option in definition.options],
         b"index_definition": _described_rule(definition),
         b"attributes": [_described_field(each) for each in definition.fields],
-        **_statistics(db, definition),
+        **_sizes(layers, documents),
+        b"hash_indexing_failures": errors[b"indexing failures"],
+        b"total_indexing_time": 0.0,
+        b"indexing": int(view is None),
+        b"percent_indexed": share,
+        b"number_of_uses": 0,
+        b"cleaning": 0,
+        b"gc_stats": dict.fromkeys(_GC_STATS, 0.0),
+        b"cursor_stats": dict.fromkeys(_CURSOR_STATS, 0),
+        **stopwords,
+        b"dialect_stats": dict.fromkeys(_DIALECT_STATS, 0),
+        b"Index Errors": errors | {b"background indexing status": b"OK"},
+        b"field statistics": [_field_statistics(layers, *each) for each in enumerate(definition.fields)],
     }
-    if definition.stopwords is not None:
-        reply[b"stopwords_list"] = list(definition.stopwords)
-    return reply
 
 
 def _described_rule(definition: IndexDefinition) -> dict[bytes, Reply]:
@@ -70,6 +110,7 @@ def _described_rule(definition: IndexDefinition) -> dict[bytes, Reply]:
     if definition.language != "english":
         described[b"default_language"] = definition.language.encode()
     described[b"default_score"] = definition.score
+    described[b"indexes_all"] = b"false"
     return described
 
 
@@ -95,47 +136,65 @@ def _described_field(field: IndexField) -> ByProtocol:
     return ByProtocol([*chain.from_iterable(pairs.items()), *field.flags], pairs | {b"flags": field.flags})
 
 
-def _statistics(db: Database, definition: IndexDefinition) -> dict[bytes, Reply]:
-    """Return the figures of an index. Unlike a query, this never waits for the index to be built.
-
-    While `indexing` is 0, `num_docs` is exactly the number that a query for all documents would find. So
-    `indexing` is 1 for a broken index, whose key and reason are shown as the last error.
-    """
-    index = local_index(db.keyspace, definition)
-    view = None
-    with contextlib.suppress(NotBuilt, IndexBroken):
-        view = views.view_of(db, definition.name, apart_max=COUNTED_APART_MAX)
-    if view is not None:
-        layers = view.layers
-        documents = len(view)
-        share = 1.0
-    else:
-        layers = [] if index is None or index.contents is None else [index.contents]
-        documents = sum(map(len, layers))
-        share = 0.0 if index is None else index.scanned_share
-    failures = sum(each.failure_count for each in layers)
-    last_key, last_reason = next(
-        (each.last_failure for each in reversed(layers) if each.last_failure), (b"N/A", "N/A")
-    )
-    if index is not None and index.breakage is not None:
-        failures = 1
-        last_key = index.breakage.key
-        last_reason = index.breakage.explained(definition.name)
+def _sizes(layers: list[IndexContents], documents: int) -> dict[bytes, Reply]:
+    records = sum(each.record_count for each in layers)
+    postings_bytes = sum(each.postings_bytes for each in layers)
     return {
         b"num_docs": documents,
         b"max_doc_id": documents,
         b"num_terms": sum(each.term_count for each in layers),
-        b"num_records": sum(each.record_count for each in layers),
+        b"num_records": records,
+        b"inverted_sz_mb": postings_bytes / MEGABYTE,
         b"vector_index_sz_mb": sum(each.vector_bytes for each in layers) / MEGABYTE,
+        b"total_inverted_index_blocks": 0,
+        b"offset_vectors_sz_mb": 0.0,
+        b"doc_table_size_mb": 0.0,
+        b"sortable_values_size_mb": sum(each.sort_text_bytes for each in layers) / MEGABYTE,
+        b"key_table_size_mb": sum(each.key_table_bytes for each in layers) / MEGABYTE,
+        b"tag_overhead_sz_mb": 0.0,
+        b"text_overhead_sz_mb": 0.0,
         b"total_index_memory_sz_mb": sum(each.size_bytes for each in layers) / MEGABYTE,
-        b"hash_indexing_failures": failures,
-        b"indexing": int(view is None),
-        b"percent_indexed": share,
-        b"Index Errors": {
-            b"indexing failures": failures,
-            b"last indexing error": last_reason.encode("utf-8", "replace"),
-            b"last indexing error key": last_key,
-        },
+        b"geoshapes_sz_mb": 0.0,
+        b"records_per_doc_avg": records / documents if documents else 0.0,
+        b"bytes_per_record_avg": postings_bytes / records if records else 0.0,
+        b"offsets_per_term_avg": 0.0,
+        b"offset_bits_per_record_avg": 0.0,
+    }
+
+
+def _field_statistics(layers: list[IndexContents], position: int, field: IndexField) -> dict[bytes, Reply]:
+    statistics: dict[bytes, Reply] = {
+        b"identifier": field.identifier,
+        b"attribute": field.name,
+        b"Index Errors": _errors_of_field(layers, position),
+    }
+    if field.vector is not None:
+        stores = [each.stores.get(position) for each in layers]
+        statistics[b"memory"] = sum(store.size_bytes for store in stores if store is not None)
+        statistics[b"marked_deleted"] = 0
+    return statistics
+
+
+def _errors_of_index(index: LocalIndex | None, layers: list[IndexContents]) -> dict[bytes, Reply]:
+    """Return the failures of an index. For a broken index, that is the key which has broken it."""
+    if index is None or index.breakage is None:
+        return _errors_of_field(layers, None)
+    return _errors(1, index.breakage.key, index.breakage.explained(index.definition.name))
+
+
+def _errors_of_field(layers: list[IndexContents], position: int | None) -> dict[bytes, Reply]:
+    """Return the failures of the field at a position, or those of all fields for None."""
+    histories = [each.failure_history[position] for each in layers if position in each.failure_history]
+    if not histories:
+        return _errors(0, b"N/A", "N/A")
+    return _errors(sum(each.times for each in histories), histories[-1].key, histories[-1].reason)
+
+
+def _errors(count: int, last_key: bytes, last_reason: str) -> dict[bytes, Reply]:
+    return {
+        b"indexing failures": count,
+        b"last indexing error": last_reason.encode("utf-8", "replace"),
+        b"last indexing error key": last_key,
     }
 
 
@@ -149,7 +208,7 @@ def _cost_of_list(sizes: Sizes, args: Args) -> Cost:
 def _cost_of_info(sizes: Sizes, args: Args) -> Cost:
     definition = definition_of(sizes.db, args[1])
     words = len(definition.prefixes) + len(definition.stopwords or ())
-    return views.cost_of_view(sizes, args[1]) + Cost(100_000 + 20_000 * len(definition.fields) + 300 * words)
+    return views.cost_of_view(sizes, args[1]) + Cost(200_000 + 40_000 * len(definition.fields) + 300 * words)
 
 
 prefixes_of("FT.INFO", "FT.ALIASLIST")(named_prefixes)

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Final
 
 from ironkv.modules.search.commands.definitions import named_prefixes
-from ironkv.modules.search.commands.views import contents_of, cost_of_view, view_of
+from ironkv.modules.search.commands.views import contents_of, cost_of_view, settings_of, view_of
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.costs.model import Cost, Sizes
@@ -49,7 +49,7 @@ def ft_search(db: Database, args: Args, now_ms: int) -> Reply:
 
     from ironkv.modules.search.state.search import parse_search, search
 
-    return search(view, parse_search(view.definition, args))
+    return search(view, parse_search(view.definition, args, settings_of(db)))
 
 
 @command("FT.AGGREGATE", -3, READ, _QUERY)
@@ -71,7 +71,7 @@ def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
     from ironkv.modules.search.state.aggregation.aggregate import aggregate
     from ironkv.modules.search.state.aggregation.request import parse_aggregate
 
-    return aggregate(view, parse_aggregate(view.definition, args))
+    return aggregate(view, parse_aggregate(view.definition, args, settings_of(db)))
 
 
 @command("FT.TAGVALS", 3, READ, f"{_QUERY} @slow @dangerous")
@@ -139,3 +139,19 @@ declare("FT.CURSOR|DEL", 4, _CURSOR)
 
 prefixes_of("FT.SEARCH", "FT.AGGREGATE", "FT.TAGVALS")(named_prefixes)
 prefixes_of("FT.CURSOR|READ", "FT.CURSOR|DEL")(lambda tables, args: named_prefixes(tables, args[1:]))
+
+# -- options, which `modules.search.node.config` serves
+
+container(
+    "FT.CONFIG",
+    """
+GET <option>
+    Return the value of an option of search, or of all options for *.
+SET <option> <value>
+    Change an option on this node.
+""",
+    flags="noscript loading stale @search",
+    traits="noscript @search",
+)
+declare("FT.CONFIG|GET", 3, "admin noscript loading stale @admin @search")
+declare("FT.CONFIG|SET", 4, "admin noscript loading stale @admin @search +after_pending +audited")

@@ -14,6 +14,5 @@ _refuse(b"FT.PROFILE FT.EXPLAIN FT.EXPLAINCLI", "IronKV does not support query p
 _refuse(b"FT.SUGADD FT.SUGGET FT.SUGDEL FT.SUGLEN", "IronKV does not support suggestions")
 _refuse(b"FT.SYNUPDATE FT.SYNDUMP FT.SYNADD", "IronKV does not support synonyms")
 _refuse(b"FT.SPELLCHECK FT.DICTADD FT.DICTDEL FT.DICTDUMP", "IronKV does not support spell checking")
-_refuse(b"FT.CONFIG FT.DEBUG", "IronKV does not support it. A query names its own DIALECT and TIMEOUT")
+_refuse(b"FT.DEBUG", "IronKV does not support it")
 _refuse(b"FT.ADD FT.DEL FT.GET FT.MGET", "IronKV does not support this old command. Use the keys directly")
-_refuse(b"FT.DROP", "IronKV does not support this old command. Use FT.DROPINDEX")

@@ -29,6 +29,7 @@ from ironkv.modules.search.state.indexer import (
     DraftChanges,
     Indexer,
     LocalIndex,
+    QuerySettings,
     document_at,
     indexer_of,
     new_contents,
@@ -138,6 +139,11 @@ def _catch_up(index: LocalIndex, indexer: Indexer) -> None:
         index.index_dirty_key()
     if index.breakage is not None:
         raise IndexBroken(f"ERR {index.breakage.explained(index.definition.name)}")
+
+
+def settings_of(db: Database) -> QuerySettings | None:
+    """Return this node's settings for queries; None outside of a node."""
+    return _indexer(db.keyspace).settings
 
 
 def _indexer(keyspace: Keyspace) -> Indexer:

@@ -10,6 +10,7 @@ Reading order
     indexing   the slices, the queries that wait, and the fields of INFO
     backlog    the gate that slows writers
     cursors    the rows that FT.AGGREGATE leaves for FT.CURSOR READ
+    config     FT.CONFIG
     metrics, index_browser   for the HTTP port
 
 `modules.search.state.indexer` notes the changed keys and indexes them, and `modules.search.commands.views`

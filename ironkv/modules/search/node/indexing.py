@@ -8,8 +8,9 @@ A query is an ordinary read, with two more conditions:
 2. Its index is ready: the index is built, and has so few dirty keys that the query can index them itself.
    A broken index is ready, too, because waiting would not repair it. The query then fails.
 
-A transaction with queries waits for the same at EXEC. Neither condition is needed for a correct result, which
-`commands.search.views` ensures in any case. They keep a query from failing or taking long.
+A transaction with queries waits for the same at EXEC, and so does the drop of an index with its documents.
+Neither condition is needed for a correct result, which `commands.search.views` ensures in any case. They keep
+a query from failing or taking long.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from typing import Any, Final, NamedTuple
 from ironkv.errors import CommandError
 from ironkv.features.memory import machine_memory
 from ironkv.features.memory.machine_memory import free_for_query
+from ironkv.modules.search.commands.drop import deletes_documents
 from ironkv.modules.search.commands.views import DOCUMENT_NS, NotBuilt
 from ironkv.modules.search.node.backlog import IndexBacklog
 from ironkv.modules.search.state.extraction_timer import running_timer
@@ -32,9 +34,9 @@ from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
-from ironkv.server.states import State
+from ironkv.server.states import State, Step
 from ironkv.state.commands.admin.process_memory import process_memory
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import WRITE, Args, Command
 from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.table import Table
@@ -62,11 +64,6 @@ BACKLOG_KEYS: Final = 2_000
 """Number of dirty keys above which they wait, however fast indexing has been."""
 STEP_MIN_NS: Final = 1_000
 """Time that a step counts at least, even if the clock is too coarse to show it."""
-TIMEOUT_MS: Final = 30_000
-"""Time for which a query without the option TIMEOUT waits for its index.
-
-Redis's default of 500 ms would fail every query in the first seconds after a restart.
-"""
 
 SHOWS_PROGRESS: Final = OwnTrait("shows_progress")
 """With `queries_index`: whether it waits only for dirty keys, and not for the index to be built."""
@@ -259,6 +256,11 @@ class Indexing(Feature, Observer):
     def _run_query(self, client: Client, command: Command, args: Args) -> bool:
         """Run a command that `queries_index`. This is a `Step`."""
         reads = self.server.reads
+        run: Step = reads.run
+        if command.route is WRITE:
+            run = self.server.writes.run
+            if not (self.group.leading and _is_query(command, args)):
+                return run(client, command, args)
         # Only the current state tells which indexes there are.
         if client.pending or not reads.is_current_for(client):
             return False
@@ -268,7 +270,7 @@ class Indexing(Feature, Observer):
         except CommandError as error:
             client.refuse(command, args, error.as_reply())
             return True
-        return reads.run(client, command, args)
+        return run(client, command, args)
 
     def may_query(self, client: Client, request: Args, commands: Iterable[tuple[Command, Args]]) -> bool:
         """Return whether the queries among the `commands` of a request may run now.
@@ -279,13 +281,14 @@ class Indexing(Feature, Observer):
             return False
         catalog = INDEXES.of(self.keyspace)
         for command, args in commands:
-            definition = catalog.get(args[1]) if command.queries_index else None
+            definition = catalog.get(args[1]) if _is_query(command, args) else None
             if definition is not None:
                 index = self.indexer.indexes[definition.name]
                 if SHOWS_PROGRESS in command.own_traits and not index.is_built:
                     continue
                 if not self._is_ready(index):
-                    self._suspend(client, request, definition.name, _timeout_ms(args))
+                    timeout_ms = _timeout_ms(args, self.settings.search.timeout_ms)
+                    self._suspend(client, request, definition.name, timeout_ms or math.inf)
                     return False
         client.leave(WaitingQuery)
         return True
@@ -371,6 +374,11 @@ class Indexing(Feature, Observer):
             yield "search_first_broken_index", next(each.name for each in status.indexes if each.is_broken)
 
 
+def _is_query(command: Command, args: Args) -> bool:
+    """Return whether a request reads the contents of an index. A drop does so only to delete documents."""
+    return command.queries_index and (command.route is not WRITE or deletes_documents(args))
+
+
 def _status_of(index: LocalIndex) -> IndexStatus:
     contents = index.contents
     return IndexStatus(
@@ -390,7 +398,7 @@ def _try_import() -> None:
         import_engine()
 
 
-def _timeout_ms(args: Args) -> float:
+def _timeout_ms(args: Args, default_ms: int) -> int:
     """Return the option TIMEOUT of a query, where 0 means no limit. The handler checks it later."""
     position = 3
     while position < len(args) - 1:
@@ -398,8 +406,8 @@ def _timeout_ms(args: Args) -> float:
         following = args[position + 1]
         if following.isdigit() and len(following) < 19:
             if option == b"TIMEOUT":
-                return int(following) or math.inf
+                return int(following)
             if option == b"PARAMS":  # a parameter may be named `timeout`
                 position += 1 + int(following)
         position += 1
-    return TIMEOUT_MS
+    return default_ms

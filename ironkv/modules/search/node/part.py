@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from ironkv.features.pause import PausedForTransfer
 from ironkv.modules.search.node.backlog import IndexBacklog
+from ironkv.modules.search.node.config import SearchConfig
 from ironkv.modules.search.node.cursors import Cursors
 from ironkv.modules.search.node.indexing import Indexing
 from ironkv.node.features import Features
@@ -16,7 +17,7 @@ SHOWN_PREFIXES: Final = 3
 
 
 class SearchPart(ModulePart):
-    """Indexing and cursors."""
+    """Indexing, cursors and settings."""
 
     gates = {IndexBacklog: PausedForTransfer}  # waits
 
@@ -24,6 +25,7 @@ class SearchPart(ModulePart):
         self.indexing = Indexing(server)
         self.cursors = Cursors(server, features.authorizer)
         features.warm_up.wait_for(self.indexing.builds)
+        self.config = SearchConfig(server)
 
     def stats(self) -> dict[str, Any]:
         status = self.indexing.status()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from functools import cache
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
 from pyroaring import BitMap
@@ -62,6 +62,14 @@ def _has_sort_text(field: IndexField) -> bool:
     return field.sortable and field.type is not FieldType.NUMERIC
 
 
+class FailureHistory(NamedTuple):
+    """How often keys were left out, with the last of these keys and its reason."""
+
+    times: int
+    key: bytes
+    reason: str
+
+
 class IndexContents:
     """The indexed documents of one definition. A query reads the public attributes, and changes none."""
 
@@ -69,10 +77,8 @@ class IndexContents:
         self.definition = definition
         self.failures: dict[bytes, str] = {}
         """Keys that are left out now, each with the reason."""
-        self.failure_count = 0
-        """How often a key was left out."""
-        self.last_failure: tuple[bytes, str] | None = None
-        """The key that was left out last, and the reason."""
+        self.failure_history: dict[int | None, FailureHistory] = {}
+        """By the position of the field at fault, and under None for the whole index."""
         self._failure_bytes = 0
         self._deadlines: dict[bytes, int] = {}
         """Time in ms from which the entry or the failure of a key may be wrong, if there is such a time."""
@@ -166,8 +172,8 @@ class IndexContents:
     @property
     def size_bytes(self) -> int:
         """Memory of the contents. The time to compute it depends only on the number of fields."""
-        containers = sum(map(sys.getsizeof, (self.number_of, self.keys, self.failures, self._deadlines)))
-        entries = self._key_bytes + self._failure_bytes + _DEADLINE_BYTES * len(self._deadlines)
+        containers = sum(map(sys.getsizeof, (self.failures, self._deadlines)))
+        entries = self.key_table_bytes + self._failure_bytes + _DEADLINE_BYTES * len(self._deadlines)
         stores = sum(store.size_bytes for store in self._all_stores())
         return containers + entries + stores + self.lengths.nbytes
 
@@ -189,6 +195,21 @@ class IndexContents:
     def vector_bytes(self) -> int:
         """The part of `size_bytes` that VECTOR fields take."""
         return sum(store.size_bytes for store in self.stores.values() if isinstance(store, VectorRows))
+
+    @property
+    def postings_bytes(self) -> int:
+        """The part of `size_bytes` that TEXT and TAG fields take."""
+        return sum(store.size_bytes for store in self.stores.values() if isinstance(store, Postings))
+
+    @property
+    def sort_text_bytes(self) -> int:
+        """The part of `size_bytes` that the texts of SORTABLE fields take."""
+        return sum(column.size_bytes for column in self.sort_texts.values())
+
+    @property
+    def key_table_bytes(self) -> int:
+        """The part of `size_bytes` that the keys and their numbers take."""
+        return sys.getsizeof(self.number_of) + sys.getsizeof(self.keys) + self._key_bytes
 
     @property
     def term_count(self) -> int:
@@ -241,7 +262,7 @@ class IndexContents:
         try:
             extracted, sort_texts = self._timer.run(self._extract, document)
         except (BadValue, CommandError) as error:
-            self._record_failure(key, str(error))
+            self._record_failure(key, str(error), error.position if isinstance(error, BadValue) else None)
             return
         number = self._new_number(key)
         for position, store in self.stores.items():
@@ -327,8 +348,10 @@ class IndexContents:
         self.numbers.remove(number)
         self._free_numbers.add(number)
 
-    def _record_failure(self, key: bytes, reason: str) -> None:
+    def _record_failure(self, key: bytes, reason: str, position: int | None) -> None:
         self.failures[key] = reason
-        self.failure_count += 1
-        self.last_failure = key, reason
+        for subject in {None, position}:
+            earlier = self.failure_history.get(subject)
+            times = 1 if earlier is None else earlier.times + 1
+            self.failure_history[subject] = FailureHistory(times, key, reason)
         self._failure_bytes += _FAILURE_BYTES + len(key) + len(reason)

@@ -53,6 +53,9 @@ _WRONG_JSON_TYPE: Final[dict[type, str]] = {
 class BadValue(Exception):
     """A value cannot be indexed. The message says why."""
 
+    position: int | None = None
+    """Position of its field in the schema; None if no single field is at fault."""
+
 
 class Extractor:
     """Extracts the fields of one definition from documents."""
@@ -70,24 +73,28 @@ class Extractor:
         A JSON null is no value, but the field is not missing then. Raises BadValue, and CommandError for a
         JSON path that takes too much work.
         """
-        if self._is_json:
-            extracted, size = self._from_json(document)
-        else:
+        size = 0
+        if not self._is_json:
             texts = document.hash_values(self._identifiers)
             size = sum(map(len, filter(None, texts)))
             _check_size(size)
-            extracted = [
-                None if text is None else convert(text)
-                for convert, text in zip(self._converters, texts, strict=True)
-            ]
+        extracted: list[FieldValues | None] = []
+        try:
+            if self._is_json:
+                size = self._add_from_json(document, extracted)
+            else:
+                for convert, text in zip(self._converters, texts, strict=True):
+                    extracted.append(None if text is None else convert(text))
+        except BadValue as error:
+            error.position = len(extracted)
+            raise
         # Each term takes a byte or more, so small documents need not be counted.
         if size > TERMS_MAX and sum(map(_term_count, self._fields, extracted)) > TERMS_MAX:
             raise BadValue(_TOO_MANY_TERMS)
         return extracted
 
-    def _from_json(self, document: LoadedDocument) -> tuple[list[FieldValues | None], int]:
-        """Return the values of each field, and their bytes."""
-        extracted: list[FieldValues | None] = []
+    def _add_from_json(self, document: LoadedDocument, extracted: list[FieldValues | None]) -> int:
+        """Append the values of each field to `extracted`, and return their bytes."""
         size = 0
         elements = 0
         for field, convert in zip(self._fields, self._converters, strict=True):
@@ -116,7 +123,7 @@ class Extractor:
                 _check_size(size)
                 values += convert(value)
             extracted.append(values)
-        return extracted, size
+        return size
 
 
 def _check_size(size: int) -> None:

@@ -28,7 +28,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 from ironkv.modules.search.state.extraction_timer import ExtractionOverrun
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE, INDEXES, DocumentType, IndexDefinition
@@ -410,6 +410,14 @@ class DraftChanges(Observer):
             self.is_replaced = True
 
 
+class QuerySettings(Protocol):
+    """The settings of a node that its queries obey. `config/default.toml` explains them."""
+
+    default_dialect: int
+    max_search_results: int
+    max_aggregate_results: int
+
+
 class Indexer(Observer):
     """All indexes of one keyspace. Without an index it observes no key, and so costs a write nothing."""
 
@@ -426,6 +434,8 @@ class Indexer(Observer):
         """Whether the definitions may have changed since `_follow_definitions`."""
         self.free_bytes: Callable[[], int] | None = None
         """Measures the memory that one query may take. Only a running node has such a limit."""
+        self.settings: QuerySettings | None = None
+        """Only a running node has settings."""
         keyspace.observers.derived.append(self)
         self._follow_definitions()
 

@@ -10,8 +10,6 @@ from ironkv.modules.search.state.scoring import Scorer
 from ironkv.modules.search.state.text import has_stems
 
 DIALECT_MAX: Final = 4
-RESULTS_MAX: Final = 1_000_000
-"""Maximum offset and count of LIMIT (search-max-search-results in Redis)."""
 
 _OTHER_SCORERS: Final = frozenset(
     b"BM25 BM25STD.NORM BM25STD.TANH TFIDF.DOCNORM DISMAX DOCSCORE HAMMING".split()
@@ -94,7 +92,7 @@ def parse_dialect(words: Words) -> int:
     dialect = parse_count(words.take("Need an argument for DIALECT"))
     if dialect is None or not 1 <= dialect <= DIALECT_MAX:
         raise CommandError(f"DIALECT requires a non negative integer >=1 and <= {DIALECT_MAX}")
-    return 2 if dialect == DIALECT_MAX else dialect
+    return dialect
 
 
 def parse_scorer(words: Words) -> Scorer:
@@ -124,7 +122,7 @@ def parse_timeout(words: Words) -> int:
     return timeout_ms
 
 
-def parse_limit(words: Words) -> tuple[int, int]:
+def parse_limit(words: Words, count_max: float) -> tuple[int, int]:
     """Return the offset and the count."""
     offset = parse_count(words.take("LIMIT requires two arguments"))
     count = parse_count(words.take("LIMIT requires two arguments"))
@@ -132,6 +130,8 @@ def parse_limit(words: Words) -> tuple[int, int]:
         raise CommandError("LIMIT needs two numeric arguments")
     if offset and not count:
         raise CommandError("The `offset` of the LIMIT must be 0 when `num` is 0")
+    if count > count_max:
+        raise CommandError(f"LIMIT exceeds maximum of {count_max}")
     return offset, count
 
 

@@ -12,8 +12,8 @@
                   | FIELD ("==" | "!=" | "<" | "<=" | ">" | ">=") number
     attributes    = "=>" "{" {"$" name ":" value [";"]} "}"
 
-This is Redis's dialect 2. Dialect 1 differs in two rules: a field applies to all the words behind it, and a
-field that the index lacks is no error.
+This is Redis's dialect 2. Dialect 1 differs in three rules: a field applies to all the unquoted words behind
+it, a field that the index lacks is no error, and only double quotes are quotes (`query_scanner`).
 
 A stop word is no condition at all, so the methods return None for a clause that has only stop words.
 """
@@ -137,7 +137,7 @@ class _QueryParser:
         self._depth = 0
         self._bytes_left = QUERY_BYTES_MAX
         self._charge(text)
-        self._scanner = QueryScanner(text)
+        self._scanner = QueryScanner(text, options.dialect)
 
     def parse(self) -> Query:
         scanner = self._scanner
@@ -324,11 +324,16 @@ class _QueryParser:
         return self._unary(fields)
 
     def _following_words(self, fields: tuple[int, ...]) -> Clause | None:
-        """Parse what a TEXT field applies to in dialect 1, where `@f:a b|c` means `@f:(a (b|c))`."""
+        """Parse what a TEXT field applies to in dialect 1, where `@f:a b|c` means `@f:(a (b|c))`.
+
+        A phrase does not join such a list of words: `@f:"a b" c` searches all fields for `c`.
+        """
         scanner = self._scanner
+        is_list = not scanner.text.startswith(_QUOTES)
         unions = [[self._unary(fields)]]
         while True:
-            if scanner.kind is TokenKind.WORD or scanner.text == b"%":
+            is_word = scanner.kind is TokenKind.WORD and not scanner.text.startswith(_QUOTES)
+            if is_list and (is_word or scanner.text == b"%"):
                 unions.append([self._unary(fields)])
             elif scanner.text == b"|" and scanner.peek()[0] is TokenKind.WORD:
                 scanner.take()

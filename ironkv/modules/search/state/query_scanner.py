@@ -1,6 +1,9 @@
 """Scanner of the query language. Its tokens are those of Redis's dialect 2.
 
 Punctuation without a meaning separates tokens as a blank does. So `a.b` is two words, and `a\\.b` is one.
+
+In dialect 1, the single quote is such punctuation, and there are no wildcards. So `'run'` is the word `run`
+with all its stems, which redis-om for Node relies on.
 """
 
 from __future__ import annotations
@@ -34,12 +37,19 @@ _NUMBER: Final = (
     rb"[+-]?(?:\d++\.\d*+|\.\d++)%b|[+-]\d++%b|\d++[eE][+-]\d++|[+-](?i:inf)(?![\w\x80-\xff])"
     % (_EXPONENT, _EXPONENT)
 )
-_QUOTED: Final = rb""""[^"]*+"|'[^']*+'"""
-_BODY: Final = rb"%b|\$?%b|%b" % (_NUMBER, _TERM, _QUOTED)
-_find_token: Final = re.compile(
-    rb"(?P<wildcard>w(?:%b))|(?P<word>\*?(?:%b)\*?)|(?P<field>@%b)"
-    rb"|(?P<symbol>=>|[-|(){}\[\]:;~*%%\"])|(?P<end>\Z)" % (_QUOTED, _BODY, _TERM)
-).search
+_DOUBLE_QUOTED: Final = rb'"[^"]*+"'
+_QUOTED: Final = rb"%b|'[^']*+'" % _DOUBLE_QUOTED
+
+
+def _tokens_with(quoted: bytes) -> bytes:
+    """Return the pattern for all tokens other than wildcards, given the pattern for a quoted text."""
+    body = rb"%b|\$?%b|%b" % (_NUMBER, _TERM, quoted)
+    others = rb"(?P<symbol>=>|[-|(){}\[\]:;~*%\"])|(?P<end>\Z)"
+    return rb"(?P<word>\*?(?:%b)\*?)|(?P<field>@%b)|%b" % (body, _TERM, others)
+
+
+_TOKEN: Final = re.compile(rb"(?P<wildcard>w(?:%b))|%b" % (_QUOTED, _tokens_with(_QUOTED)))
+_TOKEN_OF_DIALECT_1: Final = re.compile(_tokens_with(_DOUBLE_QUOTED))
 _match_comparison: Final = re.compile(rb"\s*+([<>]=?|[=!]=)").match
 _KINDS: Final[dict[str | None, TokenKind]] = {kind.value: kind for kind in TokenKind}
 
@@ -58,8 +68,9 @@ def _mask_escapes(query: bytes) -> bytes:
 class QueryScanner:
     """Reads one token ahead. Tokens are not collected, so a long query takes little memory here."""
 
-    def __init__(self, query: bytes) -> None:
+    def __init__(self, query: bytes, dialect: int) -> None:
         self._query = query
+        self._find_token = (_TOKEN_OF_DIALECT_1 if dialect == 1 else _TOKEN).search
         self._masked = _mask_escapes(query)
         self.kind = TokenKind.END
         self.text = b""
@@ -108,7 +119,7 @@ class QueryScanner:
         return _KINDS[token.lastgroup], self._query[token.start() : token.end()]
 
     def _next_token(self) -> re.Match[bytes]:
-        token = _find_token(self._masked, self._end)
+        token = self._find_token(self._masked, self._end)
         assert token is not None  # the end is a token, too
         return token
 

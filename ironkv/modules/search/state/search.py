@@ -5,6 +5,7 @@ https://redis.io/docs/latest/commands/ft.search/
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import groupby
@@ -15,6 +16,7 @@ from pyroaring import BitMap
 
 from ironkv.errors import CommandError
 from ironkv.modules.search.state.contents import IndexContents
+from ironkv.modules.search.state.indexer import QuerySettings
 from ironkv.modules.search.state.indexes import FieldType, IndexDefinition
 from ironkv.modules.search.state.literals import (
     circle_radius_m,
@@ -27,7 +29,6 @@ from ironkv.modules.search.state.literals import (
 from ironkv.modules.search.state.loading import LoadedDocument, field_position, identifier_of
 from ironkv.modules.search.state.matching import Hit, Matches
 from ironkv.modules.search.state.options import (
-    RESULTS_MAX,
     Words,
     parse_dialect,
     parse_format,
@@ -74,6 +75,8 @@ class SearchOptions(Struct):
     descending: bool = False
     offset: int = 0
     count: int = 10
+    results_max: float = math.inf
+    """Maximum results, with those that the offset skips."""
     with_content: bool = True
     with_scores: bool = False
     with_sort_keys: bool = False
@@ -81,9 +84,14 @@ class SearchOptions(Struct):
     """What RETURN names, by the name in the reply; None for the whole document."""
 
 
-def parse_search(definition: IndexDefinition, args: list[bytes]) -> SearchRequest:
+def parse_search(
+    definition: IndexDefinition, args: list[bytes], settings: QuerySettings | None = None
+) -> SearchRequest:
     """Parse `FT.SEARCH index query [option ...]`. Raises CommandError."""
     options = SearchOptions()
+    if settings is not None:
+        options.query.dialect = settings.default_dialect
+        options.results_max = settings.max_search_results
     words = Words(args, 3)
     while words:
         word = words.take("")
@@ -111,11 +119,9 @@ def parse_search(definition: IndexDefinition, args: list[bytes]) -> SearchReques
 def _parse_reply_option(keyword: bytes, words: Words, options: SearchOptions) -> bool:
     match keyword:
         case b"LIMIT":
-            options.offset, options.count = parse_limit(words)
-            if options.count > RESULTS_MAX:
-                raise CommandError(f"LIMIT exceeds maximum of {RESULTS_MAX}")
-            if options.offset > RESULTS_MAX:
-                raise CommandError(f"OFFSET exceeds maximum of {RESULTS_MAX}")
+            options.offset, options.count = parse_limit(words, options.results_max)
+            if options.offset > options.results_max:
+                raise CommandError(f"OFFSET exceeds maximum of {options.results_max}")
         case b"RETURN":
             names = words.counted("RETURN")
             options.returned = _returned(names, options.returned or {})
@@ -234,7 +240,7 @@ def search(view: IndexView, request: SearchRequest) -> Reply:
     """Run FT.SEARCH. Raises CommandError if the reply is too large, and whatever `view.read` raises."""
     options = request.options
     found = Matches(view, request.query, options.scorer)
-    end = options.offset + options.count
+    end = int(min(options.offset + options.count, options.results_max))
     if options.sort_by is None:
         keys = found.by_score(end)
     elif (position := field_position(view.definition, options.sort_by)) is not None:

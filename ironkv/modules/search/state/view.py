@@ -88,3 +88,8 @@ class IndexView:
     def __len__(self) -> int:
         """Return the number of documents."""
         return sum(map(len, self.visible))
+
+    def all_keys(self) -> list[bytes]:
+        """Return the keys of all documents, in an order that differs between nodes."""
+        layers = zip(self.layers, self.visible, strict=True)
+        return [contents.keys[number] for contents, numbers in layers for number in numbers]

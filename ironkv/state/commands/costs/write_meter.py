@@ -49,7 +49,6 @@ _IN_STEPS: Final = (
     "delete in steps, with fewer ids, a smaller count or a smaller range in each request, "
     "or remove the whole key with UNLINK"
 )
-_WITHOUT_DOCUMENTS: Final = "drop the index without DD, and delete its keys in steps with SCAN and UNLINK"
 
 
 class Refused(BaseException):
@@ -226,9 +225,7 @@ class WriteMeter(Struct):
         command = self._command
         assert command is not None
         assert self._first_size is not None
-        remedy = _SPLIT
-        if command.deletes:
-            remedy = _WITHOUT_DOCUMENTS if command.uses_index else _IN_STEPS
+        remedy = _IN_STEPS if command.deletes else _SPLIT
         if self.work + 1e9 * running_s > self.limits.write_ns:
             return CommandError(
                 f"ERR this write was ended after the {self.limits.write_ns // 1_000_000} ms that "

@@ -39,19 +39,20 @@ def test_categories_allow_the_same_commands_as_in_redis(cluster: Cluster) -> Non
     """A user who moves in from Redis must neither gain nor lose a command."""
     queries = {"FT.SEARCH i *", "FT.AGGREGATE i *", "FT.CURSOR READ i 1", "JSON.GET j"}
     writes = {"JSON.SET j $ 1"}
-    dangerous = {"FT.TAGVALS i t", "FT.DROPINDEX i"}
+    dangerous = {"FT.TAGVALS i t", "FT.DROPINDEX i", "FT.DROP i"}
     only_in_search = {
         "FT.INFO i", "FT.CREATE x SCHEMA t TAG", "FT.ALTER i SCHEMA ADD x TAG", "FT.ALIASADD a i",
         "FT.ALIASUPDATE a i", "FT.ALIASDEL a", "FT.ALIASLIST i",
     }  # fmt: skip
     listing = {"FT._LIST"}
-    lines = queries | writes | dangerous | only_in_search | listing
+    options = {"FT.CONFIG GET *", "FT.CONFIG SET TIMEOUT 1"}
+    lines = queries | writes | dangerous | only_in_search | listing | options
     admin = cluster.leader().client()
     for rules, expected in {
         "+@read": queries | {"FT.TAGVALS i t"},
-        "+@write": writes | {"FT.DROPINDEX i"},
+        "+@write": writes | {"FT.DROPINDEX i", "FT.DROP i"},
         "+@read +@write -@dangerous": queries | writes,
-        "+@all -@admin": lines - listing,
+        "+@all -@admin": lines - listing - options,
         "+@all -@slow": lines - listing - dangerous,
         "+@search +@json": lines,
     }.items():
@@ -74,11 +75,14 @@ def test_no_command_reaches_a_forbidden_index(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("on_follower", [False, True])
+@pytest.mark.parametrize(
+    ("deleting", "keeping"), [("FT.DROPINDEX x DD", "FT.DROPINDEX x"), ("ft.drop x", "ft.drop x keepdocs")]
+)
 def test_a_reader_cannot_delete_through_an_index_that_is_still_in_flight(
-    cluster: Cluster, on_follower: bool
+    cluster: Cluster, on_follower: bool, deleting: str, keeping: str
 ) -> None:
     client = user(cluster, "+@all %R~d:*", on_follower=on_follower)
-    attack = "FT.CREATE x PREFIX 1 d: SCHEMA t TAG", "FT.DROPINDEX x DD", "FT.DROPINDEX x"
+    attack = "FT.CREATE x PREFIX 1 d: SCHEMA t TAG", deleting, keeping
     assert client.ask(*attack) == [b"OK", f"-{DENIED}", b"OK"]
     assert DENIED in str(client.ask("MULTI", *attack, "EXEC")[-1][1])
     assert client.ask("EXISTS d:1") == [1]

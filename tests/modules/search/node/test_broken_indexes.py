@@ -65,7 +65,8 @@ def test_queries_fail_with_the_reason_and_all_else_goes_on(client: Client) -> No
     fill_more = [f"HSET d:more{number} t red" for number in range(3)]
     assert client.ask(*fill_more, "FT.SEARCH further0 * LIMIT 0 0") == [1, 1, 1, [7]]
     assert info(client)["search_dirty_keys"] == info(client)["search_indexes_building"] == "0"
-    assert client.ask("FT.DROPINDEX i") == [b"OK"]
+    assert client.ask("FT.DROPINDEX i DD")[0].startswith(BROKEN)
+    assert client.ask("FT.DROPINDEX i", "EXISTS d:0 d:bad") == [b"OK", 2]
     assert info(client)["search_broken_indexes"] == "0"
 
 

@@ -39,6 +39,10 @@ WRONG = {
     "FT.ALTER i SCHEMA ADD a TAG t TAG": "Duplicate field in schema - t",
     "FT.DROPINDEX x": "Unknown Index name",
     "FT.DROPINDEX i KEEP": "Unknown argument",
+    "FT.DROPINDEX i KEEPDOCS": "Unknown argument",
+    "FT.DROP x": "Unknown Index name",
+    "FT.DROP i DD": "Unknown argument",
+    "FT.DROP i KEEPDOCS DD": "wrong number of arguments for 'ft.drop'",
     "FT.INFO x": "x: no such index",
     "FT.ALIASADD a x": "x: no such index",
     "FT.ALIASADD i i": "Alias conflicts with an existing index name",
@@ -46,6 +50,16 @@ WRONG = {
     "FT.HYBRID i": "unknown command 'FT.HYBRID': IronKV does not support",
     "EVAL return(redis.call('FT._LIST')) 0": "FT._LIST is not supported in scripts",
 }
+INFO_FIELDS = (
+    b"index_name,index_options,index_definition,attributes,num_docs,max_doc_id,num_terms,num_records,"
+    b"inverted_sz_mb,vector_index_sz_mb,total_inverted_index_blocks,offset_vectors_sz_mb,doc_table_size_mb,"
+    b"sortable_values_size_mb,key_table_size_mb,tag_overhead_sz_mb,text_overhead_sz_mb,"
+    b"total_index_memory_sz_mb,geoshapes_sz_mb,records_per_doc_avg,bytes_per_record_avg,offsets_per_term_avg,"
+    b"offset_bits_per_record_avg,hash_indexing_failures,total_indexing_time,indexing,percent_indexed,"
+    b"number_of_uses,cleaning,gc_stats,cursor_stats,stopwords_list,dialect_stats,Index Errors,"
+    b"field statistics"
+).split(b",")
+"""The fields of FT.INFO in Redis 8.8, from its source."""
 
 
 @pytest.fixture
@@ -93,12 +107,6 @@ def test_skipinitialscan_is_accepted_and_leaves_no_key_out(client: Client) -> No
     assert client.call(b"FT.SEARCH", b"x", b"@t:{red} @n:[0 0]", b"NOCONTENT") == [1, b"d:0"]
 
 
-def test_dd_deletes_by_prefix_and_type(client: Client) -> None:
-    client.ask("HSET d:1 t a", "HSET d:bad n x", "SET d:string 1", "HSET other t a")
-    assert client.ask("FT.DROPINDEX i DD") == [b"OK"]
-    assert sorted(client.ask("KEYS *")[0]) == [b"d:string", b"other"]
-
-
 def test_a_flush_of_database_0_drops_the_indexes(client: Client) -> None:
     assert client.ask("SELECT 1", "FLUSHDB", "FT._LIST")[2] == [b"i"]
     assert client.ask("FLUSHALL", "FT._LIST", ALL) == [b"OK", [], "-i: no such index"]
@@ -132,17 +140,25 @@ def test_info_has_the_positions_that_libraries_read(client: Client) -> None:
     assert figures == [1, 1, 0, b"1"]
     assert pairs(shown[b"Index Errors"])[b"last indexing error key"] == b"a:2"
     assert shown[b"stopwords_list"] == [b"der", b"die"]
+    assert list(shown) == INFO_FIELDS
+    errors = [pairs(pairs(each)[b"Index Errors"]) for each in shown[b"field statistics"]]
+    assert [each[b"last indexing error key"] for each in errors if each[b"indexing failures"]] == [b"a:2"]
 
     client.ask("HELLO 3")
     shown = client.call(b"FT.INFO", b"i")
-    assert shown[b"index_definition"] == {b"key_type": b"HASH", b"prefixes": [b"d:"], b"default_score": 1.0}
+    assert shown[b"index_definition"] == {
+        b"key_type": b"HASH",
+        b"prefixes": [b"d:"],
+        b"default_score": 1.0,
+        b"indexes_all": b"false",
+    }
     assert shown[b"attributes"][1] == {
         b"identifier": b"n",
         b"attribute": b"n",
         b"type": b"NUMERIC",
         b"flags": [],
     }
-    assert b"stopwords_list" not in shown
+    assert list(shown) == [name for name in INFO_FIELDS if name != b"stopwords_list"]
 
 
 def test_indexes_and_shards_exclude_each_other(make_cluster: Maker) -> None:

@@ -56,7 +56,7 @@ def test_a_bad_value_leaves_the_whole_key_out(on: str, field: str, value: Any, r
     index.put("a", {"good": "x"})
     assert index.found("@good:{x}") == "a"
     assert not index.contents.failures
-    assert index.contents.failure_count == 1
+    assert index.contents.failure_history[None].times == 1
 
 
 def test_json_values() -> None:

@@ -154,6 +154,37 @@ def test_option(query: str, options: str, keys: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("query", "in_dialect_1", "in_later_dialects"),
+    [
+        ("@title:'run'", "b d", "d"),
+        ("'fox quick'", "a c", "c"),
+        ("@title:'quick jumps'", "", ""),
+        ("@title:'the foxes'", "a b c", "b"),
+        ("'qui*'", "a c", ""),
+        ("'foxes | jumps'", "a b c", ""),
+        ("-'run'", "a c", "a b c"),
+        ("'run' | 'jumps'", "a b d", "a d"),
+        ("quick'fox", "a c", "a c"),
+        (r"quick\'fox", "", ""),
+        ("w'fox'", "", "a c"),
+        ('w"fox"', "", "a c"),
+        ("@tag:{'red'}", "a", "a"),
+        ("@tag:{'red | 1.5'}", "a b", ""),
+        ('@title:"run"', "d", "d"),
+        ('"fox quick"', "c", "c"),
+        ('"fox\'quick"', "c", "c"),
+        ('@title:"quick fox" jumps', "a", "a"),
+        ('@title:fox "jumps over"', "a", "a"),
+        ('@title:"run"|"jumps"', "d", "a d"),
+    ],
+)
+def test_quotes(query: str, in_dialect_1: str, in_later_dialects: str) -> None:
+    """The results follow from the grammars of Redis 8.8. They are not recorded answers."""
+    found = [INDEX.found(query, f"DIALECT {dialect}") for dialect in (1, 2, 3, 4)]
+    assert found == [in_dialect_1, *[in_later_dialects] * 3]
+
+
+@pytest.mark.parametrize(
     ("query", "error"),
     [
         ("(fox", "Syntax error at offset 1 near fox"),
@@ -220,7 +251,7 @@ def test_escapes_take_little_memory_in_the_scanner() -> None:
     query = b"'" + rb"a\." * 30_000 + b"'"
     tracemalloc.start()
     try:
-        assert QueryScanner(query).text == query
+        assert QueryScanner(query, 2).text == query
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

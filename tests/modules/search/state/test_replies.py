@@ -104,8 +104,6 @@ def test_all_matches_of_a_path_have_a_limit_in_a_small_document(monkeypatch: pyt
     ("options", "error"),
     [
         ("NOCONTENT FAST", "Unknown argument `FAST` at position 4 for <main>"),
-        ("LIMIT 0 1000000000", "LIMIT exceeds maximum of 1000000"),
-        ("LIMIT 1000000000 1", "OFFSET exceeds maximum of 1000000"),
         ("LIMIT 0", "LIMIT requires two arguments"),
         ("LIMIT -1 1", "LIMIT needs two numeric arguments"),
         ("RETURN 2 a", "Bad arguments for RETURN: Expected an argument, but none provided"),

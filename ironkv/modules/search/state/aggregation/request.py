@@ -9,6 +9,7 @@ https://redis.io/docs/latest/commands/ft.aggregate/
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from typing import Final
 
@@ -30,6 +31,7 @@ from ironkv.modules.search.state.aggregation.steps import (
     PipelineStep,
     SortField,
 )
+from ironkv.modules.search.state.indexer import QuerySettings
 from ironkv.modules.search.state.indexes import DocumentType, IndexDefinition
 from ironkv.modules.search.state.literals import shown
 from ironkv.modules.search.state.loading import identifier_of
@@ -67,11 +69,17 @@ class AggregateRequest(Struct):
     options: AggregateOptions
 
 
-def parse_aggregate(definition: IndexDefinition, args: list[bytes]) -> AggregateRequest:
+def parse_aggregate(
+    definition: IndexDefinition, args: list[bytes], settings: QuerySettings | None = None
+) -> AggregateRequest:
     """Parse `FT.AGGREGATE index query [option | step ...]`. Raises CommandError."""
     options = AggregateOptions()
+    rows_max = math.inf
+    if settings is not None:
+        options.query.dialect = settings.default_dialect
+        rows_max = settings.max_aggregate_results
     words = Words(args, 3)
-    reader = _StepReader(definition, words)
+    reader = _StepReader(definition, words, rows_max)
     while words:
         word = words.take("")
         keyword = word[:32].upper()
@@ -130,7 +138,8 @@ def _parse_cursor_options(words: Words) -> CursorOptions:
 class _StepReader:
     """First pass: the steps as the request names them."""
 
-    def __init__(self, definition: IndexDefinition, words: Words) -> None:
+    def __init__(self, definition: IndexDefinition, words: Words, rows_max: float) -> None:
+        self._rows_max = rows_max
         self.steps: list[PipelineStep] = []
         self._definition = definition
         self._fields = {each.name: each for each in definition.fields}
@@ -157,7 +166,7 @@ class _StepReader:
             case b"SORTBY":
                 self._sort()
             case b"LIMIT":
-                offset, count = parse_limit(words)
+                offset, count = parse_limit(words, self._rows_max)
                 at, step = self._arrange_step()
                 self.steps[at] = replace(step, offset=offset, count=count)
             case _:
