@@ -405,6 +405,8 @@ class Client(RequestSender):
         """Reply with an error to a request that does not run. It also fails the client's transaction."""
         if type(args[0]) is RejectedName:
             args = args[0].request
+        if command is not None:
+            command.usage.rejected += 1
         self.clients.refused(self, command, args, error)
         self.reply(aborted(error) if args[0].upper() == EXEC else error)
 

@@ -36,7 +36,7 @@ from ironkv.state.commands.blocking import wait_ms
 from ironkv.state.commands.bulk import NAME
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
-from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every
+from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every, find
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.machine.items import Transaction
 from ironkv.system import clock
@@ -221,7 +221,7 @@ class CommandStats:
             ns = max(ns - self._timed_ns, 0)
             self._timed_ns = 0
         calls = len(batch.replies) - batch.typed
-        if batch.name is None:  # different commands, or none
+        if batch.name is None or TABLE[batch.name].subcommands:  # different commands, or none
             calls = self._charge_batch(batch, ns)
         elif calls:
             command = TABLE[batch.name]
@@ -236,11 +236,16 @@ class CommandStats:
 
     def _charge_batch(self, batch: Batch, ns: int) -> int:
         """Charge the commands of a batch that took `ns` nanoseconds, and return their number."""
-        names = [*map(NAME, _writes(batch))]
+        writes = _writes(batch)
+        names = [*map(NAME, writes)]
         share = ns // max(len(names), 1)
         for name, count in Counter(names).items():
             command = TABLE.get(name)
-            if command is not None and command.timed is command.handler and not command.subcommands:
+            if command is not None and command.subcommands:
+                for args in writes:
+                    if args[0] == name:
+                        _charge(find(args).usage, share, 1, len(names))
+            elif command is not None and command.timed is command.handler:
                 _charge(command.usage, share * count, count, len(names))
         return len(names)
 
@@ -327,7 +332,5 @@ def _waiting(batch: Batch) -> set[int]:
 
 def _count_failures(batch: Batch) -> None:
     for item, reply in _answered(batch):
-        if isinstance(reply, ReplyError) and type(item) is list:
-            command = TABLE.get(item[0])
-            if command is not None and not command.subcommands:
-                command.usage.failed += 1
+        if isinstance(reply, ReplyError) and type(item) is list and item[0] in TABLE:
+            find(item).usage.failed += 1
