@@ -38,24 +38,6 @@ NOT_REPEATED: Final = NotAvailable(
 )
 NOT_READ: Final = NotAvailable("CLUSTERDOWN the leader was lost before this was read")
 """Reply to a read that is not sent again, for example because its client may have left."""
-BLOCKED_NOTICE: Final = b">1\r\n$7\r\nblocked\r\n"
-"""Message from a node to a proxy: the blocking command on this connection has begun to wait."""
-FINAL_NOTICE: Final = b">1\r\n$5\r\nfinal\r\n"
-"""Message from a node to a proxy: the next reply is the result of a command, even if it reads like a refusal.
-
-A script may return any error. Without the message, the proxy would take `CLUSTERDOWN` for the node's own
-words, hide it from the application, and run the script again.
-"""
-RETRY_CODES: Final = (
-    "CLUSTERDOWN", "EXECABORT", "LOADING", "MOVED", "NOTLEADER", "READONLY", "REDIRECT", "TRYAGAIN",
-    "UNBLOCKED", "UNKNOWN",
-)  # fmt: skip
-"""Codes of all errors after which a proxy may send a request again."""
-STOP_NOTICE: Final = b">1\r\n$7\r\nstopped\r\n"
-"""Message from a shard to a proxy: no request on this connection that has no reply yet has run, or will run.
-
-See `modules.shards.node.stopped_links`.
-"""
 
 
 def is_exhausted(tried_in: Terms, term: int, transferred: Iterable[int]) -> bool:

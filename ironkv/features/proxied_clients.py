@@ -25,8 +25,8 @@ from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
 from ironkv.replication.item_keys import may_have_touched
 from ironkv.replication.lineage import Lineage
+from ironkv.resp.proxy_notices import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.resp.replies import OK, Reply, Status
-from ironkv.retry_limit import BLOCKED_NOTICE, FINAL_NOTICE, RETRY_CODES
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server

@@ -31,13 +31,11 @@ from ironkv.proxy.reply_counter import ReplyCounter
 from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
 from ironkv.proxy.session import OpenRequestGroup
 from ironkv.proxy.shard import ProxyShard
+from ironkv.resp.proxy_notices import BLOCKED_NOTICE, FINAL_NOTICE, STOP_NOTICE
 from ironkv.retry_limit import (
-    BLOCKED_NOTICE,
-    FINAL_NOTICE,
     NO_TERMS,
     NOT_READ,
     NOT_REPEATED,
-    STOP_NOTICE,
     is_exhausted,
 )
 from ironkv.state.commands.table import Args

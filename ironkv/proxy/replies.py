@@ -48,7 +48,7 @@ def is_not_served(wire: bytes) -> bool:
     Such a request has not happened, and another node can serve it. Scripts can return any error, and
     applications use codes such as TRYAGAIN for their own purposes. For those codes the text must match, too,
     or the proxy would hide the application's error and try the request again. If even the text matches, the
-    node sends `retry_limit.FINAL_NOTICE` first.
+    node sends `proxy_notices.FINAL_NOTICE` first.
     """
     return wire[0] == ERROR and _NOT_SERVED.match(wire) is not None
 

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from ironkv.proxy import replies
-from ironkv.retry_limit import NOT_READ, NOT_REPEATED, RETRY_CODES
+from ironkv.resp.proxy_notices import RETRY_CODES
+from ironkv.retry_limit import NOT_READ, NOT_REPEATED
 from tests.node.marks import MARK, Marks
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy

@@ -8,7 +8,7 @@ from typing import Final
 
 from ironkv.features.proxied_clients import is_routed
 from ironkv.features.pubsub.subscriptions import Subscriptions
-from ironkv.retry_limit import STOP_NOTICE
+from ironkv.resp.proxy_notices import STOP_NOTICE
 from ironkv.server.client import Client
 from ironkv.server.clients import ListenerLimit
 from ironkv.server.feature import Feature

@@ -86,20 +86,34 @@ class Deadlines:
             return self.from_ms
         if len(self.by_name) <= COUNTED:
             return min((each for each in self.by_name.values() if each > now_ms), default=NEVER)
+        divided = self._divide(now_ms)
+        if divided is None:
+            return now_ms + 1  # so many have passed that the purge is about to change the hash anyway
+        _, next_ms = divided
+        return next_ms
+
+    def _divide(self, now_ms: int) -> tuple[list[Position], int] | None:
+        """Return the items of the heap up to a time, and the earliest deadline of the other items, or NEVER.
+
+        Outdated items count, too. The result is None if the walk would take more than `STEPS_MAX` steps.
+        """
         order = self._order
+        passed = []
         next_ms = NEVER
-        positions = [0]
+        indexes = [0]
         for _ in range(STEPS_MAX):
-            if not positions:
-                return next_ms
-            position = positions.pop()
-            if position >= len(order):
+            if not indexes:
+                return passed, next_ms
+            index = indexes.pop()
+            if index >= len(order):
                 continue
-            if order[position][0] > now_ms:
-                next_ms = min(next_ms, order[position][0])
-            else:
-                positions += 2 * position + 1, 2 * position + 2
-        return now_ms + 1  # so many have passed that the purge is about to change the hash anyway
+            deadline_ms = order[index][0]
+            if deadline_ms <= now_ms:
+                passed.append(order[index])
+                indexes += 2 * index + 1, 2 * index + 2
+            elif deadline_ms < next_ms:  # in a heap, no child is earlier than its parent
+                next_ms = deadline_ms
+        return None
 
     def latest_ms(self) -> int:
         """Return the latest deadline, or 0 if there is none."""
@@ -217,22 +231,15 @@ class Deadlines:
         The count is exact while few deadlines have passed. Otherwise it comes from the counts by bucket, and
         leaves out the current bucket. So a million expired fields do not delay a command.
         """
-        order = self._order
-        by_name = self.by_name
-        found: dict[bytes, int] = {}
-        positions = [0]
-        for _ in range(STEPS_MAX):
-            if not positions:
-                return len(found), max(found.values(), default=0)
-            position = positions.pop()
-            if position < len(order) and order[position][0] <= now_ms:
-                deadline_ms, name = order[position]
-                if by_name.get(name) == deadline_ms:
-                    found[name] = deadline_ms
-                positions += 2 * position + 1, 2 * position + 2  # a heap: no child is earlier than its parent
+        divided = self._divide(now_ms)
+        if divided is not None:
+            passed, _ = divided
+            by_name = self.by_name
+            found = {name: deadline_ms for deadline_ms, name in passed if by_name.get(name) == deadline_ms}
+            return len(found), max(found.values(), default=0)
         assert self._by_bucket is not None
         current = now_ms >> BUCKET_BITS
-        buckets = range(order[0][0] >> BUCKET_BITS, current)
+        buckets = range(self.from_ms >> BUCKET_BITS, current)
         past: Iterable[bytes] = map(hash_key, buckets)
         if len(buckets) >= len(self._by_bucket):  # then most buckets of the range are empty
             past = [bucket for bucket in self._by_bucket if number_of(bucket) < current]

@@ -17,7 +17,7 @@ from typing import Final
 from ironkv.errors import NotAvailable
 from ironkv.features.connection_restore import Restoring
 from ironkv.features.proxied_clients import is_routed
-from ironkv.retry_limit import STOP_NOTICE
+from ironkv.resp.proxy_notices import STOP_NOTICE
 from ironkv.server.client import Client
 from ironkv.server.states import Verdict
 from ironkv.state.commands.table import Args, Command
