@@ -7,9 +7,10 @@ only the type checker sees do not count for these rules, but they do for cycles.
 from __future__ import annotations
 
 import ast
+import json
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -133,6 +134,8 @@ MAY_NAME_MODULE = {
     "cli.local.start_cluster": "modules.shards.cli.sharding",
 }
 """The only imports of a module from outside. No node runs any of these programs."""
+MAY_USE_WORD = {("admin.client.shard_status", "SHARDS"), ("testing.sharded", "SHARDS")}
+"""The only files outside a module that use one of its commands. They send it as clients."""
 
 PACKAGES_MAX = 15
 """Maximum packages at the top."""
@@ -292,6 +295,44 @@ def test_the_core_names_no_module() -> None:
         )
         wrong += [f"{own} names {name}" for name in named if module_of(name) and not name.startswith(allowed)]
     assert not wrong
+
+
+def words_of_modules() -> set[str]:
+    """Return the modules' commands, types, sections of INFO, and ACL categories with their `@`."""
+    words = set()
+    for module in MODULES:
+        for docs in (PACKAGE / "modules" / module.name).glob("commands/command_docs.json"):
+            words.update(json.loads(docs.read_text()))
+        types = [*map(module.load, module.value_types)]
+        words.update(each.name.decode() for each in types)
+        words.update(f"@{name}" for name in (*module.acl_categories, *(each.category for each in types)))
+        words.update(module.info_sections)
+    return words
+
+
+def words_in(tree: ast.Module) -> Iterator[str]:
+    """Yield each literal without a blank, and each ACL category that the code tests for, with its `@`."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.Constant(str(word)) if " " not in word:
+                yield word
+            case ast.Constant(bytes(data)) if b" " not in data:
+                yield data.decode("latin-1")
+            case ast.Compare(ast.Constant(str(name)), _, [ast.Attribute(attr="acl_categories")]):
+                yield f"@{name}"
+
+
+def test_the_core_knows_no_word_of_a_module() -> None:
+    """A test for one of these words names the module without an import. Use a trait or a hook instead."""
+    words = words_of_modules()
+    assert {"FT.SEARCH", "CHANGEFEED|LIST", "ReJSON-RL", "@search", "@bloom", "Migration"} <= words
+    found = {
+        (name_of(path).removeprefix("ironkv."), word)
+        for path in modules()
+        if not module_of(name_of(path))
+        for word in words.intersection(words_in(tree_of(path)))
+    }
+    assert found == MAY_USE_WORD
 
 
 def test_modules_import_only_those_that_they_need() -> None:

@@ -126,7 +126,7 @@ def test_only_the_modules_that_are_built_in_may_be_loaded() -> None:
     accepted = "loadmodule /usr/lib/redis/modules/rejson.so\nloadmodule ./redisearch.so MAXSEARCHRESULTS 10"
     said = refusal(f"{accepted}\nloadmodule ./redistimeseries.so")
     assert said.startswith(
-        "loadmodule (redis.conf:3): not supported; JSON, search and Bloom filters are built in"
+        "loadmodule (redis.conf:3): not supported; IronKV loads no modules, and MODULE LIST names"
     )
 
 

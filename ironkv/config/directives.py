@@ -24,6 +24,7 @@ from ironkv.config.parameters import (
 from ironkv.config.redis_conf import Directive, line_of, working_directory
 from ironkv.config.settings import Settings
 from ironkv.config.validation import Layer, keys, nest
+from ironkv.modules.registry import MODULES
 from ironkv.system.redaction import without_secrets
 
 NO_EFFECT: Final = {
@@ -113,7 +114,7 @@ _RESERVE: Final = "create the filter with BF.RESERVE or BF.INSERT"
 UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "replicaof": (("", "no one"), "nodes join a cluster with --join, and `ironkv migrate` follows a Redis"),
     "rename-command": ((), "restrict commands with ACL SETUSER, such as `ACL SETUSER default -flushall`"),
-    "loadmodule": ((), "JSON, search and Bloom filters are built in, and IronKV has no other modules"),
+    "loadmodule": ((), "IronKV loads no modules, and MODULE LIST names those that are built in"),
     "sentinel": ((), "every node answers SENTINEL commands itself, so no Sentinel process is needed"),
     "cluster-enabled": (("no",), 'for clients of Redis Cluster, set server.on_follower_write to "redirect"'),
     "min-replicas-to-write": (("0",), "in a cluster, a majority has every write before it is acknowledged"),
@@ -387,7 +388,7 @@ def _without_scheme(address: str) -> str:
 def _is_built_in(path: str) -> bool:
     """Return whether a file is a module that is built in, by its name in Redis or Valkey."""
     name = os.path.basename(path).lower().partition(".")[0].removeprefix("lib")
-    return name in ("rejson", "redisjson", "json", "redisearch", "search", "valkeysearch", "redisbloom")
+    return any(name in module.redis_libraries for module in MODULES)
 
 
 def _one_value(directive: Directive) -> str:

@@ -45,6 +45,8 @@ class Module(NamedTuple):
     """Names of ACL categories, other than those of the value types."""
     redis_modules: Mapping[str, int] = MappingProxyType({})
     """Name and version in MODULE LIST, as major * 10000 + minor * 100 + patch. Libraries look there."""
+    redis_libraries: Sequence[str] = ()
+    """Files that `loadmodule` may name because the module replaces them, without `lib` and `.so`."""
     interruptible: Mapping[str, bool] = MappingProxyType({"commands": True})
     """Whether a read may be ended anywhere in a file or folder of the module (`ironkv.interruption`)."""
 
@@ -52,6 +54,8 @@ class Module(NamedTuple):
 
     parts: Sequence[str] = ()
     """A subclass of `ModulePart`, which builds the module's features and places their gates."""
+    info_sections: Sequence[str] = ()
+    """Titles of the module's own sections of INFO, which its features fill with `reports`."""
     metrics: Sequence[str] = ()
     """Functions (stats) -> Prometheus metrics. `ModulePart.stats` supplies the figures."""
     console_routes: Sequence[str] = ()

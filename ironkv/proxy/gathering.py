@@ -10,6 +10,10 @@ from ironkv.proxy.replies import ERROR, decode, is_unknown
 from ironkv.proxy.requests import command_of
 from ironkv.resp.spans import items_of
 from ironkv.state.commands.table import Args
+from ironkv.state.commands.traits import OwnTrait
+
+JOINS_LISTS: Final = OwnTrait("joins_lists")
+"""Whether each shard replies with a list, and the whole reply has the elements of all. Example: KEYS."""
 
 _NULLS: Final = (b"$-1\r\n", b"_\r\n")
 _SUMMED_FIELD: Final = re.compile(
@@ -57,7 +61,7 @@ class GatheredReply:
                 for piece, wire in zip(self._pieces, wires, strict=True):
                     values.update(zip(piece[1:], items_of(wire), strict=True))
                 return _array([values[key] for key in self._args[1:]])
-            case "KEYS" | "CHANGEFEED|LIST":
+            case _ if JOINS_LISTS in command.own_traits:
                 headers, bodies = zip(*(wire.split(b"\r\n", 1) for wire in wires), strict=True)
                 return b"*%d\r\n%b" % (sum(int(header[1:]) for header in headers), b"".join(bodies))
             case "RANDOMKEY":

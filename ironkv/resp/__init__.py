@@ -5,4 +5,5 @@ limits what a client can make it hold. Replies are plain Python values until the
 
 Read `parser` (requests) and `replies` first. `doubles` formats numbers, `inline` splits requests that are
 typed as a line, `spans` splits encoded replies, and `quoting` makes bytes readable in messages.
+`proxy_notices` has the messages that only a proxy gets.
 """

@@ -10,6 +10,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.named_keys import keys_of
+from ironkv.state.commands.routing import NEEDS_ALL_SLOTS
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, every
 from tests.modules.shards.node.conftest import shards  # noqa: F401
 from tests.modules.shards.node.virtual import Shards
@@ -47,7 +48,7 @@ def test_only_rows_that_need_no_keys_go_to_the_first_shard() -> None:
     for row in every():
         if row.route is LOCAL or row.subcommands or row.name.endswith("|HELP") or names_keys(row):
             continue
-        is_refused = row.shard_refusal is not None or "search" in row.acl_categories
+        is_refused = row.shard_refusal is not None or NEEDS_ALL_SLOTS in row.own_traits
         assert is_refused or row.on_every_shard or row.name.startswith(without_keys), row.name
 
 

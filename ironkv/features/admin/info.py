@@ -16,6 +16,7 @@ from ironkv import version
 from ironkv.config.validation import PREVIOUS_SECRETS
 from ironkv.features.admin.host_info import fingerprint, host_info
 from ironkv.interruption import interruptible
+from ironkv.modules.registry import MODULES
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
@@ -30,7 +31,9 @@ from ironkv.state.commands.table import Args, every
 DAY_S: Final = 86_400
 TITLES: Final = (
     "Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Modules", "Commandstats",
-    "Errorstats", "Latencystats", "Cluster", "Raft", "Migration", "Search", "Host", "Health", "Keyspace",
+    "Errorstats", "Latencystats", "Cluster", "Raft",
+    *sorted(title for module in MODULES for title in module.info_sections),
+    "Host", "Health", "Keyspace",
 )  # fmt: skip
 SECTIONS: Final = {title.lower(): title for title in TITLES}
 """Titles of the sections by name, in the order in which INFO always returns them."""

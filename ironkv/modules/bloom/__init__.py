@@ -7,5 +7,6 @@ MODULE = Module(
     value_types=["state.bloom_type:BloomType"],
     commands=["commands.reads", "commands.writes"],
     redis_modules={"bf": 80800},
+    redis_libraries=["redisbloom"],
     interruptible={"commands": True, "state": True},
 )

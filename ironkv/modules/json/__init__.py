@@ -13,6 +13,7 @@ MODULE = Module(
         "commands.estimates",
     ],
     redis_modules={"ReJSON": 80405},
+    redis_libraries=["rejson", "redisjson", "json"],
     interruptible={"commands": True, "state": True},
     parts=["node:JsonPart"],
 )

@@ -12,6 +12,7 @@ MODULE = Module(
     commands=["commands.follow"],
     write_guards=["commands.follow:GUARD"],
     parts=["node.part:MigrationPart"],
+    info_sections=["Migration"],
     metrics=["node.metrics:metrics"],
     checks=["checks:CHECKS"],
     subcommands=["cli:SUBCOMMANDS"],

@@ -18,9 +18,11 @@ MODULE = Module(
     ],
     acl_categories=["search"],
     redis_modules={"search": 80002},
+    redis_libraries=["redisearch", "search", "valkeysearch"],
     # All changes of an index pass through `contents` and `indexer`.
     interruptible={"commands": True, "state": True, "state.contents": False, "state.indexer": False},
     parts=["node.part:SearchPart"],
+    info_sections=["Search"],
     metrics=["node.metrics:metrics"],
     console_routes=["node.index_browser:ROUTES"],
     checks=["checks:CHECKS"],

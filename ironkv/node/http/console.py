@@ -21,6 +21,7 @@ from ironkv.node.http.history import INTERVAL_S, History
 from ironkv.node.http.json_api import json_response
 from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
+from ironkv.state.types.value_types import VALUE_TYPES
 from ironkv.system import clock
 
 if TYPE_CHECKING:
@@ -126,8 +127,9 @@ class Console:
             *(self._peers.ask(each["id"], each["peer_host"], each["http_port"]) for each in others)
         )
         seen = {each["id"]: what for each, what in zip(others, reply, strict=True)}
+        types = [(name.decode(), each.title) for name, each in VALUE_TYPES.items()]
         return json_response(
-            {"me": mine["id"], "node": mine, "others": seen, "may_change": bool(self._token)}
+            {"me": mine["id"], "node": mine, "others": seen, "may_change": bool(self._token), "types": types}
         )
 
     async def _verdict(self, request: web.Request) -> web.Response:

@@ -7,6 +7,7 @@ its time to live. Keys and hash fields keep their time to live.
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Final, Literal, NamedTuple, assert_never
 from uuid import uuid4
 
@@ -15,6 +16,7 @@ from msgspec import Meta, Struct
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.node.http.json_api import DatabaseIndex
 from ironkv.node.http.key_browser import RunCommand
+from ironkv.state.types.value_types import VALUE_TYPES
 
 CHANGED: Final = "the value has changed since it was loaded, so nothing was written"
 GONE: Final = "the key does not exist any more"
@@ -31,7 +33,15 @@ return reply
 """
 """Script for an edit with a condition. Each command is its number of words, and the words without the key."""
 
-Kind = Literal["string", "list", "hash", "set", "zset", "stream", "ReJSON-RL"]
+_TEXT_FORMS: Final = {name.decode(): each.console for name, each in VALUE_TYPES.items() if each.console.write}
+"""Forms of the modules' types that are edited as one text, by the type's name."""
+
+
+def _text_type_or(*names: str) -> Meta:
+    """Return the constraint that a string is one of these names of types, or one of `_TEXT_FORMS`."""
+    return Meta(pattern=rf"^({'|'.join(map(re.escape, (*names, *_TEXT_FORMS)))})\Z")
+
+
 Milliseconds = Annotated[int, Meta(ge=1)]
 Words = list[bytes]
 
@@ -49,7 +59,7 @@ class Element(Struct):
 
 
 class Create(Struct, tag="create", tag_field="do"):
-    type: Kind
+    type: Annotated[str, _text_type_or("string", "list", "hash", "set", "zset", "stream")]
     new: Element
     ttl_ms: Milliseconds | None = None
 
@@ -61,7 +71,7 @@ class Add(Struct, tag="add", tag_field="do"):
 
 
 class Replace(Struct, tag="replace", tag_field="do"):
-    type: Literal["string", "list", "hash", "set", "zset", "ReJSON-RL"]
+    type: Annotated[str, _text_type_or("string", "list", "hash", "set", "zset")]
     old: Element
     new: Element
 
@@ -147,7 +157,9 @@ def _guarded(key: bytes, check: Words, expected: bytes, *commands: Words) -> Wor
     return [b"EVAL", GUARDED, b"1", key, expected, *counted]
 
 
-def _adding(kind: Kind, new: Element, *, at_head: bool = False) -> Words:
+def _adding(kind: str, new: Element, *, at_head: bool = False) -> Words:
+    if kind in _TEXT_FORMS:
+        return [*_TEXT_FORMS[kind].write, new.value]
     return {
         "string": [b"SET", new.value],
         "list": [b"LPUSH" if at_head else b"RPUSH", new.value],
@@ -155,7 +167,6 @@ def _adding(kind: Kind, new: Element, *, at_head: bool = False) -> Words:
         "set": [b"SADD", new.name],
         "zset": [b"ZADD", b"NX", new.value, new.name],
         "stream": [b"XADD", new.name or b"*", *new.fields],
-        "ReJSON-RL": [b"JSON.SET", b"$", new.value],
     }[kind]
 
 
@@ -165,8 +176,6 @@ def _replacing(key: bytes, change: Replace) -> Words:
     match change.type:
         case "string":
             return [b"SET", key, new.value, b"IFEQ", old.value, b"KEEPTTL"]
-        case "ReJSON-RL":
-            return _guarded(key, [b"JSON.GET"], old.value, [b"JSON.SET", b"$", new.value])
         case "list":
             return _guarded(key, [b"LINDEX", old.name], old.value, [b"LSET", old.name, new.value])
         case "hash":
@@ -178,6 +187,8 @@ def _replacing(key: bytes, change: Replace) -> Words:
             return _guarded(key, [b"SISMEMBER", old.name], b"1", *writes)
         case "zset":
             return _guarded(key, [b"ZSCORE", old.name], old.value, [b"ZADD", b"XX", new.value, old.name])
+        case kind:
+            return _guarded(key, [_TEXT_FORMS[kind].read], old.value, _adding(kind, new))
 
 
 def _removing(key: bytes, change: Remove) -> Words:

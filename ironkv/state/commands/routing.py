@@ -30,6 +30,8 @@ from ironkv.state.slots import slot_of
 
 NOT_WITH_SHARDS: Final = OwnTrait("not_with_shards")
 """Whether the proxy refuses it in front of shards, although a shard would serve a direct client."""
+NEEDS_ALL_SLOTS: Final = OwnTrait("needs_all_slots")
+"""Whether it works only on a node that has all keys, so that a shard refuses it for every client."""
 
 
 class Reach(Enum):
@@ -104,9 +106,8 @@ def classify(
 
 def always_has_one_slot(command: Command) -> bool:
     """Return whether `classify` gives the slot of the only key for each request outside a transaction."""
-    may_be_refused = (
-        NOT_WITH_SHARDS in command.own_traits or command.shard_refusal or "search" in command.acl_categories
-    )
+    traits = command.own_traits
+    may_be_refused = NOT_WITH_SHARDS in traits or NEEDS_ALL_SLOTS in traits or command.shard_refusal
     return command.has_one_key and not may_be_refused
 
 
@@ -138,7 +139,7 @@ def _refusal_of_shard(command: Command, args: Args) -> CommandError | None:
             return command.shard_refusal(args)
         except CommandError:  # it is malformed, and fails without shards, too
             return None
-    if "search" in command.acl_categories:
+    if NEEDS_ALL_SLOTS in command.own_traits:
         return not_in_cluster_mode(command.name)
     if command.name == "SELECT" and args[1] != b"0":
         return CommandError(ONE_DATABASE)

@@ -98,7 +98,7 @@ class Deadlines:
         Outdated items count, too. The result is None if the walk would take more than `STEPS_MAX` steps.
         """
         order = self._order
-        passed = []
+        passed: list[Position] = []
         next_ms = NEVER
         indexes = [0]
         for _ in range(STEPS_MAX):

@@ -225,6 +225,7 @@ def test_value_without_listable_contents_has_a_summary(page: Page, node: Node, c
     page.find("#elements", "Capacity321")
     page.find("#value .facts", "2 items")
     page.find("#value .badge", "bloom")
+    assert page.look("document.querySelector('#type [value=MBbloom--]').text") == "Bloom filter"
 
 
 @pytest.mark.slow

@@ -376,7 +376,7 @@ def test_a_forgotten_fact_fails_when_the_entry_is_created() -> None:
     methods = dict.fromkeys(ValueType.__abstractmethods__, print)
     with pytest.raises(TypeError, match="footprint"):
         type("Incomplete", (ValueType,), {})()
-    with pytest.raises(TypeError, match="Incomplete must define structures, category"):
+    with pytest.raises(TypeError, match="Incomplete must define title, structures, category"):
         type("Incomplete", (ValueType,), {**methods, "name": b"new"})()
 
 

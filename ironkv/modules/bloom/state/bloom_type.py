@@ -45,6 +45,7 @@ class BloomType(ValueType):
     """Bloom filters."""
 
     name = BloomFilter.type_name
+    title = "Bloom filter"
     structures = {name: BloomFilter}
     level = BLOOM_FILTERS
     category = "bloom"

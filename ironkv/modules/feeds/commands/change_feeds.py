@@ -209,7 +209,12 @@ def changefeed_drop(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-@command("CHANGEFEED|LIST", 2, Route.READ, "readonly noscript no_multi @stream +harmless +on_every_shard")
+@command(
+    "CHANGEFEED|LIST",
+    2,
+    Route.READ,
+    "readonly noscript no_multi @stream +harmless +on_every_shard +joins_lists",
+)
 def changefeed_list(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a map for each rule, ordered by database and stream."""
     return [

@@ -86,6 +86,7 @@ class JsonType(ValueType):
     """JSON documents."""
 
     name = JsonDocument.type_name
+    title = "JSON"
     structures = {name: JsonDocument}
     category = "json"
     event_class = "d"
@@ -100,7 +101,7 @@ class JsonType(ValueType):
         AS_TEXT: RdbDecoder(_read_text, _count_in_text),
         AS_CBOR: RdbDecoder(_read_cbor, lambda source, size: size),
     }
-    console = ConsoleForm(Paging.NONE, read=b"JSON.GET", length=None)
+    console = ConsoleForm(Paging.NONE, read=b"JSON.GET", length=None, write=(b"JSON.SET", b"$"))
     length_unit = "bytes"
 
     def footprint(self, value: JsonDocument, samples: int) -> int:

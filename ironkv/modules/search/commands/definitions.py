@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ironkv.errors import CommandError
+from ironkv.modules.search.commands.flags import OF_SEARCH
 from ironkv.modules.search.commands.schema import (
     ELEMENT_BYTES,
     LongPaths,
@@ -54,7 +55,7 @@ DOCUMENT_BYTES: Final = 250
 FIELD_BYTES: Final = 50
 """Memory of one field of a document, without its text or vector."""
 
-_WRITE: Final = "write noscript @search +uses_index"
+_WRITE: Final = f"write {OF_SEARCH} +uses_index"
 
 
 def _store(db: Database, definitions: dict[bytes, IndexDefinition], aliases: dict[bytes, bytes]) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.modules.search.commands.definitions import named_prefixes, remove_index
+from ironkv.modules.search.commands.flags import OF_SEARCH
 from ironkv.modules.search.commands.views import catalog_of, view_of
 from ironkv.modules.search.state.indexer import document_at
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE, IndexDefinition
@@ -45,7 +46,7 @@ DELETE_NS: Final = 4_000
 KEYS_BYTES_MAX: Final = EFFECTS_BYTES // 2
 """Maximum bytes of the names of all deleted keys. The log needs further bytes for each name."""
 
-_DROP: Final = "write noscript @search @write @slow @dangerous +uses_index +queries_index +deletes"
+_DROP: Final = f"write {OF_SEARCH} @write @slow @dangerous +uses_index +queries_index +deletes"
 _IN_STEPS: Final = (
     "and nothing was done: delete the documents in steps, with FT.SEARCH and UNLINK, or keep them"
 )

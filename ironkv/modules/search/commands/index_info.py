@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.modules.search.commands import views
 from ironkv.modules.search.commands.definitions import named_prefixes
+from ironkv.modules.search.commands.flags import OF_SEARCH
 from ironkv.modules.search.commands.views import (
     IndexBroken,
     NotBuilt,
@@ -43,13 +44,13 @@ _CURSOR_STATS: Final = b"global_idle global_total index_capacity index_total".sp
 _DIALECT_STATS: Final = b"dialect_1 dialect_2 dialect_3 dialect_4".split()
 
 
-@command("FT._LIST", 1, READ, "readonly noscript @admin @slow @search")
+@command("FT._LIST", 1, READ, f"readonly @admin @slow {OF_SEARCH}")
 def ft_list(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the names of all indexes."""
     return Members(catalog_of(db).definitions)
 
 
-@command("FT.ALIASLIST", 2, READ, "readonly noscript @search +uses_index")
+@command("FT.ALIASLIST", 2, READ, f"readonly {OF_SEARCH} +uses_index")
 def ft_aliaslist(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the aliases of an index: FT.ALIASLIST index."""
     catalog = catalog_of(db)
@@ -58,7 +59,7 @@ def ft_aliaslist(db: Database, args: Args, now_ms: int) -> Reply:
     return Members(alias for alias, name in catalog.aliases.items() if name == args[1])
 
 
-@command("FT.INFO", 2, READ, "readonly noscript @search +uses_index +queries_index +shows_progress")
+@command("FT.INFO", 2, READ, f"readonly {OF_SEARCH} +uses_index +queries_index +shows_progress")
 def ft_info(db: Database, args: Args, now_ms: int) -> Reply:
     """Describe an index, and its contents on this node: FT.INFO index.
 

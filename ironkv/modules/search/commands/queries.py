@@ -10,6 +10,7 @@ from itertools import pairwise
 from typing import Final
 
 from ironkv.modules.search.commands.definitions import named_prefixes
+from ironkv.modules.search.commands.flags import OF_SEARCH
 from ironkv.modules.search.commands.views import contents_of, cost_of_view, settings_of, view_of
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.containers import container
@@ -32,7 +33,7 @@ EXPRESSION_BYTE_NS: Final = 300
 ASSUMED_ROWS: Final = 100
 """Matches that the estimate of an aggregation assumes, unless its query is `*`."""
 
-_QUERY: Final = "readonly noscript @read @search +uses_index +queries_index"
+_QUERY: Final = f"readonly @read {OF_SEARCH} +uses_index +queries_index"
 
 
 @command("FT.SEARCH", -3, READ, _QUERY)
@@ -130,10 +131,10 @@ READ <index> <cursor-id> [COUNT <count>]
 DEL <index> <cursor-id>
     Close a cursor before its end.
 """,
-    flags="noscript loading stale @search",
-    traits="noscript @search",
+    flags=f"loading stale {OF_SEARCH}",
+    traits=OF_SEARCH,
 )
-_CURSOR: Final = "readonly noscript @read @search +uses_index +uses_cursor +after_pending"
+_CURSOR: Final = f"readonly @read {OF_SEARCH} +uses_index +uses_cursor +after_pending"
 declare("FT.CURSOR|READ", -4, _CURSOR)
 declare("FT.CURSOR|DEL", 4, _CURSOR)
 
@@ -150,8 +151,8 @@ GET <option>
 SET <option> <value>
     Change an option on this node.
 """,
-    flags="noscript loading stale @search",
-    traits="noscript @search",
+    flags=f"loading stale {OF_SEARCH}",
+    traits=OF_SEARCH,
 )
-declare("FT.CONFIG|GET", 3, "admin noscript loading stale @admin @search")
-declare("FT.CONFIG|SET", 4, "admin noscript loading stale @admin @search +after_pending +audited")
+declare("FT.CONFIG|GET", 3, f"admin loading stale @admin {OF_SEARCH}")
+declare("FT.CONFIG|SET", 4, f"admin loading stale @admin {OF_SEARCH} +after_pending +audited")

@@ -33,8 +33,9 @@ function openValue(mayChange) {
   byId("keys").classList.toggle("selected", Boolean(pane));
 }
 
-export function enter({ mayChange }, returned) {
+export function enter({ mayChange, types }, returned) {
   const before = view;
+  if (!before) update(byId("type"), [["", "All types"], ...types].map(([value, title]) => make("option", { value }, title)));
   view = keysView();
   const differs = (...parts) => parts.some((part) => before?.[part] !== view[part]);
   if (differs("db", "filter", "type")) {

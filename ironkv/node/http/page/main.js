@@ -100,7 +100,7 @@ function showPage(loggedIn) {
 
 function accept(answer) {
   const first = !state;
-  state = { nodes: nodesOf(answer), mine: answer.node, leader: answer.node.raft.leader, mayChange: answer.may_change };
+  state = { nodes: nodesOf(answer), mine: answer.node, leader: answer.node.raft.leader, mayChange: answer.may_change, types: answer.types };
   record(state);
   learnShards(state.mine);
   silentSince = null;

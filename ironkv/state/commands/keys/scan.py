@@ -44,7 +44,7 @@ MARKS: Final = 8_191
 COUNT_DEFAULT: Final = 10
 
 
-@command("KEYS", 2, Route.READ, "readonly @keyspace @dangerous +on_every_shard")
+@command("KEYS", 2, Route.READ, "readonly @keyspace @dangerous +on_every_shard +joins_lists")
 def keys(db: Database, args: Args, now_ms: int) -> Reply:
     """Return all keys that match a pattern: KEYS pattern."""
     matches = None if args[1] == b"*" else matcher(args[1])

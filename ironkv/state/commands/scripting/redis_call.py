@@ -80,6 +80,8 @@ A script's call of it is logged only after a change. Any other write is logged w
 """
 DESCRIBES_NODE: Final = OwnTrait("describes_node")
 """LOCAL: whether scripts may call it and its subcommands, because they only describe the node."""
+MISSING_IN_SCRIPTS: Final = OwnTrait("missing_in_scripts")
+"""Whether it has the flag `noscript` although Redis lets scripts call it. The error then says so."""
 
 
 class ScriptInterrupt(BaseException):
@@ -464,7 +466,7 @@ class ScriptCommands:
 
     def _check(self, command: Command, args: Args) -> None:
         if "noscript" in command.flags:
-            if "search" in command.acl_categories:  # Redis allows these, so say what is missing
+            if MISSING_IN_SCRIPTS in command.own_traits:
                 raise CommandError(f"ERR {command.name} is not supported in scripts")
             raise _not_allowed()
         permissions = self._context.permissions

@@ -189,6 +189,7 @@ class HashType(CollectionType):
     """Hashes."""
 
     name = Hash.type_name
+    title = "Hash"
     structures = {name: Hash, EXPIRING: ExpiringHash}
     category = "hash"
     event_class = "h"

@@ -132,6 +132,7 @@ class ListType(CollectionType):
     """Lists."""
 
     name = List.type_name
+    title = "List"
     structures = {name: List}
     category = "list"
     event_class = "l"

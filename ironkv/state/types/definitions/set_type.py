@@ -67,6 +67,7 @@ class SetType(CollectionType):
     """Sets."""
 
     name = Set.type_name
+    title = "Set"
     structures = {name: Set}
     category = "set"
     event_class = "s"

@@ -34,6 +34,7 @@ class StreamType(ValueType):
     """Streams. No command can restore the state of their consumers, so tools send them with RESTORE."""
 
     name = Stream.type_name
+    title = "Stream"
     structures = {name: Stream}
     category = "stream"
     event_class = "t"

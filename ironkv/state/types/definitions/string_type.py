@@ -16,6 +16,7 @@ class StringType(ValueType):
     """Strings. A string is plain `bytes`, so it has no structure and no pieces."""
 
     name = b"string"
+    title = "String"
     structures = {}
     category = "string"
     event_class = "$"

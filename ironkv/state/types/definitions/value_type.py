@@ -85,6 +85,8 @@ class ConsoleForm(NamedTuple):
     """Strings of a reply that form one row."""
     memory_samples: int = 100
     """SAMPLES of MEMORY USAGE, from whose reply the console chooses the number of rows on a page."""
+    write: tuple[bytes, ...] = ()
+    """Command that stores a whole text, with its arguments between key and text. It needs `Paging.NONE`."""
     has_field_ttls: bool = False
     has_groups: bool = False
 
@@ -101,6 +103,8 @@ class ValueType(ABC):
 
     name: bytes
     """Name in the reply of TYPE, and in SCAN TYPE. It equals `type_name` of the structure."""
+    title: str
+    """Name for people, as the console's filter shows it."""
     structures: Mapping[bytes, type[Structure]]
     """Class of the values, by the name under which snapshots store them. Most types have `{name: class}`."""
     level = 0

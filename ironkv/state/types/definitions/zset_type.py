@@ -102,6 +102,7 @@ class SortedSetType(CollectionType):
     """Sorted sets, which also hold the places of the GEO commands."""
 
     name = SortedSet.type_name
+    title = "Sorted set"
     structures = {name: SortedSet}
     category = "sortedset"
     event_class = "z"
