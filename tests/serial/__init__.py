@@ -15,7 +15,9 @@ The oracle needs only what the clients saw and the entries of the log. So it jud
     matching    the place of each write in the log
     replay      the run on Redis, and the verdict
     migration   the model of IRONKV FOLLOW, which Redis cannot replay
-    documents   JSON commands, and the model in Lua that runs them on a Redis without JSON
+    models      Lua that runs the commands of modules on a Redis without them
+    documents   JSON commands, and their model
+    filters     BF commands, and their model
     replies     the comparison of two replies, apart from time and random choices
     real_nodes  the same clients against three processes, which are killed meanwhile
 """

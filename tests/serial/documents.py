@@ -12,8 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.serial.grammar import Args, templates
-from tests.serial.operations import READING_SCRIPT, SCRIPT
+from tests.serial.grammar import templates
 
 TEMPLATES: Final = templates("""
     JSON.SET document $ array; JSON.SET document $ array [NX | XX]; JSON.SET document elements unique XX;
@@ -24,9 +23,7 @@ TEMPLATES: Final = templates("""
     RENAME document document; COPY document document [DB db] [REPLACE]; MOVE document db;
     PEXPIRE document soon; EXPIRE document s; PERSIST document; PEXPIRETIME document""")
 
-_MODEL: Final = b"""
-local real = redis
-local OK = real.status_reply('OK')
+MODEL: Final = b"""
 local NO_KEY = real.error_reply("ERR could not perform this operation on a key that doesn't exist")
 local RANGES = {['$[0]'] = {1, 1}, ['$[2]'] = {3, 3}, ['$[1:]'] = {2}, ['$[*]'] = {1}, ['$..*'] = {1}}
 
@@ -38,7 +35,6 @@ local function text_of(array, first, last) return '[' .. table.concat(array, ','
 local function write(key, array) real.call('SET', key, text_of(array), 'KEEPTTL') end
 local function matches(array, path) return RANGES[path][1], math.min(RANGES[path][2] or #array, #array) end
 
-local commands = {}
 commands['JSON.SET'] = function(key, path, value, ...)
   if path == '$' then return real.call('SET', key, value, 'KEEPTTL', ...) end
   local array = read(key) or {}
@@ -95,26 +91,5 @@ commands['JSON.MGET'] = function(...)
   table.remove(keys)
   return real.call('MGET', unpack(keys))
 end
-
-local redis = {}
-function redis.pcall(name, ...)
-  if commands[name] then return commands[name](...) end
-  return real.pcall(name, ...)
-end
 """
-"""Lua code after which `redis.pcall` knows the JSON commands of `TEMPLATES`.
-
-There is no `redis.call`. Its errors name the digest of the script, which would differ from the client's.
-"""
-_COMMAND: Final = _MODEL + b"return redis.pcall(unpack(ARGV))"
-_SCRIPT: Final = _MODEL + SCRIPT
-
-
-def for_redis(request: Args) -> Args:
-    """Return a request that gives the same reply and has the same effect on a Redis without JSON."""
-    if request[0].startswith(b"JSON."):
-        return [b"EVAL", _COMMAND, b"0", *request]
-    if request[0].startswith((b"EVAL", b"FCALL")) and any(word.startswith(b"JSON.") for word in request):
-        may_write = not request[0].endswith(b"_RO") and request[1] != READING_SCRIPT
-        return [b"EVAL" if may_write else b"EVAL_RO", _SCRIPT, *request[2:]]
-    return request
+"""Lua code that adds the JSON commands of `TEMPLATES` to the table `commands` (`models`)."""

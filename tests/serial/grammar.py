@@ -37,6 +37,9 @@ TYPED_KEYS: Final = {
 KEYS: Final = sorted({key for keys in TYPED_KEYS.values() for key in keys})
 DOCUMENT_KEYS: Final = _words("j1 j2")
 """Keys of JSON documents (`documents`)."""
+FILTER_KEYS: Final = _words("b1 b2")
+ITEMS: Final = _words("a b c d e f g h")
+"""Keys and items of Bloom filters (`filters`)."""
 FIELDS: Final = _words("a b c 1")
 DATABASES: Final = (0, 1)
 FAR_MS: Final = 4_000_000_000_000
@@ -64,6 +67,8 @@ SLOTS: Final = {
     "lat": _words("38.1 38.2 37.5"),
     "bad": _words("x 0 1.5"),
     "pattern": _words("* s* [hl]1"),
+    "filter": FILTER_KEYS,
+    "item": ITEMS,
     "document": DOCUMENT_KEYS,
     "elements": _words("$[0] $[2] $[1:] $[*] $..*"),
 }

@@ -50,7 +50,7 @@ class Connection:
     def __init__(self, node: Node) -> None:
         host, _, port = node.address.rpartition(":")
         self._socket = socket.create_connection((host, int(port)), TIMEOUT_S)
-        self._reader = hiredis.Reader(replyError=ErrorReply)
+        self._reader = hiredis.Reader(replyError=ErrorReply, notEnoughData=...)
 
     def send(self, commands: list[Args]) -> None:
         self._socket.sendall(b"".join(map(encode, commands)))
@@ -58,7 +58,7 @@ class Connection:
     def receive(self, count: int) -> list[Any]:
         replies: list[Any] = []
         while len(replies) < count:
-            if (reply := self._reader.gets()) is not False:
+            if (reply := self._reader.gets()) is not ...:
                 replies.append(reply)
             elif data := self._socket.recv(1 << 16):
                 self._reader.feed(data)
@@ -76,7 +76,9 @@ class Round:
     def __init__(self, seed: int, cluster: Cluster) -> None:
         self._seed = seed
         self._cluster = cluster
-        self._workload = Workload(Random(seed), ("127.0.0.1", free_ports(1)[0]), json_share=0.15)
+        self._workload = Workload(
+            Random(seed), ("127.0.0.1", free_ports(1)[0]), json_share=0.15, bloom_share=0.1
+        )
         self._lock = threading.Lock()
         """Lock of the workload, whose ticks then have the order of real time."""
         self._is_over = threading.Event()

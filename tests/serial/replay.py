@@ -23,7 +23,7 @@ import hiredis
 
 from ironkv.admin.client.connection import encode
 from ironkv.raft.messages import Entry
-from tests.serial import documents
+from tests.serial import models
 from tests.serial.grammar import DATABASES, Args, Soon
 from tests.serial.matching import Logged, match
 from tests.serial.migration import Migration
@@ -87,7 +87,7 @@ class Redis:
         return replies
 
     def _add(self, args: Args, replies: list[Any]) -> None:
-        self._requests.append(encode(documents.for_redis(args)))
+        self._requests.append(encode(models.for_redis(args)))
         self._owed.append(replies)
 
     def flush(self) -> None:

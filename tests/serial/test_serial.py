@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import count, pairwise
+from itertools import combinations, count, pairwise
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from ironkv.modules.bloom.commands.options import FilterOptions
+from ironkv.modules.bloom.state.bloom_filter import BloomFilter
+from ironkv.modules.bloom.state.layout import Layout
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.machine import entry_codec
 from tests.programs import REDIS
-from tests.serial import real_nodes, replay, server
-from tests.serial.grammar import FAR_MS, LONG_S, ODD, Grammar, templates
+from tests.serial import filters, real_nodes, replay, server
+from tests.serial.grammar import FAR_MS, ITEMS, LONG_S, ODD, Grammar, templates
 from tests.serial.operations import Kind, Operation, Session
 from tests.serial.workload import writes
 from tests.sim.checks import Violation
@@ -57,6 +61,19 @@ def test_a_model_answers_for_json_documents(redis: Path) -> None:
     judge(redis, [command for command, _ in sent], *sent, ("JSON.MGET j1 j2 .", [None, b"[1,7]"]))
 
 
+@pytest.mark.parametrize(
+    "options", [FilterOptions(), FilterOptions(float(filters.ERROR_RATE), filters.CAPACITY)]
+)
+def test_no_layer_of_the_filters_can_have_a_false_positive(options: FilterOptions) -> None:
+    """Further items only set further bits, so it suffices to fill each layer as far as possible."""
+    for layer in options.layout().with_room_for(len(ITEMS)).layers:
+        for added in combinations(ITEMS, min(layer.capacity, len(ITEMS) - 1)):
+            bloom = BloomFilter.allocated(Layout((replace(layer, start=0),), 0, scales=False))
+            for item in added:
+                bloom.add(item)
+            assert tuple(item for item in ITEMS if item in bloom) == added
+
+
 @pytest.mark.system
 def test_a_write_without_an_entry_may_depend_on_a_key_that_an_odd_command_has_made(redis: Path) -> None:
     judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b NX", None))
@@ -95,6 +112,7 @@ def test_a_stray_ex_makes_no_deadline_that_the_replay_cannot_compare(option: str
             ["JSON.SET j1 $ [1]", "JSON.ARRAPPEND j1 $ 2"],
             [("JSON.SET j1 $ [1]", b"OK"), ("JSON.ARRAPPEND j1 $ 2", [2]), ("JSON.GET j1", b"[1]")],
         ),
+        ("would not have answered", ["BF.ADD b1 a"], [("BF.ADD b1 a", 1), ("BF.EXISTS b1 a", 0)]),
         ("before what was seen", ["SET s1 b", "SET s1 a"], [("SET s1 a", b"OK"), ("SET s1 b", b"OK")]),
     ],
 )

@@ -14,11 +14,13 @@ from typing import Any, Final
 
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import TABLE, WRITE, Command
-from tests.serial import documents, grammar
+from tests.serial import documents, filters, grammar
 from tests.serial.grammar import (
     DATABASES,
     DOCUMENT_KEYS,
     FIELDS,
+    FILTER_KEYS,
+    ITEMS,
     KEYS,
     Args,
     Grammar,
@@ -93,15 +95,23 @@ class Workload:
     """Operations of all clients of one run. Each run has its own mixture."""
 
     def __init__(
-        self, chance: Random, source: tuple[str, int], scale: Scale | None = None, json_share: float = 0.0
+        self,
+        chance: Random,
+        source: tuple[str, int],
+        scale: Scale | None = None,
+        json_share: float = 0.0,
+        bloom_share: float = 0.0,
     ) -> None:
         """`source` is the address for IRONKV FOLLOW. No server with keys may listen there.
 
-        `json_share` is the share of the commands that concern JSON documents.
+        `json_share` and `bloom_share` are the shares of the commands for JSON documents and Bloom filters.
         """
         self._chance = chance
         self._json_share = json_share
+        self._bloom_share = bloom_share
         self._watched_keys = [*KEYS, MARK_KEY, MARK_KEY, *(DOCUMENT_KEYS * 3 if json_share else ())]
+        if bloom_share:
+            self._watched_keys += FILTER_KEYS * 3
         self._grammar = Grammar(chance, scale)
         self._source = source[0].encode(), b"%d" % source[1]
         self._ticks = count(1)
@@ -180,6 +190,9 @@ class Workload:
         reads += [[b"PFCOUNT", b"~hll"], [b"ZRANGE", b"~geo", b"0", b"-1", b"WITHSCORES"]]
         if self._json_share:
             reads += [[read, key] for key in DOCUMENT_KEYS for read in (b"JSON.GET", b"PEXPIRETIME")]
+        if self._bloom_share:
+            for key in FILTER_KEYS:
+                reads += [[b"BF.MEXISTS", key, *ITEMS], [b"BF.CARD", key], [b"PEXPIRETIME", key]]
         sessions = [Session(name, database, 2) for database in DATABASES]
         return [self._begun([Operation(each, Kind.READ, [args]) for args in reads]) for each in sessions]
 
@@ -192,11 +205,13 @@ class Workload:
     # -- commands
 
     def _command(self, *, may_be_odd: bool = True, reading: bool = False) -> Args:
-        """Return a command. Without `may_be_odd` it suits `redis.call`, and so is no JSON command."""
+        """Return a command. Without `may_be_odd` it suits `redis.call`, and so is not a module's."""
         chance = self._chance
         while True:
             if may_be_odd and self._json_share and chance.random() < self._json_share:
                 args = self._grammar.sound(chance.choice(documents.TEMPLATES))
+            elif may_be_odd and self._bloom_share and chance.random() < self._bloom_share:
+                args = self._grammar.sound(chance.choice(filters.TEMPLATES))
             elif chance.random() < self._exact_share:
                 args = self._grammar.sound(chance.choice(EXACT))
             elif may_be_odd and chance.random() < self._odd_share / 10:

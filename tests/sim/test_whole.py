@@ -43,7 +43,7 @@ def simulate(*words: str, hash_seed: str = "0") -> str:
 
 
 def test_each_drawn_constant_exists() -> None:
-    for path in (*knobs.CONSTANTS, *knobs.OF_QUERIES, *knobs.IN_FLIGHT):
+    for path in (*knobs.CONSTANTS, *knobs.OF_QUERIES, *knobs.IN_FLIGHT, *knobs.LIMITS):
         assert knobs.holders(path)
 
 

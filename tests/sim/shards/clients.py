@@ -96,6 +96,10 @@ FORMS: Final[dict[str, tuple[Form, ...]]] = {
         Form("list", "JSON.GET K", lambda replies: [b"%d" % each for each in json.loads(replies[0] or "[]")]),
         Form("push", "JSON.SET K $ [] NX; JSON.ARRAPPEND K . V"),
     ),
+    "filter": (
+        Form("contains", "BF.MEXISTS K V"), Form("insert", "BF.INSERT K CAPACITY 1 ITEMS V"),
+        Form("insert", "BF.INSERT K CAPACITY 2000 ITEMS V"), Form("insert", "BF.ADD K V"),
+    ),
     "lasting": (Form("get", "GET K; PEXPIRETIME K", _with_deadline), Form("set", "SET K V PXAT V")),
     "lasting-field": (
         Form("get", "HGET K f; HPEXPIRETIME K FIELDS 1 f", _with_deadline),
@@ -318,7 +322,11 @@ class Clients:
         value = next(self._values)
         op.value = b"%d" % value
         self.history.began(op)
-        return [_words(each, op.key.decode(), value) for each in form.commands.split(";")]
+        commands = [_words(each, op.key.decode(), value) for each in form.commands.split(";")]
+        if form.kind == "contains":  # a filter cannot list its items, so ask for all that it may have
+            commands[0] += self.history.values_of(op.key, "insert")
+            op.expected = commands[0][2:]
+        return commands
 
     def _try(self, op: Op, form: Form, machine: Machine) -> Task[list[str] | None]:
         """Send an operation once. Return its errors, or None if its outcome is unknown."""
@@ -337,7 +345,7 @@ class Clients:
                 return _errors(read or []) or ["CLUSTERDOWN the connection has ended"]
             op.expected = read[1]
             yield chance.choice((0.0, 5.0, 60.0))
-        is_script = form.commands[0] != "B" and chance.random() < 0.2
+        is_script = not form.commands.startswith(("BL", "BZ")) and chance.random() < 0.2
         if is_script:
             commands = [[b"EVAL", CALL.encode(), b"1", op.key, *each] for each in commands]
         is_transaction = len(commands) > 1 or form.kind == "swap" or chance.random() < 0.15

@@ -110,12 +110,10 @@ class Thresholds(Knobs):
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        self._share = 0.15
         self.constants = self._draw(
-            {name: CONSTANTS[name] for name in CONSTANTS if name.startswith(OF_NODES)}
+            {name: CONSTANTS[name] for name in CONSTANTS if name.startswith(OF_NODES)}, 0.15
         )
-        self._share = 0.65
-        self.constants |= self._draw(OF_SHARDS)
+        self.constants |= self._draw(OF_SHARDS, 0.65)
         if seed in WITHOUT_NEW_USERS:
             self.constants.pop("proxy.link_keeper.USERS_SPREAD_S", None)
         # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.

@@ -19,7 +19,10 @@ simulated:
     callers     connections to the nodes, with requests and replies
     clients     clients, their commands, and the checks of the replies
     serial_clients  other clients, whose replies a real Redis judges (`tests.serial`)
+    sole_writer  the base of the next three, whose keys no other client uses
     documents   clients of JSON documents, whose replies a plain model judges
+    filters     a client of Bloom filters, which accepts no false negative
+    restores    a client that restores streams beyond the limit of a block
     archiver    reads the log from any node, as `ironkv archive` does, and moves its mark
     bystanders  clients that monitor, subscribe, pause, kill and break the protocol beside these
     subscribers checks of pub/sub across the nodes

@@ -140,7 +140,7 @@ class Caller:
         self.computer = computer
         self._life = computer.life
         self._transport = Wire(self, computer)
-        self._reader = hiredis.Reader(replyError=Error)
+        self._reader = hiredis.Reader(replyError=Error, notEnoughData=...)  # RESP3 has the reply False
         connection = Connection(computer.process.server)
         transport = self._transport
         transport.protocol = connection
@@ -181,7 +181,7 @@ class Caller:
         if transport is not self._transport:
             return
         self._reader.feed(data)
-        while transport is self._transport and (reply := self._reader.gets()) is not False:
+        while transport is self._transport and (reply := self._reader.gets()) is not ...:
             if isinstance(reply, hiredis.PushNotification):
                 self.pushed(reply)
                 continue

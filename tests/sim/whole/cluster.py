@@ -29,6 +29,7 @@ from tests.sim.whole import (
     documents,
     lifecycle,
     marked,
+    restores,
     scenes,
     seeds,
     serial_clients,
@@ -45,6 +46,7 @@ from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
 from tests.sim.whole.cycles import Cycles
 from tests.sim.whole.exceptions import Exceptions
+from tests.sim.whole.filters import FilterClient
 from tests.sim.whole.knobs import Knobs
 from tests.sim.whole.lmdb import Disk, Lmdb
 from tests.sim.whole.long_reads import LongReads
@@ -223,6 +225,8 @@ class Cluster:
             self.knobs.draw_in_flight()
             if self.searches is not None:
                 self.knobs.draw_for_queries()
+        if seed not in seeds.WITHOUT_FILTERS and not self.is_serial:
+            self.knobs.draw_limits()
         may_record = not (self.is_serial or self.planting or self.upgrading or self.mode == "redirect")
         has_feeds = may_record and seed not in seeds.UNRECORDED and self.knobs.chance("feeds").random() < 0.6
         self.feeds = FeedClients(self) if has_feeds or self.is_feed_history else None
@@ -239,6 +243,12 @@ class Cluster:
         has_clients = not (self.is_serial or self.is_feed_history)
         self.clients = [Client(self, number) for number in range(CLIENTS * has_clients)]
         self.document_clients = [] if self.is_feed_history else documents.clients_of(self, seed)
+        may_filter = has_clients and seed not in seeds.WITHOUT_FILTERS
+        has_filters = may_filter and self.knobs.chance("filters").random() < 0.5
+        self.filter_client = FilterClient(self) if has_filters else None
+        self.restores_streams = has_clients and self.knobs.concern("RESTORED_BLOCK_MAX")
+        if self.restores_streams:
+            self.knobs.encodings |= restores.ENCODINGS
         self.serial = serial_clients.SerialClients(self) if self.is_serial else None
         self.proxies = Proxies(self) if is_proxied else None
         """A proxy with its clients. The serial oracle and the scenes would delete their keys."""
@@ -511,6 +521,10 @@ class Cluster:
                 self.world.after(700, self.workers.go_on)
             for document_client in self.document_clients:
                 self.world.after(500, document_client.go_on)
+            if self.filter_client is not None:
+                self.world.after(500, self.filter_client.go_on)
+            if self.restores_streams:
+                self.world.after(500, restores.RestoringClient(self).go_on)
             if self.serial is not None:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):
@@ -721,6 +735,8 @@ class Cluster:
         subscribers.check_counts(self, sorted(members.everybody))
         for document_client in self.document_clients:
             document_client.check_documents(leader.process.keyspace)
+        if self.filter_client is not None:
+            self.filter_client.check_filters(leader.process.keyspace)
         self.checks.logs_match()
         self.checks.same_state()
         if self.searches is not None:

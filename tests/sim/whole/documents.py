@@ -20,9 +20,10 @@ from ironkv.state.slots import slot_of
 from tests.modules.json.model import FAILS, Call, Model
 from tests.node.virtual import Error
 from tests.sim.checks import must
-from tests.sim.whole import scenes, seeds
-from tests.sim.whole.callers import Caller, Request
-from tests.sim.whole.clients import NOT_DONE, NOT_YET, SCRIPT
+from tests.sim.whole import seeds
+from tests.sim.whole.callers import Request
+from tests.sim.whole.clients import SCRIPT
+from tests.sim.whole.sole_writer import NOT_TRIED, SoleWriter, is_error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -32,12 +33,8 @@ OF_THE_COMMAND: Final = (
     "out of bounds", "out of range", "static path", "at the root", "doesn't exist", "not an object",
 )  # fmt: skip
 """Parts of the errors that the model predicts."""
-TOO_COSTLY: Final = ("limits.max_write_work_ms allows", "limits.max_read_work_ms allows")
-"""Parts of the errors for an estimate beyond a tight limit. Later replies show that nothing was done."""
 SIZE_LIMIT: Final = "limits.max_json_document_bytes"
 """Setting that some runs draw so low that it refuses writes. Its error names it."""
-NOT_TRIED: Final = "this write was not tried"
-"""Part of the error for a write that was queued behind a refused one (`server.cooldown`)."""
 
 
 class DocumentRequest(Request):
@@ -47,10 +44,9 @@ class DocumentRequest(Request):
         self.calls = calls
 
 
-class DocumentClient(Caller):
+class DocumentClient(SoleWriter):
     def __init__(self, cluster: Cluster, number: int) -> None:
         super().__init__(cluster, f"document client {number}")
-        self._chance = cluster.knobs.chance(self.name)
         self._number = number
         self._models: dict[bytes, Model] = {}
         """By key: the document after the requests whose outcome is certain."""
@@ -68,20 +64,9 @@ class DocumentClient(Caller):
         self._models[key] = Model()
         return key
 
-    def go_on(self) -> None:
-        cluster = self.cluster
-        chance = self._chance
-        if cluster.world.now > cluster.calm_from + 1500:
-            self.hang_up()
-            return
-        if not self.waiting:
-            if self.computer is None or chance.random() < 0.15:
-                self.hang_up()
-                self._may_cool_down = False
-                self.connect(chance.choice([*cluster.computers.values(), *cluster.leaders() * 3]))
-            if self.computer is not None:
-                self.send([self._request() for _ in range(chance.choice((1, 1, 2, 5)))])
-        cluster.world.after(chance.expovariate(1 / 25), self.go_on)
+    def _connect_anew(self) -> None:
+        super()._connect_anew()
+        self._may_cool_down = False
 
     def _request(self) -> DocumentRequest:
         chance = self._chance
@@ -118,7 +103,7 @@ class DocumentClient(Caller):
             if not self._is_refusal(reply):
                 before = model.text()
                 expected = model.run(call)
-                is_failure = isinstance(reply, Error) and any(part in str(reply) for part in OF_THE_COMMAND)
+                is_failure = is_error(reply, *OF_THE_COMMAND)
                 must(
                     expected == (FAILS if is_failure else reply),
                     f"{self.name} gets {reply!r} instead of {expected!r} for {call} on {before!r}",
@@ -126,12 +111,8 @@ class DocumentClient(Caller):
                 self.compared += 1
 
     def _is_refusal(self, reply: Any) -> bool:
-        parts = NOT_YET + scenes.REFUSALS * self.cluster.has_scenes + TOO_COSTLY * self.cluster.is_tight
-        if SIZE_LIMIT in self.cluster.knobs.settings:
-            parts += (SIZE_LIMIT,)
-        return isinstance(reply, Error) and (
-            str(reply).startswith(NOT_DONE) or any(part in str(reply) for part in parts)
-        )
+        is_limited = SIZE_LIMIT in self.cluster.knobs.settings
+        return super()._is_refusal(reply) or (is_limited and is_error(reply, SIZE_LIMIT))
 
     def forget(self) -> None:
         for request in self.waiting:

@@ -34,7 +34,7 @@ class Op:
     reply: Any = UNKNOWN
     number: int = 0
     expected: Any = None
-    """Value that the key must have for a "swap", or for a write "if equal"."""
+    """Value that the key must have for a "swap" or a write "if equal", or the items of "contains"."""
 
     def __str__(self) -> str:
         reply = "?" if self.reply is UNKNOWN else repr(self.reply)
@@ -74,6 +74,9 @@ class History:
 
     def size_of(self, key: bytes) -> int:
         return len(self._ops.get(key, ()))
+
+    def values_of(self, key: bytes, kind: str) -> list[bytes]:
+        return [op.value for op in self._ops.get(key, ()) if op.kind == kind]
 
     def last_value(self, key: bytes) -> bytes:
         """Return the value that was last read or set, or an empty one. The key may have changed since."""
@@ -196,6 +199,13 @@ class History:
                 return state - {reply} or None
             case "members":
                 return state if reply is UNKNOWN or frozenset(reply) == (state or frozenset()) else WRONG
+            case "insert":  # into a Bloom filter, whose reply may be a false positive
+                return (state or frozenset()) | {op.value}
+            case "contains":
+                if reply is UNKNOWN:
+                    return state
+                denied = {item for item, is_found in zip(op.expected, reply, strict=True) if not is_found}
+                return state if denied.isdisjoint(state or ()) else WRONG
             case "list":
                 return state if reply is UNKNOWN or reply == list(state or ()) else WRONG
             case "lock" | "holder" | "lock field" | "field":

@@ -229,6 +229,14 @@ IN_FLIGHT: Final[Table] = {
 IN_FLIGHT_REPLY_BYTES: Final = (14, 24)
 """Values of `limits.max_kept_reply` in runs with `IN_FLIGHT`. A user's share is never below this setting."""
 
+LIMITS: Final[Table] = {
+    "modules.bloom.state.layout.BYTES_MAX": (100, 4_000),
+    "modules.bloom.state.layout.LAYERS_MAX": (1, 3),
+    "modules.feeds.commands.estimates.SMALL_RECORD": (0, 12),
+    "state.types.definitions.stream_type.RESTORED_BLOCK_MAX": (0, 4),
+}
+"""Limits beyond which a write is refused. Unlike `CONSTANTS`, they change replies."""
+
 SETTINGS: Final[Table] = {
     "audit.file": ("/dev/null",),
     "limits.max_proposal_bytes": (1 << 20,),
@@ -271,10 +279,10 @@ class Knobs:
     def __init__(self, seed: int, *, drawn: bool = True, sized: bool = True) -> None:
         self._seed = seed
         # If all were tiny, one would hide the other: a batch of one command never reaches a limit of bytes.
-        self._share = self.chance("share").choice((0.05, 0.2, 0.2, 0.5)) if drawn else 0.0
-        self.constants = self._draw(CONSTANTS)
-        self.settings = self._draw(SETTINGS)
-        self.encodings = self._draw(ENCODINGS)
+        share = self.chance("share").choice((0.05, 0.2, 0.2, 0.5)) if drawn else 0.0
+        self.constants = self._draw(CONSTANTS, share)
+        self.settings = self._draw(SETTINGS, share)
+        self.encodings = self._draw(ENCODINGS, share)
         self.sizes: dict[str, int] = {}
         for name, sizes in SIZES.items():
             chance = self.chance(name)
@@ -283,10 +291,11 @@ class Knobs:
 
     def draw_for_queries(self) -> None:
         """Draw `OF_QUERIES`. Few runs have indexes, so half of these get each threshold."""
-        for name, values in OF_QUERIES.items():
-            chance = self.chance(first_name(name))
-            if chance.random() < 0.5:
-                self.constants[name] = chance.choice(values)
+        self.constants |= self._draw(OF_QUERIES, 0.5)
+
+    def draw_limits(self) -> None:
+        """Draw `LIMITS`. The serial oracle cannot have them, because its Redis refuses no such write."""
+        self.constants |= self._draw(LIMITS, 0.3)
 
     def draw_in_flight(self) -> None:
         """Draw `IN_FLIGHT` as a whole. Alone, no reply of the clients would be large enough to count.
@@ -304,17 +313,15 @@ class Knobs:
         return random.Random(f"{self._seed} {purpose}")
 
     def concern(self, *words: str) -> bool:
-        """Return whether a drawn limit that may drop replies has one of these words in its name."""
+        """Return whether a drawn threshold has one of these words in its name."""
         names = {*self.constants, *self.settings} - {
             "state.tables.sessions.GROUP_MAX"
         }  # a divided run loses nothing
         return any(word in name for name in names for word in words)
 
-    def _draw(self, table: Table) -> dict[str, float | str]:
+    def _draw(self, table: Table, share: float) -> dict[str, float | str]:
         chances = {name: self.chance(first_name(name)) for name in table}
-        return {
-            name: each.choice(table[name]) for name, each in chances.items() if each.random() < self._share
-        }
+        return {name: each.choice(table[name]) for name, each in chances.items() if each.random() < share}
 
     def __str__(self) -> str:
         drawn = self.constants | self.settings | self.encodings | self.sizes

@@ -35,3 +35,5 @@ WITHOUT_FORMER_USER: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs had logins with revoked passwords."""
 WITHOUT_WORKERS: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs had workers that leave."""
+WITHOUT_FILTERS: Final = frozenset(FAILED[: FAILED.index(9300005) + 1])
+"""Seeds that failed before runs had the clients of `filters` and `restores`, and drew `knobs.LIMITS`."""

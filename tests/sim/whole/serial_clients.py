@@ -117,7 +117,10 @@ class SerialClients:
         json_share = 0.0
         if cluster.seed not in seeds.WITHOUT_JSON:
             json_share = cluster.knobs.chance("documents").choice((0.0, 0.0, 0.2, 0.6))
-        self.workload = Workload(self.chance, ("source", 6379), scale, json_share)
+        bloom_share = 0.0
+        if cluster.seed not in seeds.WITHOUT_FILTERS:
+            bloom_share = cluster.knobs.chance("filters").choice((0.0, 0.0, 0.1, 0.4))
+        self.workload = Workload(self.chance, ("source", 6379), scale, json_share, bloom_share)
         self.clients = [SerialClient(self, f"client {number}") for number in range(CLIENTS)]
         self.compared = 0
         """Number of replies that Redis has confirmed."""
