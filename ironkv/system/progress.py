@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from ironkv.system.units import duration
+
+CATCHING_UP: Final = "catching up with the leader"
+"""First step of the warm-up that follows the loading (`features.health.warm_up`)."""
 
 
 def progress(percent: float, left_s: float) -> str:

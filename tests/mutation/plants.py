@@ -1035,6 +1035,13 @@ PLANTS: Final = (
         RETRY_LIMIT[1:],
     ),
     Plant(
+        "the proxy follows another cluster while the known one answers",
+        "proxy/leader_tracker.py",
+        "return address in self._seeds and not is_alive",
+        "return address in self._seeds",
+        ("tests/proxy/test_leader.py",),
+    ),
+    Plant(
         "the proxy leaves its departed clients to Python's own collection",
         "proxy/process.py",
         "        self._connections.departed.add(connected=len(self._connections.transports))\n",

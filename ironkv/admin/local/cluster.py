@@ -14,6 +14,7 @@ from typing import TypeVar
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, Reply
 from ironkv.admin.local.nodes import LEADER, Facts, Node
+from ironkv.system.progress import CATCHING_UP
 
 T = TypeVar("T")
 TomlValue = str | int | bool | float
@@ -107,6 +108,8 @@ class NodeSet:
                 return False
             known = [f for f in facts if f is not None]
             leaders = [f for f in known if f.role == LEADER]
+            if any(f.warm_up == CATCHING_UP for f in known):  # `ironkv status` would still fail
+                return False
             # A node that has just restarted has applied everything before it knows the leader.
             return len(leaders) == 1 and all(
                 f.applied >= leaders[0].commit and f.leader == leaders[0].leader and not f.recovering

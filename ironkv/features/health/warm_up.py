@@ -17,12 +17,12 @@ from typing import Final
 
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
+from ironkv.system.progress import CATCHING_UP
 
 log = logging.getLogger(__name__)
 
 LIMIT_S: Final = 600
 """Maximum seconds of the warm-up, from the moment at which the node knows a leader."""
-CATCHING_UP: Final = "catching up with the leader"
 
 
 class WarmUp(Feature):

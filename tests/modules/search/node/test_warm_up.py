@@ -8,6 +8,7 @@ from ironkv.features.health import warm_up
 from ironkv.node.http import health
 from ironkv.node.http.node_stats import collect_stats
 from ironkv.replication import priority
+from ironkv.system.progress import CATCHING_UP
 from tests.features.test_health import errors
 from tests.modules.search.node.requests import CREATE, fill, info
 from tests.modules.search.node.test_broken_indexes import POISON, plant
@@ -65,7 +66,7 @@ def test_a_node_is_not_ready_before_it_learns_of_an_index(cluster: Cluster) -> N
     node = restart(cluster, "node3")
     cluster.cut.add(("node3", "node1"))  # the leader does not learn which entries the node lacks
     cluster.advance(200)
-    assert unready(node) == {"warm": warm_up.CATCHING_UP}
+    assert unready(node) == {"warm": CATCHING_UP}
     cluster.heal()
     cluster.advance(500)
     assert unready(node) == BUILDING
