@@ -124,6 +124,7 @@ KIND_MAY_IMPORT: dict[str, set[str]] = {
     "checks": {*MAY_IMPORT["admin.diagnosis"], "admin.diagnosis"},
     "client": {"admin.client", "errors", "message_pack", "resp", "state"},
     "store": _TOOLS - {"cli", "proxy"},
+    "proxy": {*MAY_IMPORT["proxy"], "proxy"},
     "cli": _TOOLS,
     "node": {*MAY_IMPORT["features"], "admin.client", "exit_status", "features", "node"},
 }  # fmt: skip

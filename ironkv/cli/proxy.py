@@ -16,6 +16,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import connection_options
 from ironkv.config import parameters
+from ironkv.modules.registry import provided
 from ironkv.system import log_format, tls
 from ironkv.system.open_files import raise_open_files_limit
 
@@ -119,6 +120,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="whether clients need a certificate (default: yes)",
     )
     connection_options.add_tls_options(parser.add_argument_group("TLS to the nodes").add_argument)
+    for each in provided(lambda module: module.proxy_options):
+        each.add_arguments(parser)
     option = parser.add_argument_group("monitoring").add_argument
     option("--http-port", type=port, default=0, metavar="PORT", help="port for /livez, /readyz and /metrics")
     option("--http-bind", default="127.0.0.1", metavar="HOST", help="its address (default: 127.0.0.1)")
@@ -198,10 +201,11 @@ def run(options: argparse.Namespace) -> int:
         options.http_bind, options.http_port, partial(_contexts, options, files), tuple(own),
         options.sni or "", options.replace,
     )  # fmt: skip
+    frontends = [each.frontend(options) for each in provided(lambda module: module.proxy_options)]
     gc.freeze()
     gc.set_threshold(20_000)
     try:
-        uvloop.run(serve(proxy, ports))
+        uvloop.run(serve(proxy, ports, next(filter(None, frontends), None)))
     except tls.TlsError as error:
         raise WrongUsage(str(error)) from None
     except OSError as error:

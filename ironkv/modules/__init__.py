@@ -10,6 +10,7 @@ Every module has the same layout, and leaves out what it does not need:
     state/        value types, tables, and all else that only computes
     commands/     rows and handlers, with their documentation in `command_docs.json`
     node/         what runs in a node: features, gates, metrics
+    proxy/        what runs in `ironkv proxy`
     cli/          subcommands of `ironkv`
     checks.py     checks of the doctor
 

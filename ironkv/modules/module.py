@@ -61,6 +61,11 @@ class Module(NamedTuple):
     console_routes: Sequence[str] = ()
     """Tuples of `DataRoute`, for the console's API."""
 
+    # -- the proxy
+
+    proxy_options: Sequence[str] = ()
+    """Files with `add_arguments(parser)`, and `frontend(options)`, which returns a `MakeFrontend` or None."""
+
     # -- the tools
 
     checks: Sequence[str] = ()

@@ -48,6 +48,7 @@ What all clients share:
     session             gives each request group a lane and a number
     link                is a connection to a node
     reply_counter       counts the replies in a chunk that can be passed on as it is
+    frontend            lets a module take the connections of clients
     process             serves the ports, and handles TLS and signals
     departed_clients    frees the memory of clients that have left
     sockets             opens the listening sockets, or inherits them

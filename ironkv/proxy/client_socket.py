@@ -13,8 +13,10 @@ is left (`ClientSocket.check_progress`).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import logging
+import socket
 from collections import deque
 from ipaddress import ip_address
 from typing import Final, Protocol, cast
@@ -23,11 +25,14 @@ from ironkv.proxy.core import ProxyCore
 from ironkv.resp.parser import Parser
 from ironkv.state.commands.table import Args
 from ironkv.system.hangup import has_hung_up
+from ironkv.system.keepalive import keep_alive
 
 log = logging.getLogger(__name__)
 
 CHUNK_MAX: Final = 128 << 10
 """Bytes up to which waiting chunks of input are joined. The requests of a chunk usually form one group."""
+KEEPALIVE_S: Final = 60
+"""Idle seconds after which TCP begins to probe a connection."""
 INPUT_MAX: Final = 256 << 10
 """Unparsed bytes at which the proxy stops reading from a client."""
 OUTPUT_MAX: Final = 256 << 10
@@ -38,6 +43,26 @@ STEP_BYTES: Final = 8 << 20
 """Further bytes that the proxy then reads from that client."""
 LINGER_S: Final = 10.0
 """Seconds after which a client is cut off if it neither takes its last replies nor gets unstuck."""
+
+
+def tune(transport: asyncio.BaseTransport) -> None:
+    """Make a TCP connection send small writes at once, and notice a peer that has vanished."""
+    sock = transport.get_extra_info("socket")
+    if sock is not None and sock.family != socket.AF_UNIX:
+        with contextlib.suppress(OSError):  # the peer has already left
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            keep_alive(sock, KEEPALIVE_S)
+
+
+def peer_of(transport: asyncio.BaseTransport) -> tuple[str, bool]:
+    """Return the address of a client for the log, and whether the client is on this machine."""
+    peer = transport.get_extra_info("peername")
+    if not isinstance(peer, tuple):
+        return "the Unix socket", peer is not None  # None is a peer that has left, perhaps a remote one
+    ip = ip_address(peer[0].partition("%")[0])
+    # A socket for both versions of IP shows an IPv4 client as ::ffff:127.0.0.1.
+    unmapped = getattr(ip, "ipv4_mapped", None) or ip
+    return f"{peer[0]}:{peer[1]}", unmapped.is_loopback
 
 
 class PartialReply:
@@ -173,16 +198,7 @@ class ClientSocket(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=OUTPUT_MAX)
-        peer = transport.get_extra_info("peername")
-        if isinstance(peer, tuple):
-            ip = ip_address(peer[0].partition("%")[0])
-            self.address = f"{peer[0]}:{peer[1]}"
-            # A socket for both versions of IP shows an IPv4 client as ::ffff:127.0.0.1.
-            unmapped = getattr(ip, "ipv4_mapped", None) or ip
-            self.is_local = unmapped.is_loopback
-        else:
-            self.address = "the Unix socket"
-            self.is_local = peer is not None  # None is a peer that has already left, perhaps a remote one
+        self.address, self.is_local = peer_of(transport)
         self.owner.on_open()
 
     def data_received(self, data: bytes) -> None:

@@ -14,6 +14,7 @@ from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.frontend import Frontend
 from ironkv.system.tls import BACKLOG
 
 COUNTERS: Final = {
@@ -34,8 +35,9 @@ COUNTERS: Final = {
 class _ProxyMetrics(Collector):
     """Collector that reads the proxy's counters and gauges at each scrape."""
 
-    def __init__(self, proxy: ProxyCore) -> None:
+    def __init__(self, proxy: ProxyCore, frontend: Frontend) -> None:
         self._proxy = proxy
+        self._frontend = frontend
 
     def collect(self) -> Iterator[Metric]:
         proxy = self._proxy
@@ -51,23 +53,26 @@ class _ProxyMetrics(Collector):
                 all(each.leader for each in trackers),
             ),
             ("reachable_nodes", "Nodes that answer the proxy.", sum(len(each.nodes()) for each in trackers)),
+            *self._frontend.gauges(),
         ):
             yield GaugeMetricFamily(f"ironkv_proxy_{name}", text, value=float(value))
 
 
 @contextlib.asynccontextmanager
 async def http_port(
-    proxy: ProxyCore, sockets: Sequence[socket.socket]
+    proxy: ProxyCore, frontend: Frontend, sockets: Sequence[socket.socket]
 ) -> AsyncIterator[Callable[[], Awaitable[None]]]:
     """Serve the three paths during the `async with` block. It gets a function that stops accepting."""
     registry = CollectorRegistry()
-    registry.register(_ProxyMetrics(proxy))
+    registry.register(_ProxyMetrics(proxy, frontend))
     registry.register(ProcessCollector(registry=None))
 
     async def livez(request: web.Request) -> web.Response:
         return web.Response(text="ok\n")
 
     async def readyz(request: web.Request) -> web.Response:
+        if frontend.problem:
+            return web.Response(status=503, text=f"{frontend.problem}\n")
         if proxy.is_ready:
             return web.Response(text="ok\n")
         return web.Response(status=503, text="the proxy knows no leader, or is stopping\n")

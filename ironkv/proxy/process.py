@@ -16,22 +16,20 @@ from typing import Any, Final, cast
 
 from ironkv.proxy import socket_handover
 from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
-from ironkv.proxy.client_socket import ClientSocket, SocketOwner
+from ironkv.proxy.client_socket import ClientSocket, SocketOwner, tune
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.departed_clients import DepartedClients
+from ironkv.proxy.frontend import Frontend, MakeFrontend
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.sockets import ListeningSockets
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates
-from ironkv.system.keepalive import keep_alive
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 
 log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 5.0
 """Maximum seconds for connecting to a node, including the TLS handshake."""
-KEEPALIVE_S: Final = 60
-"""Idle seconds after which TCP begins to probe a connection."""
 DRAIN_S: Final = 5.0
 """Maximum seconds that a stopping proxy waits for the replies in flight, unless it has a successor."""
 GRACE_S: Final = 1.0
@@ -140,7 +138,7 @@ class _CertificateCheck(asyncio.Protocol):
             self.connection_lost(OSError(f"the certificate is not for {' or '.join(self._names)}"))
             cast(asyncio.Transport, transport).abort()
             return
-        _tune(transport)
+        tune(transport)
         transport.set_protocol(self._link)
         self._link.connection_made(transport)
 
@@ -159,7 +157,7 @@ class _ClientConnections:
 
 
 class _TunedClientSocket(ClientSocket):
-    """Client socket on a real connection, which needs the options of `_tune`, and a gentle end."""
+    """Client socket on a real connection, which needs the options of `tune`, and a gentle end."""
 
     __slots__ = ("_connections",)
 
@@ -168,7 +166,7 @@ class _TunedClientSocket(ClientSocket):
         self._connections = connections
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        _tune(transport)
+        tune(transport)
         self._connections.transports.add(cast(asyncio.Transport, transport))
         super().connection_made(transport)
         if self.proxy.is_draining:  # after a slow TLS handshake
@@ -193,29 +191,26 @@ class _TunedClientSocket(ClientSocket):
         self._transport.write_eof()
 
 
-def _tune(transport: asyncio.BaseTransport) -> None:
-    """Make a TCP connection send small writes at once, and notice a peer that has vanished."""
-    sock = transport.get_extra_info("socket")
-    if sock is not None and sock.family != socket.AF_UNIX:
-        with contextlib.suppress(OSError):  # the peer has already left
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            keep_alive(sock, KEEPALIVE_S)
-
-
-async def serve(options: ProxyOptions, ports: ProxyPorts) -> None:
+async def serve(options: ProxyOptions, ports: ProxyPorts, frontend: MakeFrontend | None = None) -> None:
     """Run a proxy until SIGTERM or SIGINT, or until another one replaces it. SIGHUP reloads the certificates.
 
     Raises OSError if a port cannot be opened or taken over, TlsError if a certificate cannot be loaded at the
     start.
     """
     async with contextlib.AsyncExitStack() as stack:
-        await _ProxyProcess(options, ports, stack).run()
+        await _ProxyProcess(options, ports, frontend, stack).run()
 
 
 class _ProxyProcess:
     """Life of one process. What it opens is closed by `stack`."""
 
-    def __init__(self, options: ProxyOptions, ports: ProxyPorts, stack: contextlib.AsyncExitStack) -> None:
+    def __init__(
+        self,
+        options: ProxyOptions,
+        ports: ProxyPorts,
+        frontend: MakeFrontend | None,
+        stack: contextlib.AsyncExitStack,
+    ) -> None:
         self._ports = ports
         self._stack = stack
         self._stopping = asyncio.Event()
@@ -223,6 +218,10 @@ class _ProxyProcess:
         self._network = _SocketNetwork(of_nodes, ports.sni)
         self._proxy = proxy = ProxyCore(options, self._network)
         self._connections = _ClientConnections()
+        self._frontend = Frontend(self._serve_client)
+        if frontend is not None:
+            self._frontend = frontend(self._serve_client, proxy, lambda context: _SocketNetwork(context, ""))
+        stack.callback(self._frontend.close)
         limits = tls.PortLimits(
             CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
         )
@@ -301,7 +300,13 @@ class _ProxyProcess:
         """Raise OSError unless a leader answers. Wrong options must not end a proxy that works."""
         proxy = self._proxy
         timeout_s = proxy.options.failover_timeout_s
-        if not await self._wait(lambda: proxy.is_ready or self._stopping.is_set(), timeout_s):
+
+        def is_ready() -> bool:
+            return proxy.is_ready and not self._frontend.problem
+
+        if not await self._wait(lambda: is_ready() or self._stopping.is_set(), timeout_s):
+            if proxy.is_ready:
+                raise OSError(f"the running proxy is not replaced: {self._frontend.problem}")
             problems = proxy.shards.first.tracker.problems()
             raise OSError(f"no leader answers, so the running proxy is not replaced ({problems})")
 
@@ -309,7 +314,8 @@ class _ProxyProcess:
         if opened.http:
             from ironkv.proxy.http import http_port  # late, because aiohttp needs much memory
 
-            self._stop_http = await self._stack.enter_async_context(http_port(self._proxy, opened.http))
+            port = http_port(self._proxy, self._frontend, opened.http)
+            self._stop_http = await self._stack.enter_async_context(port)
         for sock in opened.plain:
             await self._plain.adopt(sock.dup(), None)
         for sock in opened.encrypted:
@@ -317,8 +323,11 @@ class _ProxyProcess:
 
     # -- running
 
-    def _accept(self) -> ClientSocket:
+    def _accept(self) -> asyncio.Protocol:
         self._connections.accepted_at = self._network.now()
+        return self._frontend.accept()
+
+    def _serve_client(self) -> ClientSocket:
         return ProxyClient(self._proxy, partial(_TunedClientSocket, self._connections)).socket
 
     def _reload_certificates(self) -> None:
@@ -355,7 +364,8 @@ class _ProxyProcess:
                 await self._stop_http()
             await asyncio.sleep(SETTLE_S)
             await self._wait(
-                lambda: not transports, self._connections.accepted_at + GRACE_S - self._network.now()
+                lambda: not (transports or proxy.clients),
+                self._connections.accepted_at + GRACE_S - self._network.now(),
             )
         proxy.drain()
         # These polls tell the nodes that this proxy ends on purpose.

@@ -65,6 +65,7 @@ SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 QUERIES: Final = ("tests/modules/search/node/test_queries.py", WHOLE)
 ENGINE: Final = ("tests/modules/search/state/test_against_scan.py",)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
+RELAY: Final = ("tests/modules/migration/proxy/test_relay.py",)
 SOURCE_FAILOVERS: Final = ("tests/modules/migration/test_failovers.py",)
 
 
@@ -81,6 +82,105 @@ class Plant(NamedTuple):
 
 
 PLANTS: Final = (
+    # -- the relay to a migration's source
+    Plant(
+        "relay: the switch does not outwait the leases",
+        "modules/migration/node/relay_leases.py",
+        "        self._expired_at = now + LEASE_S\n",
+        "",
+        RELAY,
+    ),
+    Plant(
+        "relay: a new leader forgets the leases of its predecessor",
+        "modules/migration/node/relay_leases.py",
+        "            self._expired_at = clock.boot_s() + LEASE_S\n",
+        "",
+        RELAY,
+    ),
+    Plant(
+        "relay: a lease is granted while the switch is in flight",
+        "modules/migration/node/relay_leases.py",
+        "if self._switching or now <",
+        "if now <",
+        RELAY,
+    ),
+    Plant(
+        "relay: leases starve the switch",
+        "modules/migration/node/relay_leases.py",
+        " or now < self._withheld_until:",
+        ":",
+        RELAY,
+    ),
+    Plant(
+        "relay: a deposed leader grants leases",
+        "modules/migration/node/relay_leases.py",
+        "reads.is_exact_for(client)",
+        "reads.is_current_for(client)",
+        RELAY,
+    ),
+    Plant(
+        "relay: the switch of another source counts",
+        "modules/migration/node/relay_leases.py",
+        "if set(switched_from).isdisjoint(names):",
+        "if False:",
+        RELAY,
+    ),
+    Plant(
+        "relay: an abort is recorded as a switch",
+        "modules/migration/commands/follow.py",
+        "    elif keyspace.feature_level >= RECORDED_SWITCH:",
+        "    if keyspace.feature_level >= RECORDED_SWITCH:",
+        RELAY,
+    ),
+    Plant(
+        "relay: a lease does not expire",
+        "modules/migration/proxy/route.py",
+        "self._asked_at + lease_s",
+        "inf",
+        RELAY,
+    ),
+    Plant(
+        "relay: a late lease covers later requests",
+        "modules/migration/proxy/route.py",
+        "questions < self._granted",
+        "questions <= self._granted",
+        RELAY,
+    ),
+    Plant(
+        "relay: a clock that can stop is trusted",
+        "modules/migration/proxy/route.py",
+        "self._trusts_clock and now",
+        "now",
+        RELAY,
+    ),
+    Plant(
+        "relay: a wiped cluster sends the clients back",
+        "modules/migration/proxy/route.py",
+        " or self._has_switched:",
+        ":",
+        RELAY,
+    ),
+    Plant(
+        "relay: a slow client loses its last replies",
+        "modules/migration/proxy/relayed_client.py",
+        "if self._is_slow or (self._is_closed",
+        "if (self._is_closed",
+        RELAY,
+    ),
+    Plant(
+        "relay: a frozen proxy closes before it reads",
+        "modules/migration/proxy/relayed_client.py",
+        "STEP_MAX_S + 0.05",
+        "STEP_MAX_S - 0.05",
+        RELAY,
+    ),
+    Plant(
+        "relay: protected mode is ignored",
+        "modules/migration/proxy/relayed_client.py",
+        "checks_password=is_protected",
+        "checks_password=False",
+        RELAY,
+    ),
     # -- work outside of trials
     Plant(
         "each HDEL searches all deadlines for the latest one",
@@ -157,7 +257,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a migration follows a Sentinel that has missed a failover",
-        "modules/migration/node/sentinel_poller.py",
+        "modules/migration/client/sentinel_poller.py",
         "if best.epoch > known_epoch or is_unanimous:",
         "if best.epoch != known_epoch or is_unanimous:",
         SOURCE_FAILOVERS,

@@ -37,6 +37,9 @@ class End:
     def get_extra_info(self, name: str) -> Any:
         return {"socket": Socket(), "peername": (self._host, 5555), "sockname": ("10.0.0.1", 7000)}.get(name)
 
+    def set_protocol(self, protocol: Any) -> None:
+        self.protocol = protocol
+
     # -- writing
 
     def set_write_buffer_limits(self, high: int) -> None:

@@ -21,6 +21,8 @@ OLDEST: Final = 4
 """The lowest level whose behaviour this version has: the highest level of version 0.4.0."""
 BLOOM_FILTERS: Final = 5
 """Level that has added Bloom filters and their writes."""
+RECORDED_SWITCH: Final = 5
+"""Level from which the end of a migration is recorded, and waits for the leases of relaying proxies."""
 LEVEL = 5
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -6,7 +6,7 @@ them best: a dict, a number, a frozen struct, or an object of their own class.
 
 A module keeps its description in a constant, and names that in `Module.tables`:
 
-    ALIASES = AliasesTable(15, "aliases")
+    ALIASES = AliasesTable(16, "aliases")
 
     aliases = ALIASES.of(keyspace)
     keyspace.tables.replace(ALIASES, {**aliases, name: key})

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import info
+from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.commands.follow import EffectKind
 from ironkv.modules.migration.node import read_gate
-from ironkv.modules.migration.node.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.node.source import Received, SourceLink
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
@@ -245,3 +245,21 @@ def test_an_application_may_turn_notifications_on_during_a_migration(cluster: Cl
     assert client.ask("CONFIG SET notify-keyspace-events Egx") == [b"OK"]
     assert cluster.nodes["node2"].client().ask("CONFIG SET notify-keyspace-events KA") == [b"OK"]
     assert {node.keyspace.tables.keyspace_events for node in cluster.nodes.values()} == {"AK"}
+
+
+def test_the_leader_says_why_a_transfer_begins_again(cluster: Cluster) -> None:
+    def reason() -> str:
+        begin_transfer(cluster)
+        return status(cluster.leader())["migration_transfer_reason"]
+
+    follow(cluster)
+    assert not status(cluster.leader())["migration_transfer_reason"]
+    break_link(cluster)
+    assert "cannot continue the stream at offset 100" in reason()
+    link_of(cluster).received = 1
+    break_link(cluster)
+    cluster.advance(5_000)
+    assert reason() == "the previous transfer broke off: Connection refused"
+    cluster.elect("node2")
+    cluster.advance(1_000)
+    assert "leader" in reason()

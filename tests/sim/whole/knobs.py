@@ -203,6 +203,7 @@ CONSTANTS: Final[Table] = {
     "replication.recovery.SLICE_S": (-1.0,),
     "replication.recovery.REPORT_EVERY_S": (-1,),
     # migrations
+    "modules.migration.node.relay_leases.LEASE_S": (0.0, 0.05),
     "modules.migration.node.importer.LOST_AFTER_S": (0.05, 0.3),
     "modules.migration.node.importer.RETRY_S": (0.0,),
     # archives

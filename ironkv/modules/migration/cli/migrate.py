@@ -69,14 +69,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--mode", choices=("replica", "scan"), default="replica",
         help="scan copies the keys one by one, for a managed service that refuses PSYNC (default: replica)",
     )  # fmt: skip
-    parser.add_argument(
-        "--sentinel-user", metavar="USER",
-        help=f"user at the Sentinels (default: default). {sentinel_source.PASSWORD} holds its password",
-    )  # fmt: skip
+    sentinel_source.add_user_option(parser.add_argument)
     parser.add_argument(
         "--force", action="store_true",
-        help="with --finish: continue if the source cannot refuse writes, and do not wait for its Sentinels "
-        "or for search indexes",
+        help="with --finish: continue if the source cannot refuse writes, or a proxy relays to another "
+        "source, and do not wait for Sentinels or search indexes",
     )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)

@@ -7,7 +7,7 @@ takes these steps, each for all shards together:
 2. The primaries delay all writes (CLIENT PAUSE).
 3. The shards receive the rest of the replication streams.
 4. The primaries refuse all writes (`min-replicas-to-write`), so two servers never accept writes for a key.
-5. The shards stop following, and accept writes.
+5. The shards stop following, and accept writes. A leader first outwaits the leases of relaying proxies.
 
 A step that fails before the last one is undone. The switch first waits until the search indexes are built. If
 the source has Sentinels, it also waits until they confirm the primary that the cluster follows.
@@ -32,7 +32,7 @@ from ironkv.admin.client.connection import Argument, Client, ErrorReply, Protoco
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.checks import describe_progress
-from ironkv.modules.migration.cli import index_copy, redis_cluster, scan_source, source_replicas
+from ironkv.modules.migration.cli import index_copy, redis_cluster, relays, source_replicas
 from ironkv.modules.migration.cli.migration_lock import MigrationLocked, lock, locked_nodes
 from ironkv.modules.migration.cli.redis_cluster import SlotMoves, SourceNode
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource, SentinelSet
@@ -47,6 +47,7 @@ from ironkv.modules.migration.cli.source_fence import (
 )
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.modules.migration.state.migration import format_address, parse_address
+from ironkv.modules.migration.state.switch import SCAN_MARK
 from ironkv.modules.shards import client as shards
 from ironkv.state.slot_ranges import Ranges, format_ranges
 
@@ -133,6 +134,7 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     """Start the migration, and show it until all shards follow. Raises Refused, OSError, ErrorReply."""
     source = named.server
     product = _check_source(cluster, named)
+    relays.refuse_for_redis_cluster(cluster, source)
     _check_indexes(cluster, source)
     if has_several_shards(cluster):
         primaries = redis_cluster.primaries([source])
@@ -154,6 +156,8 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     arrived = "1 key is" if keys == 1 else f"{keys:,} keys are"
     output.line(f"{arrived} here, and {following} the source.")
     index_copy.explain_followed(cluster)
+    if warning := relays.mismatch(cluster):
+        output.line(warning)
 
 
 def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
@@ -342,10 +346,16 @@ def _running(target: TargetShard) -> Fields:
 def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
     """Show the progress until all shards follow, and return the number of transferred keys."""
     looks = 0
+    explained: set[str] = set()
     next_look = time.monotonic()
     while True:
         statuses = {target.name: _running(target) for target, _ in pairs}
         behind = {name: status for name, status in statuses.items() if not _is_following(status)}
+        for name, status in behind.items():
+            why = status.get("migration_transfer_reason")
+            if why and status["migration_transfer_id"] not in explained:
+                explained.add(status["migration_transfer_id"])
+                output.line(f"{name}: " * bool(name) + f"all keys are copied again, because {why}")
         if not behind or time.monotonic() >= next_look:
             _check_unchanged(pairs)
             looks += 1
@@ -378,6 +388,10 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
         if not sources:
             raise Refused("nothing to finish: no shard follows a source")
         seeds = [source.server for source in sources]
+        relays.refuse_for_redis_cluster(found[0].leader, seeds[0])
+        if not force and (warning := relays.mismatch(found[0].leader)):
+            raise Refused(f"{warning}. Nothing was changed")
+        relaying = relays.count(found[0].leader)
         pairs = _pairs(found, _primaries(seeds) if is_sharded else [redis_cluster.only_node(seeds[0])])
         _check_functions(pairs)
         followers: list[_FollowingShard] = []
@@ -395,6 +409,9 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
     weakest = min(followers, key=lambda each: (each.fence.is_durable, each.fence.may_refuse))
     accepting = f"all {len(found)} shards accept" if is_sharded else "this cluster accepts"
     output.line(f"{accepting} writes. No server accepted writes for {took:.2f} s")
+    if relaying:
+        proxies = "1 relaying proxy moves its" if relaying == 1 else f"{relaying} relaying proxies move their"
+        output.line(f"proxies: {proxies} clients to this cluster")
     if is_sharded:
         node = next((each for each in members if each["role"] == "leader"), members[0])
         address = f"{node['host']}:{node['port']}"
@@ -556,7 +573,7 @@ def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]
         following = [each for each in found if each.status()["migration_state"] != "none"]
         if following:
             _discard(found, following)
-        elif len(found) == 1 and cluster.call("EXISTS", scan_source.MARK):  # --mode scan was interrupted
+        elif len(found) == 1 and cluster.call("EXISTS", SCAN_MARK):  # --mode scan was interrupted
             cluster.call("FUNCTION", "FLUSH")  # the scan has begun without libraries
             cluster.call("FLUSHALL")
         else:
@@ -572,7 +589,7 @@ def _sources(found: Sequence[TargetShard]) -> list[Fields]:
     statuses = [status for each in found if (status := each.status())["migration_state"] != "none"]
     if statuses or len(found) > 1:
         return statuses
-    (mark,) = found[0].leader.pipeline([["GET", scan_source.MARK]])
+    (mark,) = found[0].leader.pipeline([["GET", SCAN_MARK]])
     return [{"migration_source": mark.decode(errors="replace")}] if isinstance(mark, bytes) else []
 
 

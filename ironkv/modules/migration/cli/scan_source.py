@@ -32,11 +32,12 @@ from ironkv.cli import output
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.json_type import encoded_size
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
-from ironkv.modules.migration.cli import index_copy, source_replicas
+from ironkv.modules.migration.cli import index_copy, relays, source_replicas
 from ironkv.modules.migration.cli.import_target import run_batch
 from ironkv.modules.migration.cli.migration_lock import lock, locked_nodes
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource
 from ironkv.modules.migration.cli.source_fence import SourceFence, confirm, raised
+from ironkv.modules.migration.state.switch import SCAN_MARK
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
@@ -46,8 +47,6 @@ from ironkv.state.types.definitions import stream_rdb
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import VALUE_TYPES
 
-MARK: Final = b"ironkv:migration"
-"""Key that names the source, so that another run may continue. The switch deletes it."""
 BATCH_KEYS: Final = 500
 BATCH_BYTES: Final = 4 << 20
 NEAR_KEYS: Final = 1_000
@@ -189,7 +188,7 @@ class ScanCopy:
                 self._source.call("SELECT", database)
                 there = self._source.pipeline([["EXISTS", key] for key in keys])
                 only_here = [key for key, found in zip(keys, there, strict=True) if found == 0]
-                self._copy(database, [key for key in only_here if (database, key) != (0, MARK)])
+                self._copy(database, [key for key in only_here if (database, key) != (0, SCAN_MARK)])
 
     def _scan(self, call: Callable[..., Any], *options: bytes) -> Iterator[list[bytes]]:
         cursor = b"0"
@@ -267,8 +266,8 @@ class ScanCopy:
             for key, value, time_ms in zip(part, replies[::2], replies[1::2], strict=True):
                 if isinstance(value, ErrorReply) or isinstance(time_ms, ErrorReply):
                     raise OSError(f"the source refuses to copy key {key!r}: {value}")
-                if (database, key) == (0, MARK) and value is not None:
-                    raise OSError(f"the source has a key {MARK.decode()}, a name that --mode scan needs")
+                if (database, key) == (0, SCAN_MARK) and value is not None:
+                    raise OSError(f"the source has a key {SCAN_MARK.decode()}, a name that --mode scan needs")
                 if value is None or time_ms == -2:
                     commands.append([b"DEL", key])
                     continue
@@ -343,6 +342,7 @@ def _attempt(
         _libraries_of(source)  # a refusal shows now, and not only at the switch
         lock(source, owner)  # a second run would go on copying after the switch, over the clients' writes
         index_copy.check_target(cluster, index_copy.catalog_at(source))
+        relays.refuse(cluster, "--mode scan")
         _claim(cluster, f"{access.host}:{access.port}".encode())
         fence = SourceFence(source)
         fence.check(force=force)
@@ -381,7 +381,7 @@ def _attempt(
                     began = time.monotonic()
                     with raised([fence], copy_the_rest):
                         copy.catch_up()
-                _write(cluster, 0, [[b"DEL", MARK]])
+                _write(cluster, 0, [[b"DEL", SCAN_MARK]])
             # From here on, nothing may be copied again: clients write to the cluster.
             took = time.monotonic() - began
             with contextlib.suppress(OSError, ErrorReply):
@@ -395,7 +395,7 @@ def _attempt(
 def _check_dump(source: Client) -> None:
     """Raise OSError if the source refuses to send the values of keys."""
     try:
-        source.call("DUMP", MARK)
+        source.call("DUMP", SCAN_MARK)
     except ErrorReply as error:
         raise OSError(
             f"the source refuses DUMP, which --mode scan needs ({error}). Let the service write an RDB file, "
@@ -405,18 +405,20 @@ def _check_dump(source: Client) -> None:
 
 def _claim(cluster: ClusterClient, address: bytes) -> None:
     """Mark an empty cluster as the target, or continue. Raises OSError if it is in use."""
-    keyspace, mark, indexes = run_batch(cluster, 0, [[b"INFO", b"keyspace"], [b"GET", MARK], [b"FT._LIST"]])
+    keyspace, mark, indexes = run_batch(
+        cluster, 0, [[b"INFO", b"keyspace"], [b"GET", SCAN_MARK], [b"FT._LIST"]]
+    )
     has_indexes = isinstance(indexes, list) and bool(indexes)
     if mark != address and (_databases(keyspace) or has_indexes):
         raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
     if mark != address and _write(cluster, 0, [[b"FUNCTION", b"LIST"]])[0]:
         raise OSError(f"the cluster is in use: {Tables.libraries.blocks_migration}")
-    _write(cluster, 0, [[b"SET", MARK, address]])
+    _write(cluster, 0, [[b"SET", SCAN_MARK, address]])
 
 
 def _check_claim(cluster: ClusterClient) -> None:
     """Raise OSError if the copied keys were deleted, by FLUSHALL or by an `--abort` that has met no lock."""
-    exists, memory = _write(cluster, 0, [[b"EXISTS", MARK], [b"INFO", b"memory"]])
+    exists, memory = _write(cluster, 0, [[b"EXISTS", SCAN_MARK], [b"INFO", b"memory"]])
     may_be_evicted = info(memory)["maxmemory_policy"].startswith("allkeys")
     if not exists and not may_be_evicted:
         raise OSError(
@@ -485,7 +487,7 @@ def _probe(source: Client, changes: Changes) -> None:
     # The events of JSON have a class of their own.
     if _has_command(source, "JSON.SET"):
         writes.append(["JSON.SET", "$", 1])
-    keys = [MARK + b":" + each[0].encode() for each in writes]
+    keys = [SCAN_MARK + b":" + each[0].encode() for each in writes]
     filled = [[each[0], key, *each[1:]] for each, key in zip(writes, keys, strict=True)]
     for commands in (filled, [["DEL", *keys]]):
         source.call("SELECT", 0)

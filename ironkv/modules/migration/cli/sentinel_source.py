@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 from urllib.parse import unquote
@@ -63,6 +63,14 @@ def source_url(text: str) -> connection_options.Url | SentinelUrl:
         password=unquote(password) if has_password else None,
         tls=bool(match[1]),
     )
+
+
+def add_user_option(option: Callable[..., object]) -> None:
+    """Add `--sentinel-user`, with the `add_argument` of a parser or a group."""
+    option(
+        "--sentinel-user", metavar="USER",
+        help=f"user at the Sentinels (default: default). {PASSWORD} holds its password",
+    )  # fmt: skip
 
 
 class SentinelSet(NamedTuple):

@@ -32,10 +32,12 @@ from ironkv.modules.migration.state.migration import (
     SourceSentinels,
     is_host,
 )
+from ironkv.modules.migration.state.switch import SWITCHED_FROM, names_of
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
 from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.local import declare
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.slot_checks import refuse_during_move
@@ -46,6 +48,7 @@ from ironkv.state.machine.hooks import FindHandler, WriteGuard
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
+from ironkv.state.tables.feature_level import RECORDED_SWITCH
 from ironkv.state.tables.registry import TABLES
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.views import NO_EXPIRY_MS
@@ -177,6 +180,14 @@ def seal_password(args: Args, secret: bytes) -> None:
             args[position + 2] = sealed_password.seal(args[position + 2], secret)
 
 
+declare(
+    "IRONKV|RELAY",
+    3,
+    "noscript stale fast no_auth no_multi allow_busy skip_monitor skip_slowlog +of_proxy +is_poll "
+    "+direct_only +always_admitted +needs_current_state",
+)
+
+
 @command(
     "IRONKV|FOLLOW",
     -4,
@@ -207,6 +218,7 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
         _check_empty(keyspace)
         # Expired keys may still be stored. They would come back to life when the time is set back below.
         keyspace.flush()
+        keyspace.tables.replace(SWITCHED_FROM, ())
     # The phase CONNECTING makes `_begin` check again that the cluster is empty. After a failed migration that
     # check must be skipped: the keys are those of the failed migration, and may be deleted.
     phase = Phase.CONNECTING if current is None else Phase.TRANSFER
@@ -255,6 +267,8 @@ def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
         raise CommandError(
             f"ERR the data of {current.address} is not complete{why}. IRONKV FOLLOW NO ONE DISCARD deletes it"
         )
+    elif keyspace.feature_level >= RECORDED_SWITCH:
+        keyspace.tables.replace(SWITCHED_FROM, names_of(current))
     keyspace.tables.replace(MIGRATION, None)
     keyspace.advance(now_ms)
     return OK

@@ -10,7 +10,7 @@ new leader continues exactly where the old one stopped. See DESIGN.md.
     stream                 divides the replication stream into parts
     memory                 estimates the memory that a part of the stream needs
     read_gate              refuses reads while the keys are incomplete, or the source is lost
-    sentinel_poller        asks the source's Sentinels which server is the primary
+    relay_leases           lets proxies relay to the source, and makes the switch wait for them
     sentinel_connections   keeps these Sentinels from promoting or changing a node
 
 The replicated state is `modules.migration.state.migration`. `modules.migration.commands.follow` has the

@@ -27,11 +27,18 @@ from ironkv.admin.client.access import Access
 from ironkv.errors import CommandError, ReplyError, reply_for
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.scripts import Scripts
+from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.commands import sealed_password, source_commands
-from ironkv.modules.migration.commands.follow import SOURCE, EffectKind, has_own_libraries, seal_password
+from ironkv.modules.migration.commands.follow import (
+    SOURCE,
+    EffectKind,
+    has_own_libraries,
+    parse_follow,
+    seal_password,
+)
 from ironkv.modules.migration.node.memory import PartWrites
 from ironkv.modules.migration.node.read_gate import MigrationReadGate
-from ironkv.modules.migration.node.sentinel_poller import SentinelPoller
+from ironkv.modules.migration.node.relay_leases import RelayLeases
 from ironkv.modules.migration.node.source import Received, SourceLink
 from ironkv.modules.migration.state.migration import MIGRATION, Migration, Phase, SourceSentinels
 from ironkv.replication.batch import ReplyReceiver
@@ -102,15 +109,20 @@ def _without_functions(received: Received) -> list[Any]:
 class RedisImporter(Feature, ReplyReceiver):
     """The feature behind IRONKV FOLLOW. It is also the `ReplyReceiver` of the entries that it submits."""
 
-    def __init__(self, server: Server, scripts: Scripts, pubsub: PubSub) -> None:
+    def __init__(self, server: Server, scripts: Scripts, pubsub: PubSub, leases: RelayLeases) -> None:
         Feature.__init__(self, server)
         ReplyReceiver.__init__(self)
         self._scripts = scripts
         self._pubsub = pubsub
+        self._leases = leases
         self._link: SourceLink | None = None
         self._retry_at = 0.0
         self._trouble = ""
         """Reason why the last link ended."""
+        self._broken_transfer = (b"", "")
+        """Token of the last transfer whose link has failed on this node, and the reason."""
+        self._repeated_transfer = (b"", "")
+        """Token of the last transfer that this node has begun, and why the previous one did not suffice."""
         self._waiting: deque[tuple[bytes, Received, float]] = deque()
         """Parts that are not submitted yet, each with its transfer's token and its monotonic time of arrival.
         """
@@ -143,6 +155,10 @@ class RedisImporter(Feature, ReplyReceiver):
             if self.settings.forwards and not self.group.leading:  # otherwise the next step refuses it
                 client.reply(error)
                 return True
+        else:
+            wanted = parse_follow(args)
+            if self.group.leading and not (wanted.host or wanted.discard):
+                return self._leases.run_switch(client, command, args)
         return self.server.writes.run(client, command, args)
 
     def _replaces_keys(self) -> bool:
@@ -349,6 +365,8 @@ class RedisImporter(Feature, ReplyReceiver):
         if why and why != self._trouble:
             address = link.state.address
             log.warning("the connection to the Redis server %s has ended: %s", address, why)
+        if why and link.received:
+            self._broken_transfer = link.token, why
         self._trouble = why
 
     def close(self) -> None:
@@ -420,8 +438,28 @@ class RedisImporter(Feature, ReplyReceiver):
         memory = self._memory_of(link, received)
         if memory is None:
             return False
-        guard = link.state.number if received.kind is EffectKind.BEGIN else token
+        guard: bytes | int = token
+        if received.kind is EffectKind.BEGIN:
+            guard = link.state.number
+            self._explain_transfer(link.state, values[0])
         return self._write(link, received, guard, values, arrived_s, Cost(0, memory))
+
+    def _explain_transfer(self, before: Migration, token: bytes) -> None:
+        """Note why a transfer begins, unless it is the first one. `before` is the state in front of it."""
+        if not before.token:
+            return
+        broken_token, failure = self._broken_transfer
+        if before.phase is Phase.FOLLOWING:
+            why = (
+                f"{before.address} cannot continue the stream at offset {before.offset}. It has restarted or "
+                "failed over, or its repl-backlog-size is too small"
+            )
+        elif broken_token == before.token:
+            why = f"the previous transfer broke off: {failure}"
+        else:
+            why = "the cluster's leader or the source's primary changed during the previous transfer"
+        log.warning("all keys are copied again, because %s", why)
+        self._repeated_transfer = token, why
 
     def _waits_for_script(self) -> bool:
         """Return whether a script is running, and if so, schedule another try for the waiting parts."""
@@ -633,6 +671,9 @@ class RedisImporter(Feature, ReplyReceiver):
         if progress is not None:
             yield "migration_link", progress.link
             yield "migration_trouble", " ".join(progress.trouble.split())
+            token, why = self._repeated_transfer
+            yield "migration_transfer_id", state.token.hex()
+            yield "migration_transfer_reason", " ".join(why.split()) if token == state.token else ""
             yield "migration_bytes", progress.bytes
             yield "migration_total_bytes", progress.total_bytes
             yield "migration_total_keys", progress.total_keys

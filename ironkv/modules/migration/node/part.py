@@ -8,6 +8,7 @@ from ironkv.features.pause import AllPaused
 from ironkv.features.sessions.request_groups import DividedGroup
 from ironkv.modules.migration.node.importer import RedisImporter
 from ironkv.modules.migration.node.read_gate import MigrationReadGate
+from ironkv.modules.migration.node.relay_leases import RelayLeases
 from ironkv.modules.migration.node.sentinel_connections import FromSentinel, SentinelConnections
 from ironkv.modules.migration.state.migration import MIGRATION
 from ironkv.node.features import Features
@@ -24,7 +25,8 @@ class MigrationPart(ModulePart):
     }
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
-        self.migration = RedisImporter(server, features.scripts, features.pubsub)
+        self.relay_leases = RelayLeases(server)
+        self.migration = RedisImporter(server, features.scripts, features.pubsub, self.relay_leases)
         self.sentinel_connections = SentinelConnections(server)
 
     def stats(self) -> dict[str, Any]:

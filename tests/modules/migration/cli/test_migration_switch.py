@@ -13,6 +13,7 @@ import pytest
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.modules.migration.cli import index_copy, migration_steps, scan_source, source_fence
+from ironkv.modules.migration.state.switch import SCAN_MARK
 from ironkv.testing import Server
 from tests.modules.archive.helpers import Ran, ironkv
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
@@ -178,7 +179,7 @@ def before_first(
 
 
 def ends_migration(words: list[str]) -> bool:
-    return words in (["IRONKV", "FOLLOW", "NO", "ONE"], ["DEL", scan_source.MARK.decode()])
+    return words in (["IRONKV", "FOLLOW", "NO", "ONE"], ["DEL", SCAN_MARK.decode()])
 
 
 def after_pause(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object], *, is_last: bool) -> None:

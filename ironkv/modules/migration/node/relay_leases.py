@@ -1,0 +1,131 @@
+"""Leases of the proxies that relay to the source: the leader grants them, and the switch outwaits them.
+
+The promise is that no lease is valid when the cluster begins to accept writes. Three rules keep it:
+
+1. Only a leader with a current state grants a lease, so it knows of every switch that an earlier one logged.
+2. The leader logs a switch only after all leases have expired, and grants none until that entry is resolved.
+3. A new leader assumes that its predecessor has granted a lease at the last moment.
+
+See DESIGN.md, and `modules.migration.proxy` for the other side.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.modules.migration.state.migration import MIGRATION
+from ironkv.modules.migration.state.switch import SCAN_MARK, SWITCHED_FROM, RelayState, names_of
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields, Server
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.tables import feature_level
+from ironkv.system import clock
+
+LEASE_S: Final = 1.0
+"""Seconds for which the leader honours a lease. A new leader assumes that its predecessor had the same."""
+SHARE: Final = 0.9
+"""Part of that time for which the proxy may use the lease, because its clock may run more slowly."""
+LATE_S: Final = 0.25
+"""Seconds for which leases are still withheld after a waiting switch was due to continue."""
+SEEN_S: Final = 3.0
+"""Seconds after its last question for which INFO counts a proxy."""
+
+
+class RelayLeases(Feature):
+    """IRONKV RELAY, and the wait of the switch."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self._term = 0
+        """Last term in which this node has noticed that it leads."""
+        self._expired_at = 0.0
+        """Time from which no lease is valid."""
+        self._withheld_until = 0.0
+        self._switching: list[Client] = []
+        """Clients whose switch may be on its way through the log."""
+        self._proxies: dict[int, tuple[float, RelayState]] = {}
+        """Time and answer of the last question of each proxy, by the id of its connection."""
+        self.route(self._run_question, lambda command: command.name == "IRONKV|RELAY")
+        self.group.cron.every(0.1, self._check)
+
+    def _check(self) -> None:
+        self._notice_term()
+        since = clock.boot_s() - SEEN_S
+        self._proxies = {id_: seen for id_, seen in self._proxies.items() if seen[0] > since}
+
+    def _notice_term(self) -> None:
+        term = self.group.driver.core.term
+        if self.group.leading and term != self._term:
+            self._term = term
+            self._expired_at = clock.boot_s() + LEASE_S
+
+    def run_switch(self, client: Client, command: Command, args: Args) -> bool:
+        """Run IRONKV FOLLOW NO ONE on the leader, once no lease is valid. This is a `Step`."""
+        self._notice_term()
+        wait_s = self._expired_at - clock.boot_s()
+        if wait_s > 0:
+            # This ends by itself, so the proxies go on relaying if the client leaves meanwhile.
+            self._withheld_until = self._expired_at + LATE_S
+            client.suspend("leases of relays")
+            self.group.scheduler.call_later(wait_s + 0.001, client.resume)
+            return False
+        self._switching = [*(each for each in self._switching if each.pending), client]
+        return self.server.writes.run(client, command, args)
+
+    def _run_question(self, client: Client, command: Command, args: Args) -> bool:
+        """Run IRONKV RELAY once the state is current, whatever `raft.reads` allows. This is a `Step`."""
+        if client.pending or not self.server.reads.is_exact_for(client):
+            return False
+        client.answer(self.server.loop.call(client, command, args))
+        return True
+
+    @serves("IRONKV|RELAY")
+    def relay(self, client: Client, args: Args) -> Reply:
+        """IRONKV RELAY names: return [state, milliseconds of the lease or 0, reason for a refusal].
+
+        `names` are the addresses by which a proxy knows its source, separated by spaces. The command needs no
+        login, because a proxy has none. So the reply names no address, and no lease delays a switch for long.
+        """
+        driver = self.group.driver
+        if not self.group.leading or driver.applied_term != driver.core.term:
+            raise CommandError("TRYAGAIN only the leader grants leases")
+        if self.keyspace.feature_level < feature_level.RECORDED_SWITCH:
+            raise CommandError("TRYAGAIN the relay needs feature level 5: upgrade all members")
+        state, reason = self._state_for(decode_text(args[2]).split())
+        now = clock.boot_s()
+        self._proxies[client.id] = now, state
+        if state in (RelayState.SWITCHED, RelayState.REFUSED):
+            return [state.value, 0, reason.encode()]
+        self._switching = [each for each in self._switching if each.pending]
+        if self._switching or now < self._withheld_until:
+            return [RelayState.SWITCHING.value, 0, b""]
+        self._expired_at = now + LEASE_S
+        return [state.value, int(1000 * SHARE * LEASE_S), b""]
+
+    def _state_for(self, names: Collection[str]) -> tuple[RelayState, str]:
+        keyspace = self.keyspace
+        migration = MIGRATION.of(keyspace)
+        if migration is not None:
+            if keyspace.slot_ownership is not None:
+                return RelayState.REFUSED, "the source is a Redis Cluster"
+            is_other = set(names_of(migration)).isdisjoint(names)
+            return RelayState.OTHER if is_other else RelayState.FOLLOWING, ""
+        if switched_from := SWITCHED_FROM.of(keyspace):
+            if set(switched_from).isdisjoint(names):
+                return RelayState.REFUSED, "the cluster has taken over from another source"
+            return RelayState.SWITCHED, ""
+        if keyspace.database(0).look_at(SCAN_MARK, as_logged=True) is not None:
+            return RelayState.REFUSED, "the migration uses --mode scan"
+        return RelayState.NONE, ""
+
+    @reports("migration")
+    def _info(self) -> Fields:
+        states = [state for _, state in self._proxies.values()]
+        relaying = (RelayState.NONE, RelayState.FOLLOWING, RelayState.OTHER)
+        yield "migration_relays", sum(state in relaying for state in states)
+        yield "migration_relays_to_other_sources", states.count(RelayState.OTHER)

@@ -1,0 +1,212 @@
+"""Relay: keeps the `Route` of a proxy up to date, and tells the clients when it changes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
+from ironkv.modules.migration.proxy.relayed_client import RelayContext, RelayedClient
+from ironkv.modules.migration.proxy.route import Destination, Route
+from ironkv.modules.migration.state.switch import RelayState
+from ironkv.proxy.core import TICK_S, ProxyCore
+from ironkv.proxy.frontend import Frontend, Serve
+from ironkv.proxy.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader
+from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
+from ironkv.proxy.replies import decode, text_of
+from ironkv.system import clock
+
+log = logging.getLogger(__name__)
+
+
+class RelaySource(NamedTuple):
+    """The source that the command line names."""
+
+    names: Sequence[str]
+    """See `source_names`."""
+    server: NodeAddress | SentinelPoller
+    """The only server, or a running poller of its Sentinels."""
+    network: ProxyNetwork
+
+
+class Relay(Frontend, LinkOwner):
+    """Frontend of a proxy with `--relay-to`. It also goes on asking after the switch, for a new migration."""
+
+    def __init__(self, serve: Serve, proxy: ProxyCore, source: RelaySource) -> None:
+        super().__init__(serve)
+        self._proxy = proxy
+        self._source = source
+        trusts_clock = not clock.may_stop()
+        if not trusts_clock:
+            log.warning(
+                "each relayed request waits for the leader: a hypervisor can stop this machine's clock (%s)",
+                clock.source(),
+            )
+        self._route = Route(trusts_clock=trusts_clock)
+        self._context = RelayContext(proxy, self._route, source.network, serve, self._hurry)
+        self._epoch = -1
+        """Configuration epoch in which the primary was promoted."""
+        self._link: NodeLink | None = None
+        self._leader: KnownLeader | None = None
+        """The node at the other end of `_link`."""
+        self._is_asking = False
+        self._asked_at = -POLL_EVERY_S
+        self._error = ""
+        """Why the last question has failed; empty if it has not."""
+        self._logged = ""
+        self._is_closed = False
+        self._tick()
+
+    def accept(self) -> asyncio.Protocol:
+        if self._route.destination is Destination.CLUSTER:
+            return self.serve()
+        return RelayedClient(self._context)
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._disconnect()
+        if isinstance(self._source.server, SentinelPoller):
+            self._source.server.close()
+
+    def _tick(self) -> None:
+        if self._is_closed:
+            return
+        proxy = self._proxy
+        proxy.network.call_later(TICK_S, self._tick)
+        self._find_primary()
+        waited_s = proxy.now - self._asked_at
+        if self._leader is not proxy.shards.first.tracker.leader or (self._is_asking and waited_s > SILENT_S):
+            self._disconnect()
+        if waited_s >= POLL_EVERY_S or self._route.state is RelayState.SWITCHING:
+            self._ask()
+        self._log_change()
+
+    def _wake_clients(self) -> None:
+        for client in self._proxy.clients:
+            self._proxy.wait_for_tick(client)
+
+    # -- the source
+
+    def _find_primary(self) -> None:
+        route = self._route
+        server = self._source.server
+        if isinstance(server, NodeAddress):
+            route.primary = server
+            return
+        if not server.has_asked:
+            return
+        route.source_problem = "" if server.views() else f"no Sentinel answers ({server.trouble('')})"
+        view = server.primary(self._epoch)
+        if view is None:
+            return
+        self._epoch = view.epoch
+        primary = NodeAddress(view.host, view.port)
+        if primary != route.primary:
+            route.primary = primary
+            self._wake_clients()
+
+    # -- the leader
+
+    def _hurry(self) -> None:
+        """Ask at once for a client that waits, unless the last question was in vain."""
+        if self._route.expires_at > 0 and not self._error:
+            self._ask()
+
+    def _ask(self) -> None:
+        proxy = self._proxy
+        leader = proxy.shards.first.tracker.leader
+        if self._is_asking or leader is None:
+            return
+        if self._link is None:
+            self._link = NodeLink(proxy.network, leader.address, self)
+            self._leader = leader
+        self._is_asking = True
+        self._asked_at = proxy.now
+        self._route.ask(proxy.network.now())
+        self._link.ask([b"IRONKV", b"RELAY", " ".join(self._source.names).encode()], self._on_answer)
+
+    def _on_answer(self, wire: bytes) -> None:
+        self._is_asking = False
+        route = self._route
+        before = route.destination
+        try:
+            state, lease_ms, reason, *_ = decode(wire)
+            route.answer(RelayState(state), lease_ms / 1000, reason.decode())
+        except (TypeError, ValueError, AttributeError):
+            self._error = text_of(wire)
+            return
+        self._error = ""
+        if route.destination is not before:
+            if before is Destination.CLUSTER:
+                for client in [*self._proxy.clients]:
+                    client.finish()
+            self._wake_clients()
+        self._proxy.wake()
+
+    def on_lost(self, error: Exception | None) -> None:
+        self._error = str(error or "the leader has closed the connection")
+        self._disconnect()
+
+    def _disconnect(self) -> None:
+        if self._link is not None:
+            self._link.abort()
+        self._link = None
+        self._leader = None
+        self._is_asking = False
+
+    # -- for the operator
+
+    @property
+    def _is_holding(self) -> bool:
+        route = self._route
+        may_relay = route.destination in (Destination.UNKNOWN, Destination.SOURCE)
+        return may_relay and self._proxy.network.now() >= route.expires_at
+
+    @property
+    def problem(self) -> str:
+        route = self._route
+        if route.destination is Destination.CLUSTER:
+            return ""
+        if route.destination is Destination.NOBODY:
+            return route.refusal
+        if route.destination is Destination.UNKNOWN:
+            return self._error or "no leader has answered yet"
+        if route.primary is None:
+            return route.source_problem or "the Sentinels have not answered yet"
+        return route.source_problem
+
+    def _describe(self) -> tuple[int, str]:
+        """Return a log level, and what the proxy does with its clients."""
+        route = self._route
+        if route.destination is Destination.CLUSTER:
+            return logging.INFO, "the cluster has taken over, and serves the clients: remove --relay-to"
+        if route.destination is Destination.NOBODY:
+            return logging.ERROR, f"refusing clients: {route.refusal}"
+        if route.source_problem:
+            return logging.ERROR, f"refusing new clients: {route.source_problem}"
+        if route.state is RelayState.SWITCHING:
+            return logging.INFO, "holding requests for the switch"
+        if self._is_holding or route.primary is None:
+            level = logging.WARNING if route.state or self._error else logging.INFO
+            return level, f"holding requests: {self._error or self.problem or 'no leader renews the lease'}"
+        if route.state is RelayState.OTHER:
+            return logging.WARNING, f"relaying to {route.primary}, but the cluster follows another source"
+        return logging.INFO, f"relaying to {route.primary}"
+
+    def _log_change(self) -> None:
+        level, text = self._describe()
+        if text != self._logged:
+            self._logged = text
+            log.log(level, "%s", text)
+
+    def gauges(self) -> Iterator[tuple[str, str, float]]:
+        yield (
+            "relay_destination",
+            "Who serves the clients: 0 not known yet, 1 the source, 2 the cluster, 3 nobody.",
+            self._route.destination.value,
+        )
+        yield "relay_holding", "1 if requests wait because the proxy has no lease.", self._is_holding
+        relayed = sum(isinstance(client, RelayedClient) for client in self._proxy.clients)
+        yield "relayed_clients", "Connections that the cluster does not serve.", relayed

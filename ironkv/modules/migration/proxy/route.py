@@ -1,0 +1,73 @@
+"""Route: where the clients of a relaying proxy belong, as far as the proxy knows. This file does no I/O."""
+
+from __future__ import annotations
+
+from enum import Enum
+from math import inf
+
+from ironkv.modules.migration.state.switch import RelayState
+from ironkv.proxy.link import NodeAddress
+
+
+class Destination(Enum):
+    """Who serves the clients. Each value is that of the metric."""
+
+    UNKNOWN = 0
+    SOURCE = 1
+    CLUSTER = 2
+    NOBODY = 3
+
+
+class Route:
+    """The conclusions from the leader's answers. Times are those of a clock that also counts suspension."""
+
+    def __init__(self, *, trusts_clock: bool) -> None:
+        self.destination = Destination.UNKNOWN
+        self.refusal = ""
+        """Why the destination is NOBODY."""
+        self.primary: NodeAddress | None = None
+        self.source_problem = ""
+        """Why the primary is not known, so that new clients are refused. Empty while the search goes on."""
+        self.questions = 0
+        """Number of questions that were sent to a leader."""
+        self.state: RelayState | None = None
+        """The last answer."""
+        self.expires_at = -inf
+        self._trusts_clock = trusts_clock
+        self._asked_at = -inf
+        self._granted = 0
+        """Number of the last question that got a lease."""
+        self._has_switched = False
+
+    def ask(self, now: float) -> None:
+        """Record that a question is about to be sent. An earlier one must not be answered any more."""
+        self.questions += 1
+        self._asked_at = now
+
+    def answer(self, state: RelayState, lease_s: float, reason: str) -> None:
+        """Adopt the answer to the last question."""
+        self.state = state
+        self.expires_at = -inf
+        if state in (RelayState.SWITCHED, RelayState.FOLLOWING):
+            self._has_switched = state is RelayState.SWITCHED
+        if state is RelayState.SWITCHED:
+            self.destination = Destination.CLUSTER
+        elif state is RelayState.SWITCHING:
+            pass
+        elif state is RelayState.REFUSED or self._has_switched:
+            # After a switch, the source has old data. A cluster that was wiped or restored must not send the
+            # clients back there. Only a new migration from that source does.
+            self.destination = Destination.NOBODY
+            self.refusal = reason or "the cluster has lost its record of the switch"
+        else:
+            self.destination = Destination.SOURCE
+            self._granted = self.questions
+            self.expires_at = self._asked_at + lease_s  # the answer may have been under way for any time
+
+    def may_pass(self, questions: int, now: float) -> bool:
+        """Return whether some bytes are known to have been sent before the cluster accepted writes.
+
+        `questions` is the value of that attribute when the bytes were read, and `now` a time after that. Such
+        bytes may reach the source however late: they are concurrent with all writes of the cluster.
+        """
+        return questions < self._granted or (self._trusts_clock and now < self.expires_at)

@@ -1,0 +1,47 @@
+"""Frontend: decides who serves a new connection. A module may bring its own (`Module.proxy_options`)."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Iterable
+from typing import TypeAlias
+
+from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.link import ProxyNetwork
+
+Serve: TypeAlias = Callable[[], asyncio.Protocol]
+"""Returns the protocol that serves a connection from the cluster."""
+
+
+class Frontend:
+    """The usual frontend, which has every connection served from the cluster.
+
+    A subclass that keeps a connection for itself must pass it to `ProxyCore.admit`. The limits and the
+    orderly stop of the proxy then cover that connection, too.
+    """
+
+    def __init__(self, serve: Serve) -> None:
+        self.serve = serve
+
+    def accept(self) -> asyncio.Protocol:
+        """Return the protocol for a new connection."""
+        return self.serve()
+
+    @property
+    def problem(self) -> str:
+        """Why the proxy is not ready even if it has a leader; empty if it is ready."""
+        return ""
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Return the name, the help text and the value of each further metric."""
+        return ()
+
+    def close(self) -> None:
+        """End the frontend's own work, because the proxy stops."""
+
+
+MakeFrontend: TypeAlias = Callable[
+    [Serve, ProxyCore, Callable[[ssl.SSLContext | None], ProxyNetwork]], Frontend
+]
+"""Returns a working frontend. The last argument makes a network for servers that need another TLS context."""

@@ -1,0 +1,168 @@
+"""A switch under random faults, with three real relays, real nodes, and a model of the source.
+
+The first relay suffers no fault of its own. The others are frozen, cut off and restarted. Meanwhile leaders
+are isolated or replaced, disks stall, and the tool dies and is run again.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable
+from math import inf
+
+import pytest
+
+from ironkv.modules.migration.node import relay_leases
+from ironkv.system import clock
+from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
+from tests.node.virtual import Client, Cluster
+from tests.proxy.virtual import Application
+
+STEP_MS = 20
+SEEDS = [
+    pytest.param(seed, marks=pytest.mark.slow if seed < 3 else pytest.mark.nightly) for seed in range(100)
+]
+
+
+class Writer:
+    """A client that pipelines numbered writes and reads, and connects again when it is closed."""
+
+    def __init__(self, world: World, position: int) -> None:
+        self._world = world
+        self._position = position
+        self._proxy = world.proxies[position]
+        self._client: Application = self._proxy.client()
+        self._open: deque[tuple[bytes, float]] = deque()
+        self.wrote_to_cluster_at = inf
+
+    def step(self) -> None:
+        world = self._world
+        now = world.cluster.now
+        for reply in self._client.take():
+            name, sent_at = self._open.popleft()
+            if reply in (b"source", "-NOREPLICAS source"):
+                assert sent_at < world.switched_at, f"the source has answered {name!r} after the switch"
+                continue
+            assert has_switched(world.cluster), f"the cluster has answered {name!r} with {reply!r}"
+            if isinstance(reply, int) and name.startswith(b"write"):
+                world.acknowledged.append(name)
+                self.wrote_to_cluster_at = min(self.wrote_to_cluster_at, now)
+        if self._client.is_closed:
+            if not self._proxy.is_dead:
+                assert has_switched(world.cluster), "a connection was closed without a switch"
+                assert not {name for name, _ in self._open} & {*world.source.executed}, "a reply is lost"
+            self._open.clear()
+            self._proxy = world.proxies[self._position]
+            self._client = self._proxy.client()
+        if len(self._open) < 3 and world.chance.random() < 0.5:
+            is_write = world.chance.random() < 0.7
+            name = b"%b%d" % (b"write" if is_write else b"read", next(world.numbers))
+            self._open.append((name, now))
+            self._client.send(b"RPUSH k " + name if is_write else b"EXISTS " + name)
+
+
+class World:
+    def __init__(self, cluster: Cluster, chance: random.Random) -> None:
+        self.cluster = cluster
+        self.chance = chance
+        self.source = ModelSource()
+        self.proxies = [VirtualRelay(cluster, self.source) for _ in range(3)]
+        self.numbers = iter(range(1 << 30))
+        self.acknowledged: list[bytes] = []
+        """Writes that the cluster has acknowledged."""
+        self.switched_at = inf
+        self.writers = [Writer(self, position) for position in range(3)]
+        self._repairs: list[tuple[float, Callable[[], object]]] = []
+        self._tool: Client | None = None
+        self._cluster_is_well_at = 0.0
+
+    def run(self, ms: float, *, faults: int = 0, switches: bool = False) -> None:
+        """Let time pass. With `faults` 1, only proxies suffer, and with 2 the cluster and the tool, too."""
+        for _ in range(int(ms / STEP_MS)):
+            for repair in [each for each in self._repairs if each[0] <= self.cluster.now]:
+                self._repairs.remove(repair)
+                repair[1]()
+            if faults and self.chance.random() < 0.04:
+                self.chance.choice([self._harm_proxy, self._harm_cluster][:faults])()
+            if switches and self.switched_at == inf:
+                self._run_tool(dies=faults == 2)
+            self.cluster.advance(STEP_MS)
+            if has_switched(self.cluster):
+                self.switched_at = min(self.switched_at, self.cluster.now)
+            for writer in self.writers:
+                writer.step()
+
+    def _run_tool(self, *, dies: bool) -> None:
+        self.source.is_fenced = True
+        if self._tool is None:
+            self._tool = self.chance.choice([*self.cluster.nodes.values()]).client()
+            self._tool.send("IRONKV FOLLOW NO ONE")
+        elif self._tool.take() or (dies and self.chance.random() < 0.01):
+            self._tool.vanish()
+            self._tool = None
+
+    def _repair_later(self, repair: Callable[[], object]) -> float:
+        due = self.cluster.now + self.chance.uniform(50, 2_500)
+        self._repairs.append((due, repair))
+        return due
+
+    def _harm_proxy(self) -> None:
+        position = self.chance.choice([1, 2])
+        proxy = self.proxies[position]
+        fault = self.chance.choice(["freeze", "freeze", "cut", "restart"])
+        if fault == "freeze":
+            proxy.freeze()
+            self._repair_later(proxy.thaw)
+        elif fault == "cut":
+            proxy.cut()
+            self._repair_later(proxy.heal)
+        else:
+            proxy.crash()
+            self.proxies[position] = VirtualRelay(self.cluster, self.source)
+
+    def _harm_cluster(self) -> None:
+        cluster = self.cluster
+        leaders = [node for node in cluster.nodes.values() if node.leading]
+        if cluster.now <= self._cluster_is_well_at or not leaders:
+            return
+        leader = leaders[0]
+        others = [name for name in cluster.names if name != leader.id]
+        fault = self.chance.choice(["isolate", "transfer", "disks"])
+        if fault == "isolate":  # one proxy stays with the deposed leader
+            cluster.isolate(leader.id)
+            self.proxies[1].cut(*others)
+            self._repair_later(self.proxies[1].heal)
+            self._cluster_is_well_at = self._repair_later(cluster.heal)
+        elif fault == "transfer":
+            leader.core.transfer(self.chance.choice(others), cluster.now)
+        else:
+            cluster.automatic_disk = False
+            self._cluster_is_well_at = self._repair_later(lambda: setattr(cluster, "automatic_disk", True))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_switch_under_faults(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    chance = random.Random(seed)
+    faults = 1 if seed % 3 == 0 else 2
+    lease_s = chance.choice([0.05, 0.3, 1.0] if faults == 1 else [0.05, 0.3, 1.0, 3.0])
+    monkeypatch.setattr(relay_leases, "LEASE_S", lease_s)
+    monkeypatch.setattr(clock, "may_stop", lambda: chance.random() < 0.2)
+    world = World(cluster, chance)
+    follow(cluster)
+    world.run(chance.uniform(100, 1_000), faults=faults)
+    began = cluster.now
+    world.run(2_500, faults=faults, switches=True)
+    if faults == 1:
+        assert world.writers[0].wrote_to_cluster_at - began < 2_000
+    for _ in range(100):
+        if all(writer.wrote_to_cluster_at < inf for writer in world.writers):
+            break
+        world.run(200, switches=True)
+    else:
+        pytest.fail("a client has not arrived at the cluster")
+    world.run(2_600 if faults == 2 else 0)
+    [stored] = cluster.elect().client().ask("LRANGE k 0 -1")
+    assert set(world.acknowledged) <= set(stored)
+    everywhere = [*world.source.executed, *stored]
+    assert len(everywhere) == len(set(everywhere))
