@@ -96,6 +96,23 @@ def test_rolling_upgrade_loses_no_write_and_causes_no_error(tmp_path: Path) -> N
                 assert [complaint for load in loads for complaint in load.check(client)] == []
 
 
+def test_both_versions_apply_the_drop_of_documents_as_its_leader_meant_it(tmp_path: Path) -> None:
+    """A leader of version 0.4.0 also deletes the keys that have failed to index, and a later one does not."""
+    previous = environment_of(PREVIOUS_COMMIT, tmp_path)
+    with Cluster(parent=tmp_path, settings=SETTINGS, environment=previous) as cluster:
+        new, old, _ = cluster.nodes
+        upgrade(cluster, new)
+        for leader, left in ((old, []), (new, [b"d:bad"])):
+            make_leader(cluster, leader)
+            cluster.write("FT.CREATE", "i", "PREFIX", "1", "d:", "SCHEMA", "n", "NUMERIC")
+            cluster.write("HSET", "d:good", "n", "1")
+            cluster.write("HSET", "d:bad", "n", "unknown")
+            cluster.write("FT.DROPINDEX", "i", "DD")
+            wait_for(lambda: has_one_digest(cluster), "all nodes have the same digest")
+            with leader.connect() as client:
+                assert client.call("KEYS", "d:*") == left
+
+
 def test_rolling_upgrade_of_shards_loses_no_write_and_causes_no_error(tmp_path: Path) -> None:
     """After each node, slots move and the users change, so shards of two versions work together."""
     previous = environment_of(PREVIOUS_COMMIT, tmp_path)
