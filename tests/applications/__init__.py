@@ -8,9 +8,10 @@
     campaign        the cluster, the proxy and the kills
     growth          two proxies, and kills on the way from no shards to three and back
     plain_clients   clients without a library, which check each reply and measure the pauses
+    products        Gitea, Traefik and the others of docs/guides/applications.md, for their nightly test
     programs/       the least code that uses each library
 
-A program finds the proxy's URL in `URL`. It reads job numbers from its input, submits each as a job, and then
-prints the number. Whoever carries out the job appends the number to the file `DONE`. If `REMEDY` is set, the
-program uses the settings that it needs with shards.
+A program reads job numbers from its input, submits each as a job, and then prints the number. In the
+campaigns, it finds the proxy's URL in `URL`, and whoever carries out the job appends the number to the file
+`DONE`. If `REMEDY` is set, the program uses the settings that it needs with shards.
 """
