@@ -14,6 +14,7 @@
     cost_check         the nightly check that no request has become more expensive; history gives the old code
     scripts            small EVALs, and BullMQ
     failover           pause in writes when the leader is killed, stopped or replaced
+    faults             lost and doubled writes, errors and pauses, beside Redis with Sentinel
     join_under_load    write throughput while a node joins
     restart            time to restart with a long log
     connections        thousands of clients at once

@@ -38,8 +38,10 @@ from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
     "workloads", "ways", "durable", "memory", "pauses", "commands", "throughput", "cost", "scripts", "state",
-    "failover", "replay", "connections", "collections", "json", "search", "limits", "busy",
+    "failover", "replay", "connections", "collections", "json", "search", "limits", "busy", "faults",
 )  # fmt: skip
+NEED_ROOT = frozenset({"faults"})
+"""Sections that run only if they are named."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -60,9 +62,11 @@ def main(arguments: Sequence[str]) -> int:
     report = Report(describe(parent), options.rounds or (1 if options.quick else 3), options.quick)
     log(f"{report.machine}")
     log(f"data in {parent} ({report.machine.filesystem})")
-    wanted = SECTIONS if "all" in options.sections else options.sections
+    wanted = set(options.sections)
+    if "all" in wanted:
+        wanted |= set(SECTIONS) - NEED_ROOT
     if options.sections == ["docs"]:
-        wanted = summary.SECTIONS
+        wanted = set(summary.SECTIONS)
     for section in (s for s in SECTIONS if s in wanted):
         log(f"== {section}")
         _measure(section, report, parent, options.only, log)
@@ -125,6 +129,10 @@ def _measure(section: str, report: Report, parent: Path, only: str, log: Callabl
             report.limits = overload.measure(parent, report.rounds, quick, log)
         case "busy":
             report.busy = busy.measure(parent, 2 if quick else 20, log)
+        case "faults":
+            from bench.faults import trials  # only this section needs the packages of the tests
+
+            report.faults = trials.measure(parent, report.rounds, log)
 
 
 def _narrator() -> Callable[[str], None]:
@@ -148,7 +156,8 @@ def _parser() -> argparse.ArgumentParser:
         nargs="*",
         default=["all"],
         metavar="SECTION",
-        help=f"{', '.join(SECTIONS)}, all. docs renews the figures in the documentation: "
+        help=f"{', '.join(SECTIONS)}, all. faults needs root, and runs only if it is named. "
+        "docs renews the figures in the documentation: "
         "all of them, or those of the sections that are named with it",
     )
     parser.add_argument("--quick", action="store_true", help="rough results in a few minutes")

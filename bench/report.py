@@ -14,6 +14,7 @@ from bench import busy, commands, cost, data_sets, durable, pauses, scripts, way
 from bench.collections import Collections
 from bench.connections import Crowd
 from bench.failover import Pauses
+from bench.faults import outcomes
 from bench.join_under_load import Growth
 from bench.large_state import LargeState
 from bench.machine import Machine
@@ -81,6 +82,7 @@ class Report:
     scripts: dict[str, scripts.Evals] = field(default_factory=dict)
     state: LargeState | None = None
     failover: Pauses | None = None
+    faults: outcomes.Results | None = None
     growth: list[Growth] = field(default_factory=list)
     replay: Replay | None = None
     connections: list[Crowd] = field(default_factory=list)
@@ -162,6 +164,8 @@ class Report:
             parts += ["", *table(["large state", "found"], self.state.answers())]
         if self.failover is not None:
             parts += ["", *_failover_table(self.failover)]
+        if self.faults is not None:
+            parts += ["", *table(*self.faults.table(lambda values, digits: f"{median(values):,.{digits}f}"))]
         if self.growth:
             parts += ["", *_growth_table(self.growth)]
         if self.replay is not None:
@@ -218,6 +222,7 @@ class Report:
             "scripts": {name: asdict(each) for name, each in self.scripts.items()},
             "state": asdict(self.state) if self.state else None,
             "failover_s": asdict(self.failover) if self.failover else None,
+            "faults": self.faults.plain() if self.faults else None,
             "growth": [each._asdict() for each in self.growth],
             "replay": asdict(self.replay) if self.replay else None,
             "connections": [asdict(crowd) for crowd in self.connections],

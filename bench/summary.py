@@ -101,6 +101,9 @@ def blocks(report: Report) -> dict[str, str]:
         texts["memory"] = f"{_table(*data_sets.answers(report.memory))}\n\n{once}"
     if report.pauses is not None:
         texts["pauses"] = f"{_table(*pauses.answers(report.pauses))}\n\n{once}"
+    if report.faults is not None:
+        texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}"
+        texts["faults_overview"] = _table(*report.faults.short_table(_range))
     if report.workloads and report.durable and report.memory:
         texts["overview"] = _table(["", f"IronKV beside Redis {redis_version()}"], _overview(report))
     if report.load > report.machine.cores:
@@ -169,6 +172,7 @@ def _range(values: Iterable[float], digits: int = 2) -> str:
     return low if low == high else f"{low} to {high}"
 
 
-def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+def _table(heads: Sequence[str], rows: Iterable[Sequence[str]], labels: int = 1) -> str:
+    """Return a table in Markdown. The first `labels` columns hold text, and the others figures."""
     head, *body = (f"| {' | '.join(row)} |" for row in (heads, *rows))
-    return "\n".join([head, "|---|" + "---:|" * (len(heads) - 1), *body])
+    return "\n".join([head, "|" + "---|" * labels + "---:|" * (len(heads) - labels), *body])

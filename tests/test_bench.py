@@ -11,6 +11,8 @@ import pytest
 
 import bench.__main__
 from bench import commands, data_sets, durable, pauses, summary, ways, workloads
+from bench.faults import trials
+from bench.faults.outcomes import IRONKV, REDIS, SETUPS, Fault, Outcome, Results, Write
 from bench.machine import ROOT, Machine
 from bench.report import Report
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
@@ -58,17 +60,50 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     samples = [ways.Sample(10, 5, 900, 50), ways.Sample(20, 5, 1_200, 50)]
     costs = ways.Costs(dict.fromkeys(ways.NAMES, samples), [1_000, 1_000])
     report.ways = {name: dict.fromkeys(workloads.STYLES, costs) for name in workloads.APPLICATIONS}
+    report.faults = Results(
+        {(fault, setup): [Outcome(9, 0, 0, 0, 0.3)] for fault in Fault for setup in SETUPS}
+    )
+    report.faults.rounds[Fault.CUT, REDIS] = [Outcome(2_000, 1_500, 0, 4, 0.1), Outcome(900, 800, 1, 4, 0.2)]
     summary.renew(report)
     assert "| follower, multiplexed queue: operations in an entry " in report.text()
     report.write_json(tmp_path / "bench.json")
     pages = [(tmp_path / name).read_text() for name in summary.PAGES]
     assert "| GET | 0.12 to 0.50 times the speed |" in pages[0]
+    assert (
+        "| primary cut off | **800 to 1,500 lost**, 0 to 1 doubled, 0.1 to 0.2 s | 0.3 s | 0.3 s |"
+        in pages[0]
+    )
+    assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
     assert "| job queues | 0.90 to 1.20 | 0.90 to 1.20 |" in pages[2]
     assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
     for name, page in zip(summary.PAGES, pages, strict=True):
         assert summary.BLOCK.sub("", page) == summary.BLOCK.sub("", (ROOT / name).read_text())
     ElementTree.parse(tmp_path / summary.PLOT)
     ElementTree.parse(tmp_path / summary.LATENCY_PLOT)
+
+
+def test_a_trial_counts_lost_and_doubled_writes() -> None:
+    first = [Write(b"kept", 0.0, 1), Write(b"lost", 0.5, 1), Write(b"three times", 3.0, 4)]
+    second = [Write(b"twice", 1.0, 2), Write(b"repeated, but kept once", 2.0, 2), Write(b"also lost", 2.5, 1)]
+    stored = [b"kept", b"twice", *[b"three times"] * 3, b"repeated, but kept once", b"twice"]
+    # The list has more values than were acknowledged, which must not hide the losses. Nor may the writes of
+    # the second writer hide the pause of the first.
+    assert Outcome.of([first, second], stored) == Outcome(6, lost=2, doubled=2, errors=3, pause_s=2.5)
+
+
+@pytest.mark.nightly
+def test_a_cut_loses_writes_of_redis_and_none_of_ironkv(tmp_path: Path) -> None:
+    programs.REDIS.require()
+    try:
+        results = trials.measure(tmp_path, 1, print)
+    except SystemExit as error:
+        pytest.skip(str(error))
+    assert results.rounds[Fault.CUT, REDIS][0].lost > 0
+    for fault in Fault:
+        [outcome] = results.rounds[fault, IRONKV]
+        assert outcome.lost == 0, fault
+        if fault is not Fault.KILL_ALL:  # on a slow machine, a restart outlasts the proxy's failover timeout
+            assert (outcome.doubled, outcome.errors) == (0, 0), fault
 
 
 @pytest.mark.nightly

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import secrets
 import subprocess
 from pathlib import Path
 from typing import Final, Self
@@ -37,7 +38,7 @@ class Network:
         """Prepare the network of so many hosts. Raises NotAllowed, as entering it does."""
         self._ip_path = needed(IP)
         self._iptables_path = needed(IPTABLES)
-        self._prefix = f"ironkv{os.getpid()}"
+        self._prefix = f"ironkv{os.getpid()}-{secrets.token_hex(3)}"  # a process may have several networks
         self.hub = f"{self._prefix}hub"
         self.hosts = [f"{self._prefix}n{number + 1}" for number in range(hosts)]
         self.addresses = [f"10.77.0.{number + 2}" for number in range(hosts)]
@@ -74,7 +75,7 @@ class Network:
             _run(self._ip_path, "-n", namespace, *order.split())
 
     def enter(self) -> None:
-        """Move this process, and the threads that it starts later, into the hub (setns(2))."""
+        """Move this thread, and the threads that it starts later, into the hub (setns(2))."""
         with Path("/run/netns", self.hub).open("rb") as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET) != 0:
                 raise NotAllowed(f"setns: {os.strerror(ctypes.get_errno())}")
