@@ -1,7 +1,8 @@
 """An upgrade under load, and then an hour with every feature on, beside kills, freezes and full disks.
 
-It needs Linux, the right to mount file systems, and the history of the repository. SIGUSR1 ends the faults
-early, and the final checks still follow.
+A hostile client sends the requests of all reviews meanwhile, and then for ten minutes without faults, in
+which it must cause no election. The run needs Linux, the right to mount file systems, and the history of the
+repository. SIGUSR1 ends it early, and the final checks still follow.
 """
 
 from __future__ import annotations
@@ -19,8 +20,20 @@ import pytest
 
 from bench.machine import ROOT
 from tests.long_run import growth, plot
+from tests.long_run.attacks import ATTACKS, Attack
 from tests.long_run.deployment import CannotRun
-from tests.long_run.recording import COMPLETE, FAULT, MOVE, NOTE, SAMPLES, VIOLATION, Recorder, Recording
+from tests.long_run.recording import (
+    ATTACK,
+    COMPLETE,
+    FAULT,
+    FAULTS_END,
+    MOVE,
+    NOTE,
+    SAMPLES,
+    VIOLATION,
+    Recorder,
+    Recording,
+)
 from tests.long_run.run import LongRun
 
 NOT_RUN = 77
@@ -30,6 +43,10 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.long_run", description=__doc__)
     parser.add_argument("--shards", action="store_true", help="with two shards and moves, without indexes")
     parser.add_argument("--minutes", type=float, default=60.0, help="of faults, after the upgrade (60)")
+    parser.add_argument("--quiet-minutes", type=float, default=10.0, help="without faults, at the end (10)")
+    names = {"nargs": "*", "choices": ATTACKS, "metavar": "ATTACK"}
+    parser.add_argument("--only", **names, help="send only these attacks, or none (see attacks.py)")
+    parser.add_argument("--without", **names, help="leave out these attacks")
     parser.add_argument(
         "--rate", type=float, default=10.0, help="writes a second, each with two or three reads (10)"
     )
@@ -40,12 +57,21 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _chosen_attacks(options: argparse.Namespace) -> list[Attack]:
+    names = ATTACKS if options.only is None else options.only
+    attacks = [ATTACKS[name] for name in names if name not in (options.without or ())]
+    return [attack for attack in attacks if attack.works_with_shards or not options.shards]
+
+
 def _record(directory: Path, options: argparse.Namespace) -> None:
     """Make a run. Raises CannotRun, or pytest's Skipped if disks cannot be mounted."""
     directory.mkdir(parents=True)
     recorder = Recorder(directory)
     form = "Two shards" if options.shards else "Three nodes"
-    recorder.event(NOTE, f"{form}, {options.rate:g} writes a second, seed {options.seed}")
+    options.attacks = _chosen_attacks(options)
+    names = [attack.name for attack in options.attacks]
+    text = f"{form}, {options.rate:g} writes a second, {len(names)} attacks, seed {options.seed}"
+    recorder.event(NOTE, text, attacks=names)
     with contextlib.ExitStack() as stack:
         run = LongRun(stack, recorder, options)
         signal.signal(signal.SIGUSR1, lambda *_: run.cut_short.set())
@@ -58,6 +84,18 @@ def _record(directory: Path, options: argparse.Namespace) -> None:
         run.check_logs()
         if recorder.violations:
             run.deployment.keep_data()
+
+
+def _report_attacks(recording: Recording) -> None:
+    """Print how often each attack was sent to its end. Faults and a full memory interrupt some."""
+    quiet_from = recording.time_of(FAULTS_END)
+    print(f"{'attack':36} begun  complete  without faults  longest")
+    for name in recording.events[0].get("attacks", ()):
+        begun = [event for event in recording.of_kind(ATTACK) if event["text"] == name]
+        complete = [event for event in begun if event["obstacle"] is None]
+        quiet = sum(event["began"] >= quiet_from for event in complete)
+        longest_s = max((event["at"] - event["began"] for event in begun), default=0)
+        print(f"{name:36} {len(begun):5}  {len(complete):8}  {quiet:14}  {longest_s:5.0f} s")
 
 
 def _report(directory: Path) -> bool:
@@ -73,9 +111,13 @@ def _report(directory: Path) -> bool:
     faults = Counter(event["family"] for event in recording.of_kind(FAULT))
     print(f"\nfaults: {dict(faults)}; moves: {len(recording.of_kind(MOVE))}")
     print(f"requests: {recording.samples[-1]['counts']}")
+    _report_attacks(recording)
     if growth.is_long_enough(recording):
         print("from the third quarter (90th percentile) to the last one (median):")
-        for trend in growth.trends(recording):
+        trends = growth.trends(recording)
+        if not trends:
+            problems.append("too few samples lie between the attacks to judge growth")
+        for trend in trends:
             print(f"  {trend}")
             if trend.is_growth:
                 problems.append(f"growth: {trend}")

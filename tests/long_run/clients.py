@@ -35,8 +35,11 @@ AVOID_S: Final = 3.0
 """Seconds for which a client avoids an endpoint that has not answered, so that the load goes on."""
 REQUESTS_PER_CONNECTION: Final = 300
 """Mean number of requests after which a client connects again, so that a leak of connections would show."""
-REFUSALS: Final = ("MISCONF", "EXECABORT", "UNBLOCKED")
-"""Codes that mean "nothing was done", beside those after which a tool would try again."""
+REFUSALS: Final = ("MISCONF ", "EXECABORT ", "UNBLOCKED ", "OOM ", "ERR Error running script: Script killed")
+"""Beginnings of errors that mean "nothing was done", beside those after which a tool would try again.
+
+The last two come from the hostile client, which fills the memory and kills any script that is running.
+"""
 
 
 class Endpoint(NamedTuple):
@@ -65,7 +68,7 @@ def failure_of(errors: Sequence[Exception]) -> Exception:
     text = "; ".join(dict.fromkeys(map(str, errors)))
     outcomes = set()
     for error in errors:
-        if isinstance(error, ErrorReply) and (error.code in REFUSALS or has_cost_two_leaders(error)):
+        if isinstance(error, ErrorReply) and (str(error).startswith(REFUSALS) or has_cost_two_leaders(error)):
             outcomes.add(Outcome.NOTHING_DONE)
         else:
             outcomes.add(outcome_of(error))

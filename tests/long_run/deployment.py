@@ -18,6 +18,7 @@ import trustme
 from bench import history
 from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, info
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import node_file
 from ironkv.admin.local.nodes import LEADER
@@ -36,7 +37,8 @@ from tests.system.test_certificates import MountedSecret
 from tests.upgrade import PREVIOUS_COMMIT
 
 FIRST: Final = "shard1"
-DISK_MB: Final = 192
+DISK_MB: Final = 1024
+"""Room for the journal and two snapshots of a node whose memory an attack has filled."""
 NODE_TIMEOUT_S: Final = 2.0
 """Seconds that a client waits for a node. This is less than most freezes, so writes also arrive late."""
 FAILOVER_TIMEOUT_S: Final = 60.0
@@ -65,7 +67,9 @@ class ProxyProgram(BackgroundProgram):
 
 
 class Deployment:
-    """All nodes and proxies. They end with `stack`. Other threads may use `measure` and the endpoints.
+    """All nodes and proxies. They end with `stack`. Other threads may use the endpoints and `tell_nodes`.
+
+    One other thread may use `measure`.
 
     With a `network`, each node runs on a host of its own, and this process must have entered the hub.
     """
@@ -82,7 +86,7 @@ class Deployment:
         self._network = network
         self._recorder = recorder
         self._duration_s = duration_s
-        self._is_sharded = is_sharded
+        self.is_sharded = is_sharded
         self._workspace = Workspace(None, None)
         self.directory = self._workspace.directory
         stack.callback(self._workspace.delete)
@@ -101,6 +105,8 @@ class Deployment:
         self._running: list[BackgroundProgram] = []
         """Programs that were started, and that this run has not stopped since."""
         self._leaders: set[Node] = set()
+        self._measuring: dict[Node, Client] = {}
+        """Connections of `measure`. They stay open, because TLS handshakes cost too much."""
         self.node_endpoints: list[Endpoint] = []
         self.proxy_endpoints: list[Endpoint] = []
 
@@ -115,8 +121,18 @@ class Deployment:
     def disk_of(self, node: Node) -> Path:
         return node.data_dir.parent
 
+    @property
+    def operator(self) -> Access:
+        return self.first.nodes[0].access
+
     def login(self, user: str, password: str) -> Access:
-        return replace(self.first.nodes[0].access, user=user, password=password)
+        return replace(self.operator, user=user, password=password)
+
+    def tell_nodes(self, *words: Argument) -> None:
+        """Send a command to each node as the administrator, and ignore whether it works."""
+        for node in self.nodes:
+            with contextlib.suppress(OSError, ErrorReply), node.connect(NODE_TIMEOUT_S) as client:
+                client.call(*words)
 
     def tool(self, *words: object) -> Ran:
         """Run a command line of `ironkv` as the administrator, at the leader of the first shard."""
@@ -154,7 +170,7 @@ class Deployment:
         }
         if has_features:
             settings["archive"] = {"url": self.archive_url, "snapshot_every_s": 15 * cycle_s}
-        if has_features and self._is_sharded:
+        if has_features and self.is_sharded:
             settings["server"]["on_follower_write"] = "redirect"
             settings["cluster"]["sharded"] = True
         if self._network is None:
@@ -286,13 +302,16 @@ class Deployment:
     # -- measuring
 
     def measure(self) -> dict[str, dict[str, Any]]:
-        """Return the pid, the role, the memory and disk use in bytes, and the open files of each program."""
+        """Return the pid, the role, the memory and disk use in bytes, and the open files of each program.
+
+        A node that does not answer is left out.
+        """
         found = {}
         for program in [*self._running]:
             process = Process.load(program.pid_path)
             if process is None:
                 continue
-            with contextlib.suppress(OSError):  # the process, or one of its files, has just gone
+            with contextlib.suppress(OSError, ErrorReply):  # the process, or one of its files, has just gone
                 found[program.id] = self._measure(program, process.pid)
         return found
 
@@ -304,4 +323,18 @@ class Deployment:
         if not isinstance(program, Node):
             return {**found, "role": "proxy"}
         disk = sum(512 * path.stat().st_blocks for path in program.data_dir.rglob("*"))
-        return {**found, "role": "leader" if program in self._leaders else "follower", "disk": disk}
+        # Files never shrink, so their size alone would show the largest attack so far.
+        fields = self._info_of(program)
+        disk -= sum(int(fields.get(f"ironkv_{part}_bytes_free", 0)) for part in ("journal", "snapshot"))
+        role = "leader" if program in self._leaders else "follower"
+        return {**found, "role": role, "disk": disk, "used_memory": int(fields.get("used_memory", 0))}
+
+    def _info_of(self, node: Node) -> dict[str, str]:
+        """Return fields of a node's INFO. Raises OSError, ErrorReply."""
+        if node not in self._measuring:
+            self._measuring[node] = node.connect(NODE_TIMEOUT_S)
+        try:
+            return info(self._measuring[node].call("INFO", "persistence", "memory"))
+        except OSError:
+            self._measuring.pop(node).close()
+            raise

@@ -6,6 +6,8 @@ leak shows with six tenths of what it adds in a quarter. A leader has more conne
 only samples with the same role are compared. The exception is the memory of a node that is never killed: its
 caches outlast a change of role, and the top of their cycle may fall into a time in which the node leads.
 
+Samples from the time of an attack are left out, because their peaks would hide a leak.
+
 For a program that is killed now and then, the rule finds only growth that survives a restart. The others show
 leaks of the process itself, so `Trend.processes` says which kind a program is.
 """
@@ -19,7 +21,8 @@ from typing import Final, NamedTuple
 from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, Recording
 
 MB: Final = 1 << 20
-TOLERANCES: Final = {"memory": 1 * MB, "files": 3, "disk": 1 * MB}
+TOLERANCES: Final = {"memory": 1 * MB, "used_memory": 1 * MB, "files": 3, "disk": 1 * MB}
+"""`memory` is resident. If it grows while a node's `used_memory` does not, the heap is fragmented."""
 KILLED_MEMORY_TOLERANCE: Final = 3 * MB
 """The memory of a program that is killed also depends on what each of its processes has happened to do."""
 SAMPLES_MIN: Final = 20
@@ -43,7 +46,7 @@ class Trend(NamedTuple):
 
     @property
     def is_growth(self) -> bool:
-        if self.measure == "memory" and self.processes > 1:
+        if self.measure.endswith("memory") and self.processes > 1:
             return self.after - self.before > KILLED_MEMORY_TOLERANCE
         return self.after - self.before > TOLERANCES[self.measure]
 
@@ -67,11 +70,13 @@ def trends(recording: Recording) -> list[Trend]:
         for program, found in sample["programs"].items():
             pids[program].add(found["pid"])
     for sample in second_half:
+        if sample.get("attack"):
+            continue
         is_last_quarter = sample["at"] >= ended - quarter_s
         for program, found in sample["programs"].items():
             for measure in TOLERANCES.keys() & found.keys():
                 role = found["role"]
-                if measure == "memory" and role != "proxy" and len(pids[program]) == 1:
+                if measure.endswith("memory") and role != "proxy" and len(pids[program]) == 1:
                     role = "leader or follower"
                 values[measure, program, role][is_last_quarter].append(found[measure])
     return [

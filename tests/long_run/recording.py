@@ -24,9 +24,12 @@ NOTE: Final = "note"
 VIOLATION: Final = "violation"
 DETAIL: Final = "detail"
 """Kind of the events that are not printed, such as the errors that clients may get."""
+ATTACK: Final = "attack"
+"""Kind of the event at the end of each attack, which is not printed either."""
 
 FAULTS_BEGIN: Final = "the faults begin"
 FAULTS_END: Final = "the faults end"
+QUIET_END: Final = "the time without faults ends"
 COMPLETE: Final = "all checks are done"
 
 
@@ -49,7 +52,7 @@ class Recorder:
         with self._lock:
             self.violations += kind == VIOLATION
             self._append(EVENTS, {"kind": kind, "text": text, **more})
-            if kind != DETAIL:
+            if kind not in (DETAIL, ATTACK):
                 print(f"{self.now_s:7.1f}  {kind}: {text[:1000]}", file=self._out, flush=True)
 
     def violation(self, text: str) -> None:

@@ -10,6 +10,7 @@ import signal
 import threading
 import time
 from collections import Counter
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -25,17 +26,20 @@ from ironkv.state.tables import feature_level
 from ironkv.storage.snapshots.store import Manifest
 from ironkv.testing import NodeSet, wait_for
 from tests.chaos.network import Network
-from tests.long_run import values
+from tests.long_run import attacker, values
+from tests.long_run.attacks import Attack
 from tests.long_run.clients import LIMIT_S, CheckingClient, Connections, Endpoint, FeedChecker, start_thread
 from tests.long_run.deployment import FIRST, Deployment
 from tests.long_run.faults import Faults
-from tests.long_run.recording import COMPLETE, FAULTS_BEGIN, FAULTS_END, NOTE, STAGE, Recorder
+from tests.long_run.hostile import HostileClient
+from tests.long_run.recording import COMPLETE, FAULTS_BEGIN, FAULTS_END, NOTE, QUIET_END, STAGE, Recorder
 from tests.modules.archive.helpers import Ran, ironkv, mark_of, restore, state_of
 from tests.sim.checks import must
 from tests.upgrade import PREVIOUS_LEVEL, PREVIOUS_VERSION
 
 CLIENTS: Final = 4
 SAMPLE_EVERY_S: Final = 2.0
+TERMS_EVERY_S: Final = 3.0
 USER: Final = "app"
 PASSWORD: Final = "password of the application"
 STREAM: Final = "app:{feed}changes"
@@ -61,9 +65,10 @@ class LongRun:
         )
         self._clients: list[CheckingClient] = []
         self._feed: FeedChecker | None = None
+        self._hostile: HostileClient | None = None
         self._threads: list[threading.Thread] = []
         self.cut_short = threading.Event()
-        """If it is set, the present fault is the last one."""
+        """If it is set, the present fault is the last one, and the time without faults ends, too."""
         self._over = threading.Event()
         stack.callback(self._over.set)
 
@@ -71,12 +76,12 @@ class LongRun:
         self._start_previous_version()
         self._upgrade()
         self._switch_everything_on()
+        self._start_hostile_client(self._options.attacks)
         self._stage(FAULTS_BEGIN)
         Faults(self.deployment, self._recorder, self._chance).run(60 * self._options.minutes, self.cut_short)
         self._stage(FAULTS_END)
-        self._over.set()
-        for thread in self._threads:
-            thread.join()
+        self._run_without_faults(60 * self._options.quiet_minutes)
+        self._stage(QUIET_END)
         self._check_keys()
         self._check_restore()
         self._stage(COMPLETE)
@@ -156,7 +161,7 @@ class LongRun:
             self._add_shard()
         else:
             self._create_indexes()
-        self._stage("JSON and the change feed begin")
+        self._stage("Bloom filters and the change feed begin")
         self._start_feed()
         for client in self._clients:
             client.adopt(values.keys_of(client.name, values.NEW_KINDS, "app:", self._options.keys))
@@ -197,6 +202,49 @@ class LongRun:
         work = partial(self._feed.run, self._over)
         self._threads.append(start_thread("the reader of the feed", work, self._recorder))
 
+    # -- the hostile client
+
+    def _start_hostile_client(self, attacks: Sequence[Attack]) -> None:
+        self.deployment.first.write("ACL", "SETUSER", attacker.USER, *attacker.RULES)
+        self._hostile = HostileClient(self.deployment, self._recorder, Random(self._chance.random()), attacks)
+        work = partial(self._hostile.run, self._over)
+        self._threads.append(start_thread("the hostile client", work, self._recorder))
+
+    def _run_without_faults(self, duration_s: float) -> None:
+        """Let all clients go on for so long, and then stop them. Each election is a violation."""
+        terms = self._settled_terms()
+        end = time.monotonic() + duration_s
+        while time.monotonic() < end and not self.cut_short.wait(TERMS_EVERY_S):
+            terms = self._check_terms(terms)
+        self._stop_clients()
+        self._check_terms(terms)
+
+    def _settled_terms(self) -> dict[str, int]:
+        """Wait until each shard has a leader, and return the terms by the names of the shards."""
+        deployment = self.deployment
+        return {
+            name: wait_for(deployment.settle(name).facts, f"the leader of {name} answers", LIMIT_S).term
+            for name in deployment.shards
+        }
+
+    def _check_terms(self, before: dict[str, int]) -> dict[str, int]:
+        """Report the elections since `before`, and return the present terms. Each election raises a term."""
+        assert self._hostile is not None
+        attack = self._hostile.latest
+        terms = self._settled_terms()
+        for name, term in terms.items():
+            if term != before[name]:
+                self._recorder.violation(
+                    f"{name} has had an election without a fault (term {before[name]} to {term}), "
+                    f"during or after the attack {attack}"
+                )
+        return terms
+
+    def _stop_clients(self) -> None:
+        self._over.set()
+        for thread in self._threads:
+            thread.join()
+
     # -- measurements
 
     def _counts(self) -> Counter[str]:
@@ -205,11 +253,17 @@ class LongRun:
             counts.update(client.counts)
         return counts
 
+    def _present_attack(self) -> str | None:
+        return self._hostile.present if self._hostile else None
+
     def _sample(self) -> None:
         times = self._clients[0].connections.times_ms
         while not self._over.wait(SAMPLE_EVERY_S):
+            attack = self._present_attack()
+            programs = self.deployment.measure()
             self._recorder.sample(
-                programs=self.deployment.measure(),
+                attack=attack or self._present_attack(),
+                programs=programs,
                 times_ms=[round(times.popleft(), 1) for _ in range(len(times))],
                 counts=self._counts(),
             )

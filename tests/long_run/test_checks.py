@@ -139,6 +139,14 @@ def test_growth_is_told_from_cycles_and_roles(leak_per_hour: int, growing: list[
     assert [trend.measure for trend in trends if trend.is_growth] == growing
 
 
+def test_peaks_of_attacks_hide_no_leak() -> None:
+    recording = recording_of_an_hour(50 * MB)
+    for sample in recording.samples[::5]:
+        sample["attack"] = "huge_pop"
+        sample["programs"]["node1"]["memory"] += 200 * MB
+    assert [trend.measure for trend in growth.trends(recording) if trend.is_growth] == ["memory"]
+
+
 def test_a_cycle_of_memory_is_no_growth_if_the_node_leads_at_its_top() -> None:
     recording = recording_of_an_hour(0)
     for sample in recording.samples:

@@ -3,6 +3,7 @@
 Each key is a queue of consecutive numbers, kept in a value of its type. Step 1 creates the key. After that,
 an even step adds the next number, and an odd step removes the oldest one. So one integer says exactly what a
 key must hold and what each command must reply, and neither the data nor the checker grows during a run.
+A Bloom filter cannot forget, and so keeps all its items, but has room for a thousand steps.
 """
 
 from __future__ import annotations
@@ -293,9 +294,41 @@ class Documents(ValueKind):
         return None if reply is None else json.loads(reply)
 
 
-OLD_KINDS: Final = (Counters(), Strings(), Lists(), Sets(), SortedSets(), Streams(), Hashes())
+class BloomFilters(ValueKind):
+    """Filters that get one item for each addition and each removal, and must know all of them for ever.
+
+    An item that was never added counts as a wrong value, so the filters are large and nearly empty. A low
+    error rate alone is not enough: filters for 20 items at 1e-15 gave one false positive in 15,000.
+    """
+
+    name = "bloom"
+    type = b"MBbloom--"
+
+    def add(self, key: ModelKey, numbers: range) -> list[Change]:
+        newest = numbers.start + numbers.stop - 1
+        item = key.element(newest)
+        if newest == 0:
+            return [Change(["BF.INSERT", key.name, "CAPACITY", 1000, "ERROR", 1e-9, "ITEMS", item], [1])]
+        if newest % 2:
+            return [Change(["BF.ADD", key.name, item], 1)]
+        return [Change(["BF.MADD", key.name, key.element(0), item], [0, 1])]
+
+    remove = add
+
+    def read(self, key: ModelKey) -> Command:
+        """Ask for all items so far, and for those of the next steps."""
+        return ["BF.MEXISTS", key.name, *map(key.element, range(key.width + key.step + 4))]
+
+    def value(self, key: ModelKey, numbers: range) -> Any:
+        return [*range(numbers.start + numbers.stop)]
+
+    def decode(self, reply: Any) -> Any:
+        return [number for number, is_present in enumerate(reply) if is_present]
+
+
+OLD_KINDS: Final = (Counters(), Strings(), Lists(), Sets(), SortedSets(), Streams(), Hashes(), Documents())
 """Kinds that the previous version has."""
-NEW_KINDS: Final = (Documents(),)
+NEW_KINDS: Final = (BloomFilters(),)
 INDEXES: Final = (
     "FT.CREATE hashes ON HASH PREFIX 1 app: SCHEMA owner TAG newest NUMERIC words TEXT",
     "FT.CREATE documents ON JSON PREFIX 1 app: SCHEMA "

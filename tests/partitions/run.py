@@ -58,9 +58,7 @@ class PartitionRun(LongRun):
         faults = PartitionFaults(deployment, self._recorder, self._chance, self._network, connect)
         faults.run(60 * self._options.minutes, self.cut_short)
         self._stage(FAULTS_END)
-        self._over.set()
-        for thread in self._threads:
-            thread.join()
+        self._stop_clients()
         self._check_applications()
         self._check_keys()
         self._check_restore()

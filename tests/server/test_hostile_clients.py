@@ -20,6 +20,17 @@ from tests.profiles import scaled
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
+INCOMPLETE_REQUESTS = [
+    b"*",
+    b"*3\r\n",
+    b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$500000000\r\n",
+    b"*1048576\r\n",
+    b"SET a",
+    b"*2\r\n$3\r\nGET\r\n$",
+    b"*1\r\n$4\r\nPING\r",
+    b'SET "a',
+    b"*3\r\n$3\r\nSET\r\n$536870912\r\nx",
+]
 
 
 @pytest.fixture(scope="module")
@@ -49,21 +60,10 @@ def still_well(cluster: Cluster) -> None:
 def test_incomplete_requests_cost_little_memory(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     before = memory_of(leader)
-    halves = [
-        b"*",
-        b"*3\r\n",
-        b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$500000000\r\n",
-        b"*1048576\r\n",
-        b"SET a",
-        b"*2\r\n$3\r\nGET\r\n$",
-        b"*1\r\n$4\r\nPING\r",
-        b'SET "a',
-        b"*3\r\n$3\r\nSET\r\n$536870912\r\nx",
-    ]
     sockets = [socket.create_connection((leader.settings.host, leader.port)) for _ in range(400)]
     try:
         for number, sock in enumerate(sockets):
-            sock.sendall(halves[number % len(halves)])
+            sock.sendall(INCOMPLETE_REQUESTS[number % len(INCOMPLETE_REQUESTS)])
         still_well(cluster)
         assert memory_of(leader) - before < 64 * MIB, "what is announced is not allocated"
         for number, sock in enumerate(sockets):

@@ -25,6 +25,7 @@ from tests.state.commands.local import Local
 DEEP = "[" * 60 + "]" * 60
 DOUBLING = "$" + "[0,0]" * 60
 """A path that has 2 ** 59 candidates in `DEEP`, and no match."""
+HOSTILE_PATHS = [DOUBLING, "$..*..*..*..*..*..*..x", "$..[?(@..[?(@..[?(@..[?(@..x)])])])]"]
 REFUSED = "-ERR this JSON request needs too much"
 
 
@@ -34,7 +35,7 @@ def _little_effort(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("limit_ms", [0, 3_000])
-@pytest.mark.parametrize("path", [DOUBLING, "$..*..*..*..*..*..*..x", "$..[?(@..[?(@..[?(@..[?(@..x)])])])]"])
+@pytest.mark.parametrize("path", HOSTILE_PATHS)
 def test_a_hostile_path_is_refused_on_every_way(leader: VirtualNode, path: str, limit_ms: int) -> None:
     client = leader.client()
     client.ask(f"CONFIG SET limits.max_write_work_ms {limit_ms} limits.max_read_work_ms {limit_ms}")

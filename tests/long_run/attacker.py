@@ -1,0 +1,138 @@
+"""The connections with which an attack is sent, and what it may get as a reply.
+
+An attack may be refused or succeed, so most replies are not compared with anything. But an attack with a
+mistake would test nothing. So the requests that prepare it must succeed, and its own requests must not fail
+for their syntax or their permissions.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterable, Iterator
+from random import Random
+from typing import Any, Final
+
+from ironkv.admin.client.connection import Argument, ErrorReply, ProtocolFault, encode
+from tests.long_run.clients import LIMIT_S, Endpoint, failure_of
+from tests.long_run.deployment import Deployment
+from tests.sim.checks import Violation, must
+
+USER: Final = "hostile"
+PASSWORD: Final = "password of the hostile client"
+PREFIX: Final = "hostile:"
+"""Prefix of the attacker's keys and indexes."""
+RULES: Final = ("on", f">{PASSWORD}", f"~{PREFIX}*", "allchannels", "+@all", "-@admin")
+DATABASES: Final = (1, 2)
+"""Databases that the attacker has for itself, to flush and to swap."""
+FEED: Final = f"{PREFIX}{{h}}feed"
+"""Stream of the one change feed that an attack may ask the operator for."""
+PIPELINE_BYTES: Final = 64 << 10
+SCRIPT_S: Final = 0.5
+"""Seconds after which the attacker kills its script."""
+MISTAKE: Final = re.compile(
+    r"NOPERM|NOAUTH|ACL permissions|CROSSSLOT|unknown command|[Ss]yntax error|at position|internal error"
+)
+"""Words in an error that no attack may get."""
+
+Request = Iterable[Argument]
+
+
+class Attacker:
+    """One connection of an attack. The methods raise NotDone or InDoubt after a fault, and Violation."""
+
+    def __init__(
+        self,
+        deployment: Deployment,
+        endpoint: Endpoint,
+        chance: Random,
+        stack: contextlib.ExitStack,
+        refusals: set[str],
+    ) -> None:
+        """Connect until `stack` closes. `refusals` gets the beginnings of the errors of `send`."""
+        self._deployment = deployment
+        self._endpoint = endpoint._replace(timeout_s=LIMIT_S)
+        self.chance = chance
+        self._stack = stack
+        self._refusals = refusals
+        with _meeting_faults():
+            self._client = stack.enter_context(self._endpoint.connect(deployment.login(USER, PASSWORD)))
+
+    def another(self) -> Attacker:
+        """Return a further connection to the same node or proxy."""
+        return Attacker(self._deployment, self._endpoint, self.chance, self._stack, self._refusals)
+
+    def close(self) -> None:
+        self._client.close()
+
+    def prepare(self, *requests: Request) -> Any:
+        """Send requests that must succeed, and return the last reply."""
+        reply = None
+        for reply in self._replies(requests):
+            if isinstance(reply, ErrorReply):
+                raise failure_of([reply])
+        return reply
+
+    def prepare_as_operator(self, *words: Argument) -> None:
+        """Send a command that the attacker may not send, to set the scene."""
+        with _meeting_faults(), self._endpoint.connect(self._deployment.operator) as client:
+            client.call(*words)
+
+    def send(self, *requests: Request) -> Any:
+        """Send requests that may be refused, and return the last reply."""
+        reply = None
+        for reply in self._replies(requests):
+            self._check(reply)
+        return reply
+
+    def abandon(self, *requests: Request, raw: bytes = b"") -> Attacker:
+        """Send requests and raw bytes on a further connection, which reads no reply. Return it."""
+        other = self.another()
+        other._client.set_timeout(2.0)
+        with contextlib.suppress(OSError):  # the node may stop reading, or close the connection
+            other._client.send_raw(b"".join(map(encode, requests)) + raw)
+        return other
+
+    def run_script(self, text: str, *keys: str) -> Any:
+        """Run a script, kill it unless it ends soon, and return its reply."""
+
+        def kill(silent_s: float) -> bool:
+            self._deployment.tell_nodes("SCRIPT", "KILL")
+            return silent_s < LIMIT_S
+
+        other = self.another()
+        other._client.wait_while(kill, SCRIPT_S)
+        with contextlib.closing(other):
+            return other.send(["EVAL", text, len(keys), *keys])
+
+    def _check(self, reply: Any) -> None:
+        if not isinstance(reply, ErrorReply):
+            return
+        must(not MISTAKE.search(str(reply)), f"the reply is {reply}")
+        failure = failure_of([reply])
+        if not isinstance(failure, Violation) and reply.code not in ("OOM", "ERR", "EXECABORT"):
+            raise failure
+        self._refusals.add(str(reply)[:100])
+
+    def _replies(self, requests: tuple[Request, ...]) -> Iterator[Any]:
+        """Send requests in short pipelines. A node stops reading from a client whose replies pile up."""
+        pipeline = bytearray()
+        answered = 0
+        with _meeting_faults():
+            for sent, request in enumerate(requests, 1):
+                pipeline += encode(request)
+                if len(pipeline) >= PIPELINE_BYTES or sent == len(requests):
+                    self._client.send_raw(bytes(pipeline))
+                    yield from [self._client.read() for _ in range(sent - answered)]
+                    pipeline.clear()
+                    answered = sent
+
+
+@contextlib.contextmanager
+def _meeting_faults() -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError:
+        raise Violation(f"a request has had no reply for {LIMIT_S:g} s") from None
+    except (OSError, ProtocolFault, ErrorReply) as error:
+        raise failure_of([error]) from None
