@@ -44,6 +44,7 @@ UPLOADS: Final = ("tests/modules/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
 FIELD_EXPIRY: Final = ("tests/state/types/test_field_expiry.py",)
+EQUAL_FORMS: Final = ("tests/state/test_equal_forms.py",)
 CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
@@ -185,16 +186,51 @@ PLANTS: Final = (
     Plant(
         "each HDEL searches all deadlines for the latest one",
         "state/types/field_expiry.py",
-        "        if len(by_name) <= FEW:\n",
-        "        if True:\n",
+        "self._blocks[-1][-1][0] if self._blocks else 0",
+        "max(self.by_name.values(), default=0)",
         FIELD_EXPIRY,
     ),
     Plant(
-        "each WATCH searches all deadlines for the next one",
+        "a new deadline compares the stored names with each other",
         "state/types/field_expiry.py",
-        "        if len(self.by_name) <= COUNTED:\n",
-        "        if True:\n",
+        "            insort(block, position)\n",
+        "            block[:] = sorted([*block, position])\n",
         FIELD_EXPIRY,
+    ),
+    Plant(
+        "a trial does not list the hashes with deadlines",
+        "state/commands/hash_fields.py",
+        "    db.field_deadlines.lower(key, deadline_ms)\n",
+        "    db.is_draft or db.field_deadlines.lower(key, deadline_ms)\n",
+        EQUAL_FORMS,
+    ),
+    Plant(
+        "each XADD copies earlier entries",
+        "state/types/stream_blocks.py",
+        "        size = sum(map(len, words))\n",
+        "        size = sum(map(len, words))\n        [*map(Block.packed, self._blocks[-50:])]\n",
+        EQUAL_FORMS,
+    ),
+    Plant(
+        "a stream takes ids below the key of its emptied block",
+        "state/types/streams.py",
+        "            self.entries.drop_block_above(id_)\n",
+        "            pass\n",
+        EQUAL_FORMS,
+    ),
+    Plant(
+        "a hash that has had deadlines differs from its loaded form",
+        "state/types/field_expiry.py",
+        "if not self.deadlines.by_name and level >= feature_level.EQUAL_AFTER_LOAD:",
+        "if False:",
+        EQUAL_FORMS,
+    ),
+    Plant(
+        "a push begins a block that the next pop removes",
+        "state/types/lists.py",
+        "(len(block) * part // count for part in range(count + 1))",
+        "[*range(0, len(block), 2 * BLOCK), len(block)]",
+        EQUAL_FORMS,
     ),
     Plant(
         "each waiter with CLAIM searches as often as it likes",

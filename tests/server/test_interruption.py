@@ -161,8 +161,7 @@ class Wait:
 
 
 @pytest.mark.slow
-def test_no_read_delays_its_interruption_by_a_loop_over_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ironkv.state.types.stream_blocks.FRESH_MAX", 2)  # so many entries are packed at once
+def test_no_read_delays_its_interruption_by_a_loop_over_its_data() -> None:
     db = filled(COUNT)
     for number in range(COUNT):  # one slot with many keys, of which one has a deadline
         db.set(b"{a}%d" % number, b"")
@@ -244,7 +243,7 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
     # The smaller values are packed at once. The larger ones have blocks, and indexes that a read builds.
     for name, value in {
         "keyspace.keyspace.UNPACKED_MAX": 0, "types.packing.ELEMENTS_MAX": 10, "types.packing.SCORED_MAX": 10,
-        "types.lists.BLOCK": 4, "types.zsets.BLOCK": 4, "types.stream_blocks.FRESH_PART": 1,
+        "types.lists.BLOCK": 4, "types.zsets.BLOCK": 4,
     }.items():  # fmt: skip
         monkeypatch.setattr(f"ironkv.state.{name}", value)
     follower = cluster.followers()[0]

@@ -13,7 +13,6 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.rdb import payload
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.sessions import Ticket
-from ironkv.state.types import field_expiry
 from tests.rows.data import NOW_MS, SMALL, writes
 from tests.state.commands.local import Local
 
@@ -43,7 +42,6 @@ def exposed_tables(root: object) -> Iterator[str]:
 
 def test_no_table_of_the_state_has_numbers_as_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(expiry, "CROWD", 2)
-    monkeypatch.setattr(field_expiry, "COUNTED", 2)
     local = Local(NOW_MS)
     for args in writes(SMALL, 3):
         local.reply(args)

@@ -90,8 +90,8 @@ class WatchedKeys(Observer):
     def _invalidate_all(self) -> None:
         """Mark all watches as changed, because this node may miss changes.
 
-        A node that no longer leads does not see the new leader's writes. A follower that has become the
-        leader would log a transaction before it has applied the last entries of its predecessor.
+        A node that no longer leads would not see the new leader's writes in time. Any other change of role
+        counts, too, because a client must repeat a failed transaction anyway.
         """
         for watching in self._by_key.values():
             for watch in watching:

@@ -30,7 +30,7 @@ from ironkv.state.expiry import ExpiryIndex
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 from ironkv.state.tables.registry import Tables
-from ironkv.state.types.field_expiry import Deadlines, ExpiringHash, LiveFields
+from ironkv.state.types.field_expiry import ExpiringHash, LiveFields
 from ironkv.state.types.overlay import layered
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.values import Value
@@ -56,7 +56,11 @@ class _Slots(dict[int, Any]):
 
 
 class _NoExpiryIndex:
-    """Replacement for the expiry index, because the keys of a draft are never purged."""
+    """Replacement for the expiry index, because the keys of a draft are never purged.
+
+    A trial does not measure what is skipped here. That is safe because the real methods only look up the key
+    of the request in a set. All other structures run the same code on a draft as in apply.
+    """
 
     __slots__ = ()
 
@@ -67,23 +71,6 @@ class _NoExpiryIndex:
         """Do nothing."""
 
     discard = add
-
-
-class _FieldDeadlinesBelow(Deadlines):
-    """Replacement for the list of hashes with field deadlines: it only knows when a field below expires."""
-
-    __slots__ = ("_below",)
-
-    def __init__(self, below: Deadlines) -> None:
-        super().__init__()
-        self._below = below
-
-    @property
-    def from_ms(self) -> int:
-        return self._below.from_ms
-
-    def set(self, name: bytes, deadline_ms: int) -> None:
-        """Do nothing."""
 
 
 class DraftDatabase(Database):
@@ -105,7 +92,7 @@ class DraftDatabase(Database):
         self.values = _Slots(below.values)  # type: ignore[assignment]
         self.deadlines = _Slots(below.deadlines)  # type: ignore[assignment]
         self.expiry_index = cast(ExpiryIndex, _NoExpiryIndex())
-        self.field_deadlines = _FieldDeadlinesBelow(below.field_deadlines)
+        self.field_deadlines = below.field_deadlines.fork()
         self.accesses = below.accesses if draft.records_uses else None
         self._shares_slots = self.accesses is None and not below.field_deadlines.by_name
         """Whether `find` may look up the keys of uncopied slots directly in the database below.

@@ -21,8 +21,8 @@ FindHandler: TypeAlias = Callable[[bytes], Handler | None]
 class WriteGuard(NamedTuple):
     """Refuses writes while an entry is applied. It is active while the contents of its table are not None.
 
-    A gate is not enough for a rule that the log itself can switch on. A new leader admits writes before it
-    has applied the entries of its predecessor, and one of those may be that switch. For example:
+    A gate is not enough for a rule that the log itself can switch on. A leader admits writes while earlier
+    entries are not applied yet, and one of those may be that switch. For example:
 
         def restrict(lock: Lock, find_handler: FindHandler, items: Sequence[Any]) -> FindHandler:
             return lambda name: refuse if name == b"DEL" else find_handler(name)

@@ -23,6 +23,10 @@ BLOOM_FILTERS: Final = 5
 """Level that has added Bloom filters and their writes."""
 RECORDED_SWITCH: Final = 5
 """Level from which the end of a migration is recorded, and waits for the leases of relaying proxies."""
+ORDERED_BLOCKS: Final = 5
+"""Level from which no entry of a stream gets into a block whose key is above its id."""
+EQUAL_AFTER_LOAD: Final = 5
+"""Level from which HSET treats a hash that has lost all its deadlines like one that never had any."""
 LEVEL = 5
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

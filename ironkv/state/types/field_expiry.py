@@ -11,17 +11,16 @@ from __future__ import annotations
 
 import random
 import sys
-from collections import Counter
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
-from heapq import heapify, heappop, heappush
 from itertools import islice
+from operator import itemgetter
 from typing import Any, Final, Self
 
 from ironkv.interruption import interruptible
-from ironkv.state.expiry import BUCKET_BITS
-from ironkv.state.hash_keys import hash_key, number_of
+from ironkv.state.tables import feature_level
 from ironkv.state.types.hashes import Hash, Pair
-from ironkv.state.types.overlay import layered
+from ironkv.state.types.overlay import first_of, layered, layered_blocks
 from ironkv.state.types.random_access import random_sample
 
 DEADLINE_MAX: Final = (1 << 46) - 1
@@ -30,146 +29,85 @@ NEVER: Final = 1 << 62
 """Later than every deadline."""
 Position = tuple[int, bytes]
 """(deadline in ms, name)."""
-NONE: Final[Position] = 0, b""
-"""Position that comes before all others. It stands for a missing one."""
-FEW: Final = 8
-"""Number of outdated items that a heap may always hold."""
-COUNTED: Final = 256
-"""Number of deadlines from which `Deadlines` also counts them by bucket."""
-STEPS_MAX: Final = 2 * (2 * COUNTED + FEW) + 2
-"""Maximum steps of a walk through a heap. They suffice for a whole heap without counts by bucket."""
+BLOCK: Final = 256
+"""Positions in each half of a block that has just been split."""
+
+_last_of: Final[Callable[[list[Position]], Position]] = itemgetter(-1)
 
 
 class Deadlines:
-    """Deadlines by name, with the earliest first.
+    """Deadlines by name, and in the order of (deadline, name).
 
-    The order is a heap of (deadline, name). Removing an item from the middle of a heap is slow. So when a
-    deadline is changed or removed, its item stays, and counts as outdated because `by_name` disagrees with
-    it. Outdated items are dropped when they reach the top, or all together once they are the majority.
+    The order is a sorted list in blocks, none of them empty. It holds exactly the deadlines of `by_name`, so
+    no result depends on earlier changes, and no work is left for later ones.
 
-    Plain writes, such as HDEL, ask these methods without a trial. So no question may read all deadlines each
-    time that it is asked.
+    Plain writes, such as HDEL, call these methods without a trial. So no method may read all deadlines, or
+    compare two stored names. Names of megabytes that differ in their last byte take a millisecond to compare.
+    A heap would do that for the short name of a request; a search compares only that name with others.
     """
 
-    __slots__ = ("_by_bucket", "_latest", "_order", "_reverse_order", "by_name")
+    __slots__ = ("_blocks", "by_name", "from_ms")
 
     def __init__(self, by_name: dict[bytes, int] | None = None) -> None:
         self.by_name: dict[bytes, int] = {} if by_name is None else by_name
-        self._order = [(deadline_ms, name) for name, deadline_ms in self.by_name.items()]
-        self._latest = max(self._order, default=NONE)
-        """Upper limit: no deadline is later. It is the latest one while its name still has this deadline."""
-        heapify(self._order)
-        self._reverse_order: list[Position] | None = None
-        """Heap of (-deadline, name), or None until `latest_ms` needs it. It may have outdated items, too."""
-        self._by_bucket: dict[bytes, int] | None = None
-        """Number of deadlines by the `hash_key` of their bucket (`expiry`); None without many."""
-        if len(self.by_name) > COUNTED:
-            self._count_buckets()
+        order = sorted(zip(self.by_name.values(), self.by_name, strict=True))
+        self._blocks = [order[at : at + BLOCK] for at in range(0, len(order), BLOCK)]
+        self.from_ms = self.first()[0]
+        """The earliest deadline, or NEVER."""
 
     def fork(self) -> Deadlines:
-        """Return the deadlines for a fork of the hash. Both share the order."""
-        new = _ForkedDeadlines()
+        """Return equal deadlines that may change while these do not."""
+        new = Deadlines.__new__(Deadlines)
         new.by_name = layered(self.by_name)
-        new._order = self._order
-        new._latest = self._latest
-        new._by_bucket = None if self._by_bucket is None else layered(self._by_bucket)
+        new._blocks = layered_blocks(self._blocks, list.copy)
+        new.from_ms = self.from_ms
         return new
 
-    @property
-    def from_ms(self) -> int:
-        """Time before which no deadline passes. The earliest deadline may be later."""
-        return self._order[0][0] if self._order else NEVER
+    def _locate(self, position: Position) -> tuple[int, int]:
+        """Return the block and the index in it of the first position that is not below this one.
 
-    def next_ms(self, now_ms: int) -> int:
-        """Return a time after `now_ms` before which no other deadline passes; NEVER if all have passed."""
-        if self.from_ms > now_ms:
-            return self.from_ms
-        if len(self.by_name) <= COUNTED:
-            return min((each for each in self.by_name.values() if each > now_ms), default=NEVER)
-        divided = self._divide(now_ms)
-        if divided is None:
-            return now_ms + 1  # so many have passed that the purge is about to change the hash anyway
-        _, next_ms = divided
-        return next_ms
-
-    def _divide(self, now_ms: int) -> tuple[list[Position], int] | None:
-        """Return the items of the heap up to a time, and the earliest deadline of the other items, or NEVER.
-
-        Outdated items count, too. The result is None if the walk would take more than `STEPS_MAX` steps.
+        If there is none, the block is the one behind the last.
         """
-        order = self._order
-        passed: list[Position] = []
-        next_ms = NEVER
-        indexes = [0]
-        for _ in range(STEPS_MAX):
-            if not indexes:
-                return passed, next_ms
-            index = indexes.pop()
-            if index >= len(order):
-                continue
-            deadline_ms = order[index][0]
-            if deadline_ms <= now_ms:
-                passed.append(order[index])
-                indexes += 2 * index + 1, 2 * index + 2
-            elif deadline_ms < next_ms:  # in a heap, no child is earlier than its parent
-                next_ms = deadline_ms
-        return None
+        blocks = self._blocks
+        number = bisect_left(blocks, position, key=_last_of)
+        return number, bisect_left(blocks[number], position) if number < len(blocks) else 0
+
+    # -- reading
+
+    def first(self) -> Position:
+        """Return the earliest deadline and its name; NEVER if there is none."""
+        return first_of(self._blocks)[0] if self._blocks else (NEVER, b"")
 
     def latest_ms(self) -> int:
         """Return the latest deadline, or 0 if there is none."""
-        deadline_ms, name = self._latest
-        if self.by_name.get(name) != deadline_ms:
-            self._latest = self._find_latest()
-        return self._latest[0]
+        return self._blocks[-1][-1][0] if self._blocks else 0
 
-    def _find_latest(self) -> Position:
-        """Return the latest deadline with its name, or NONE.
+    def next_ms(self, now_ms: int) -> int:
+        """Return the earliest deadline after `now_ms`; NEVER if all have passed."""
+        if self.from_ms > now_ms:
+            return self.from_ms
+        number, index = self._locate((now_ms + 1, b""))
+        return self._blocks[number][index][0] if number < len(self._blocks) else NEVER
 
-        A search of all deadlines would not do. A transaction that deletes 50,000 fields, each time the one
-        with the latest deadline, would repeat that search 50,000 times on every node.
-        """
-        by_name = self.by_name
-        if len(by_name) <= FEW:
-            return max(((deadline_ms, name) for name, deadline_ms in by_name.items()), default=NONE)
-        if self._reverse_order is None:
-            order = [(-deadline_ms, name) for name, deadline_ms in by_name.items()]
-            heapify(order)
-            self._reverse_order = order
-        order = self._reverse_order
-        while by_name.get(order[0][1]) != -order[0][0]:
-            heappop(order)
-        return -order[0][0], order[0][1]
+    def passed(self, now_ms: int) -> tuple[int, int]:
+        """Return how many deadlines are at or before a time, and the latest of them, or 0."""
+        if self.from_ms > now_ms:
+            return 0, 0
+        blocks = self._blocks
+        number, index = self._locate((now_ms + 1, b""))
+        latest = blocks[number][index - 1] if index else blocks[number - 1][-1]
+        return sum(map(len, blocks[:number])) + index, latest[0]
+
+    # -- writing
 
     def set(self, name: bytes, deadline_ms: int) -> None:
-        if self._by_bucket is not None:
-            if name in self.by_name:
-                self._add_to_bucket(self.by_name[name], -1)
-            self._add_to_bucket(deadline_ms, 1)
+        before_ms = self.by_name.get(name)
+        if before_ms == deadline_ms:
+            return
+        if before_ms is not None:
+            name = self._unlink((before_ms, name))  # the stored object, so that the name is held only once
         self.by_name[name] = deadline_ms
-        position = deadline_ms, name
-        if position > self._latest:
-            self._latest = position
-        if self._reverse_order is not None:
-            heappush(self._reverse_order, (-deadline_ms, name))
-        self._put_in_order(position)
-        if self._by_bucket is None and len(self.by_name) > COUNTED:
-            self._count_buckets()
-
-    def _put_in_order(self, position: Position) -> None:
-        heappush(self._order, position)
-        self._tidy()
-
-    def _count_buckets(self) -> None:
-        self._by_bucket = Counter(hash_key(each >> BUCKET_BITS) for each in self.by_name.values())
-
-    def _add_to_bucket(self, deadline_ms: int, number: int) -> None:
-        assert self._by_bucket is not None
-        bucket = hash_key(deadline_ms >> BUCKET_BITS)
-        count = self._by_bucket.get(bucket, 0) + number
-        if count:
-            self._by_bucket[bucket] = count
-        else:
-            del self._by_bucket[bucket]
+        self._link((deadline_ms, name))
 
     def lower(self, name: bytes, deadline_ms: int) -> None:
         """Set a deadline unless there is an earlier one."""
@@ -181,81 +119,51 @@ class Deadlines:
         deadline_ms = self.by_name.pop(name, None)
         if deadline_ms is None:
             return False
-        if self._by_bucket is not None:
-            self._add_to_bucket(deadline_ms, -1)
-        self._tidy()
+        self._unlink((deadline_ms, name))
         return True
-
-    def _tidy(self) -> None:
-        """Drop the outdated items of the heaps if they are the majority."""
-        if self._reverse_order is not None and len(self._reverse_order) > 2 * len(self.by_name) + FEW:
-            self._reverse_order = None
-        if not self.by_name:
-            # No purge will call `first` any more. An outdated item would keep `from_ms` in the past, and the
-            # leader would log ticks for it for ever.
-            self._order = []
-        elif len(self._order) > 2 * len(self.by_name) + FEW:
-            self._order = [(deadline_ms, name) for name, deadline_ms in self.by_name.items()]
-            heapify(self._order)
-
-    def first(self) -> Position:
-        """Return the earliest deadline and its name; NEVER if there is none. Only a write may call this."""
-        order = self._order
-        by_name = self.by_name
-        while order and by_name.get(order[0][1]) != order[0][0]:
-            heappop(order)
-        return order[0] if order else (NEVER, b"")
 
     def take(self, before_ms: int, maximum: int) -> list[bytes]:
         """Remove up to `maximum` deadlines before a time, and return their names by deadline and name."""
         taken: list[bytes] = []
-        while len(taken) < maximum and (first := self.first())[0] < before_ms:
-            self.discard(first[1])
-            taken.append(first[1])
+        while len(taken) < maximum and self.from_ms < before_ms:
+            name = self._pop(0, 0)
+            del self.by_name[name]
+            taken.append(name)
         return taken
 
-    def any_after(self, now_ms: int) -> bool:
-        """Return whether any deadline is later than a time."""
-        deadline_ms, name = self._latest
-        if deadline_ms <= now_ms or self.by_name.get(name) == deadline_ms:
-            return deadline_ms > now_ms
-        current = now_ms >> BUCKET_BITS
-        newest = islice(reversed(self._by_bucket or {}), FEW)
-        if any(number_of(bucket) > current for bucket in newest):  # usually, and without a second heap
-            return True
-        return self.latest_ms() > now_ms
+    def _link(self, position: Position) -> None:
+        """Insert a position into the order."""
+        blocks = self._blocks
+        if position[0] < self.from_ms:
+            self.from_ms = position[0]
+        if not blocks:
+            blocks.append([position])
+            return
+        number = len(blocks) - 1
+        block = blocks[number]
+        if block[-1] < position:  # as with most new deadlines
+            block.append(position)
+        else:
+            number = bisect_left(blocks, position, key=_last_of)
+            block = blocks[number]
+            insort(block, position)
+        if len(block) >= 2 * BLOCK:
+            blocks.insert(number + 1, block[BLOCK:])
+            del block[BLOCK:]
 
-    def passed(self, now_ms: int) -> tuple[int, int]:
-        """Return how many deadlines are at or before a time, and the latest of them, or 0.
+    def _unlink(self, position: Position) -> bytes:
+        """Remove a position from the order, and return its name."""
+        return self._pop(*self._locate(position))
 
-        The count is exact while few deadlines have passed. Otherwise it comes from the counts by bucket, and
-        leaves out the current bucket. So a million expired fields do not delay a command.
-        """
-        divided = self._divide(now_ms)
-        if divided is not None:
-            passed, _ = divided
-            by_name = self.by_name
-            found = {name: deadline_ms for deadline_ms, name in passed if by_name.get(name) == deadline_ms}
-            return len(found), max(found.values(), default=0)
-        assert self._by_bucket is not None
-        current = now_ms >> BUCKET_BITS
-        buckets = range(self.from_ms >> BUCKET_BITS, current)
-        past: Iterable[bytes] = map(hash_key, buckets)
-        if len(buckets) >= len(self._by_bucket):  # then most buckets of the range are empty
-            past = [bucket for bucket in self._by_bucket if number_of(bucket) < current]
-        return sum([self._by_bucket.get(bucket, 0) for bucket in past]), (current << BUCKET_BITS) - 1
-
-
-class _ForkedDeadlines(Deadlines):
-    """Deadlines of a hash in a draft. The draft has one time, so a new deadline does not pass there."""
-
-    __slots__ = ()
-
-    def _put_in_order(self, position: Position) -> None:
-        """Do nothing: the order belongs to the original."""
-
-    def _tidy(self) -> None:
-        """Do nothing: the order belongs to the original."""
+    def _pop(self, number: int, index: int) -> bytes:
+        """Remove the position at an index of a block, and return its name."""
+        block = self._blocks[number]
+        deadline_ms, name = block.pop(index)
+        if not block:
+            del self._blocks[number]
+        if deadline_ms == self.from_ms:
+            self.from_ms = self.first()[0]
+        return name
 
 
 class ExpiringHash(Hash):
@@ -366,7 +274,7 @@ class ExpiringHash(Hash):
 
     def lives_after(self, now_ms: int) -> bool:
         """Return whether any field has a later deadline or none."""
-        return len(self.deadlines.by_name) < len(self._table) or self.deadlines.any_after(now_ms)
+        return len(self.deadlines.by_name) < len(self._table) or self.deadlines.latest_ms() > now_ms
 
     # -- writing
 
@@ -374,6 +282,13 @@ class ExpiringHash(Hash):
         """Set a field without a deadline and return whether it is new. `change` keeps the deadline."""
         self.deadlines.discard(field)
         return self.change(field, value)
+
+    def set_all(self, words: list[bytes], level: int) -> int:
+        # Without deadlines, a node that has loaded a snapshot holds a `Hash`. Both must choose one encoding.
+        if not self.deadlines.by_name and level >= feature_level.EQUAL_AFTER_LOAD:
+            return super().set_all(words, level)
+        self.expect(words)
+        return sum(map(self.set, words[::2], words[1::2]))
 
     def remove(self, field: bytes) -> bool:
         self.deadlines.discard(field)
@@ -433,10 +348,8 @@ class LiveFields(ExpiringHash):
         return pieces
 
     def has_deadlines(self) -> bool:
-        deadlines = self.deadlines
-        if deadlines.any_after(self._now_ms):
-            return True
-        return bool(deadlines.by_name) and not self._is_dead(deadlines.latest_ms())
+        latest_ms = self.deadlines.latest_ms()
+        return latest_ms > self._now_ms or (bool(self.deadlines.by_name) and not self._is_dead(latest_ms))
 
     def __len__(self) -> int:
         count, latest_ms = self.deadlines.passed(self._now_ms)

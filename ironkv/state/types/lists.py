@@ -16,7 +16,7 @@ depends on where the list was split. Here only the size decides.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from typing import ClassVar, Final, Self
 
 from ironkv.interruption import interruptible
@@ -26,7 +26,7 @@ from ironkv.state.types.fenwick_tree import FenwickTree
 from ironkv.state.types.overlay import layered_blocks
 
 BLOCK: Final = 512
-"""Elements of a block that was filled from one end."""
+"""Minimum elements of a block that has just been split off."""
 
 TRIM_STEP: Final = 1 << 16
 """Elements that a trim removes at a time. A list of all of them could take as much memory as their blocks."""
@@ -244,39 +244,16 @@ class List:
         """Insert the elements before the first one, one after the other."""
         if not self._is_quicklist:
             self._prepare_for(items)
-        blocks = self._blocks
-        first = blocks[0]
-        if len(items) == 1 and len(first) < BLOCK:
-            first.insert(0, items[0])
-            self._has_grown(0, items)
-            return
-        at = 0
-        while at < len(items):
-            if len(first) >= BLOCK:
-                first = []
-                blocks.insert(0, first)
-                self._positions = None
-            some = items[at : at + BLOCK - len(first)]
-            first[:0] = some[::-1]
-            at += len(some)
+        self._blocks[0][:0] = items[::-1]
         self._has_grown(0, items)
 
     def push_right(self, items: Sequence[bytes]) -> None:
         """Append the elements."""
         if not self._is_quicklist:
             self._prepare_for(items)
-        blocks = self._blocks
-        last = blocks[-1]
-        at = 0
-        while at < len(items):
-            if len(last) >= BLOCK:
-                last = []
-                blocks.append(last)
-                self._positions = None
-            some = items[at : at + BLOCK - len(last)]
-            last += some
-            at += len(some)
-        self._has_grown(len(blocks) - 1, items)
+        last = len(self._blocks) - 1
+        self._blocks[last].extend(items)
+        self._has_grown(last, items)
 
     def insert(self, pivot: bytes, item: bytes, *, after: bool) -> bool:
         """Insert the element next to the first `pivot`. Return False if there is none."""
@@ -285,7 +262,6 @@ class List:
             if pivot in block:
                 self._blocks[number].insert(block.index(pivot) + after, item)
                 self._has_grown(number, (item,))
-                self._split(number)
                 return True
         return False
 
@@ -309,11 +285,17 @@ class List:
         return self._is_quicklist != was_quicklist
 
     def _split(self, number: int) -> None:
+        """Divide a block that is too large into blocks of about equal size (L2).
+
+        A push must not begin a block for one element. The next pop would remove that block again, and each
+        such pair would cost the whole `_positions`. A trial would not notice: the blocks of a follower that
+        has loaded a snapshot end elsewhere than those of the leader.
+        """
         block = self._blocks[number]
-        if len(block) > 2 * BLOCK:
-            self._blocks.insert(number + 1, block[BLOCK:])
-            del block[BLOCK:]
-            self._positions = None
+        count = len(block) // BLOCK
+        bounds = (len(block) * part // count for part in range(count + 1))
+        self._blocks[number : number + 1] = [block[start:stop] for start, stop in pairwise(bounds)]
+        self._positions = None
 
     def _prepare_for(self, items: Sequence[bytes]) -> None:
         """Convert to a quicklist if a listpack might be too small (listTypeTryConversionAppend)."""
@@ -328,9 +310,11 @@ class List:
             self._is_quicklist = is_too_large or self._length + len(items) > count
 
     def _has_grown(self, block: int, items: Sequence[bytes]) -> None:
-        """Count added elements. All are in block `block`, unless blocks were added."""
+        """Count elements that were added to a block."""
         self._length += len(items)
-        if self._positions is not None:
+        if len(self._blocks[block]) > 2 * BLOCK:
+            self._split(block)
+        elif self._positions is not None:
             self._positions.add(block, len(items))
         if self._size is not None:
             if self._is_quicklist and self._length > SIZED_MAX:

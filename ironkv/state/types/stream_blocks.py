@@ -8,11 +8,15 @@ block stores the halves in two arrays of the narrowest type that holds them. The
 encoded in one string of bytes. Field names are stored once, as long as they equal those of the first entry.
 So an entry with two short values takes about 30 bytes.
 
+An entry is encoded by the write that adds it. Encoding several together would be a little faster, but one
+small XADD would then pay for earlier entries of any size, and no snapshot keeps which ones were waiting.
+
 Invariants between two commands
     B1  ids ascend, within a block and from block to block; `_keys` are the keys of the blocks
     B2  every block except the first holds an entry; the first may have only deleted ones
-    B3  key <= every id of a block <= top < the next block's key
-    B4  the fresh entries follow those of the last block, and there is a block if there are any
+    B3  key <= every id of a block <= top, and every id of a block < the next block's key
+
+Below the feature level `ORDERED_BLOCKS`, XSETID and XADD can put ids below the key of an emptied block.
 """
 
 from __future__ import annotations
@@ -21,7 +25,6 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
-from operator import itemgetter
 from sys import getsizeof
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
@@ -93,21 +96,13 @@ _word_sizes: Final = _WordSizes()
 _size_of: Final = _word_sizes.__getitem__
 recent.clearers.append(_word_sizes.clear)
 
-_id_of_entry: Final[Callable[[Entry], Id]] = itemgetter(0)
-
 _pack: Final = small_packer()
 """Packs small entries. `pack` would allocate a new buffer for each."""
 _PACKED_MAX: Final = 64 << 10
 """Maximum bytes of an entry for `_pack`, which keeps a buffer for the largest."""
 
-
-FRESH_MAX: Final = 500
-"""Maximum entries of a stream that are not packed."""
-FRESH_PART: Final = 16
-"""At most one in this many entries stays unpacked, because such an entry takes several times the memory."""
 _BLOCK_BYTES: Final = 300
-_FRESH_BYTES: Final = 150
-"""Memory of a block and of an entry that is not packed, without their strings and arrays."""
+"""Memory of a block without its strings and arrays."""
 
 KEEP_REFERENCES: Final = b"KEEPREF"
 DELETE_REFERENCES: Final = b"DELREF"
@@ -294,24 +289,14 @@ class Block:
 
 
 class Entries:
-    """All entries of a stream.
+    """All entries of a stream."""
 
-    The newest entries are not packed yet: `_fresh` has them in the same order. They are added to blocks
-    together, which costs much less for each of them.
-    """
-
-    __slots__ = ("_blocks", "_bounds", "_fresh", "_fresh_max", "_keys", "_length", "bytes_max", "words_max")
+    __slots__ = ("_blocks", "_keys", "_length", "bytes_max", "words_max")
 
     def __init__(self) -> None:
         self._blocks: list[Block] = []
         self._keys: list[Id] = []
-        self._fresh: list[Entry] = []
-        self._fresh_max = 0
-        """Number of fresh entries above which they are packed."""
-        self._bounds = encoding_limits.DEFAULT.stream_bounds
-        """Maximum (bytes, entries) of a block when the fresh entries were added."""
         self._length = 0
-        """Number of entries, with the fresh ones."""
         self.words_max = self.bytes_max = 0
         """Upper bounds of the words and of the bytes of one entry, for estimates of costs (not state)."""
 
@@ -323,7 +308,6 @@ class Entries:
         return new
 
     def add_block(self, block: Block) -> None:
-        """Append a block. There must be no fresh entries."""
         self._blocks.append(block)
         self._keys.append(block.key)
         self._length += len(block)
@@ -341,30 +325,19 @@ class Entries:
         new._blocks = layered_blocks(self._blocks, Block.copy)
         new._keys = layered_list(self._keys)
         new._length = self._length
-        new._fresh = self._fresh[:]
-        new._fresh_max = self._fresh_max
-        new._bounds = self._bounds
         new.words_max = self.words_max
         new.bytes_max = self.bytes_max
-        return new
-
-    def _packed(self) -> Self:
-        """Return equal entries that are all in blocks. This packs a fork: a read must change nothing."""
-        if not self._fresh:
-            return self
-        new = self.fork()
-        new._pack()
         return new
 
     @property
     def blocks(self) -> Sequence[Block]:
         """The blocks, read-only."""
-        return self._packed()._blocks
+        return self._blocks
 
     @property
     def keys(self) -> Sequence[Id]:
         """The keys of the blocks, read-only."""
-        return self._packed()._keys
+        return self._keys
 
     # -- reading
 
@@ -372,25 +345,24 @@ class Entries:
         return self._length
 
     def __contains__(self, id_: Id) -> bool:
-        return self._locate(id_) is not None or bool(self._fresh_between(id_, id_))
+        return self._locate(id_) is not None
 
     def get(self, id_: Id) -> list[bytes] | None:
         """Return the fields and values of an entry, or None."""
         found = self._locate(id_)
         if found is None:
-            return next((words[:] for _, words in self._fresh_between(id_, id_)), None)
+            return None
         return self._blocks[found[0]].entry(found[1])[1]
 
     @interruptible
     def weight(self) -> int:
         """Return an upper bound of the bytes of all entries, with their field names."""
-        fresh = sum(sum(map(len, words)) + len(words) for _, words in self._fresh)
-        return fresh + sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
+        return sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
 
     @interruptible
     def words(self) -> int:
         """Estimate the number of fields and values in all entries, without decoding them."""
-        total = sum(len(words) for _, words in self._fresh)
+        total = 0
         for block in self._blocks:
             # An entry may have more fields than the first one of its block. These are part of `size`.
             total += min(len(block) * self.words_max, len(block) * 2 * len(block.fields) + block.size // 8)
@@ -400,37 +372,33 @@ class Entries:
     def footprint(self, samples: int) -> int:
         """Estimate the memory in bytes from about `samples` blocks, evenly spread; 0 takes all."""
         blocks = self._blocks
-        fresh = self._fresh
         step = max(1, len(blocks) // samples) if samples else 1
         seen = [blocks[at] for at in range(len(blocks) - 1, -1, -step)]
-        size = sum(map(Block.footprint, seen)) * len(blocks) // max(len(seen), 1)
-        return size + sum(_FRESH_BYTES + _bytes_of(words) for _, words in fresh)
+        return sum(map(Block.footprint, seen)) * len(blocks) // max(len(seen), 1)
 
     def count_near(self, first: Id, last: Id) -> int:
         """Return an upper bound of the number of entries from id `first` to `last`."""
         blocks = self._blocks[self._block_of(first) : self._block_of(last) + 1]
-        return sum(map(len, blocks)) + len(self._fresh)
+        return sum(map(len, blocks))
 
     def count_from_front(self, last: Id, maximum: int) -> int:
         """Return how many of the first `maximum` entries have an id up to `last`, without decoding any."""
         count = 0
         for block in self._blocks:
             if count >= maximum or block.key > last:
-                return min(count, maximum)
+                break
             count += len(self._positions(block, 0, last))
-        return min(count + len(self._fresh_between(0, last)), maximum)
+        return min(count, maximum)
 
     def first(self) -> Id:
         """Return the lowest id, or 0 without entries."""
         for block in self._blocks[:2]:
             if block.starts:
                 return block.id_at(0)
-        return self._fresh[0][0] if self._fresh else 0
+        return 0
 
     def last(self) -> Id:
         """Return the highest id, or 0 without entries."""
-        if self._fresh:
-            return self._fresh[-1][0]
         return self._blocks[-1].id_at(-1) if self._length else 0
 
     def between(self, first: Id, last: Id) -> Iterator[Entry]:
@@ -440,26 +408,14 @@ class Entries:
             if block.key > last:
                 return
             yield from map(block.entry, self._positions(block, first, last))
-        for id_, words in self._fresh_between(first, last):
-            yield id_, words[:]
 
     def between_backwards(self, first: Id, last: Id) -> Iterator[Entry]:
         """Yield the entries from one id to another, both included, from the highest id to the lowest."""
-        for id_, words in reversed(self._fresh_between(first, last)):
-            yield id_, words[:]
         for at in range(bisect_right(self._keys, last) - 1, -1, -1):
             block = self._blocks[at]
             if block.top < first:
                 return
             yield from map(block.entry, reversed(self._positions(block, first, last)))
-
-    def _fresh_between(self, first: Id, last: Id) -> list[Entry]:
-        """Return the fresh entries from one id to another. Their words must be copied before they leave."""
-        fresh = self._fresh
-        if not fresh or last < fresh[0][0]:
-            return []
-        low = bisect_left(fresh, first, key=_id_of_entry)
-        return fresh[low : bisect_right(fresh, last, low, key=_id_of_entry)]
 
     def _positions(self, block: Block, first: Id, last: Id) -> range:
         low = block.position_of(first) if first > block.key else 0
@@ -482,36 +438,32 @@ class Entries:
     # -- writing
 
     def add(self, id_: Id, words: list[bytes]) -> None:
-        """Add an entry. Its id must be higher than all previous ones. `words` must not change any more."""
-        bounds = encoding_limits.active.stream_bounds
-        if bounds is not self._bounds and bounds != self._bounds:
-            self._pack()
-            self._bounds = bounds
-        self._fresh.append((id_, words))
+        """Add an entry. Its id must be higher than those of all present ones."""
+        size = sum(map(len, words))
+        bytes_max, entries_max = encoding_limits.active.stream_bounds
+        block = self._blocks[-1] if self._blocks else None
+        if block is None or block.taken >= entries_max or block.size + size >= bytes_max:
+            block = Block(id_, words[::2])  # where Redis begins a new node
+            self._blocks.append(block)
+            self._keys.append(id_)
+        block.add(id_, words)
+        self._length += 1
         if len(words) > self.words_max:
             self.words_max = len(words)
-        if (size := sum(map(len, words))) > self.bytes_max:
+        if size > self.bytes_max:
             self.bytes_max = size
-        self._length += 1
-        if len(self._fresh) > self._fresh_max or self._length == 1:  # B4
-            self._pack()
 
-    def _pack(self) -> None:
-        """Add the fresh entries to blocks."""
-        block = self._blocks[-1] if self._blocks else None
-        maximum, entries = self._bounds
-        for id_, words in self._fresh:
-            if block is None or block.taken >= entries or sum(map(len, words), block.size) >= maximum:
-                block = Block(id_, words[::2])  # where Redis begins a new node
-                self._blocks.append(block)
-                self._keys.append(id_)
-            block.add(id_, words)
-        self._fresh.clear()
-        self._fresh_max = min(FRESH_MAX, self._length // FRESH_PART)
+    def drop_block_above(self, id_: Id) -> None:
+        """Remove the emptied block of a stream without entries, if its key is above the next id.
+
+        XSETID can lower the last id of such a stream. A search relies on the keys, and would miss the id 3 in
+        a block with the key 10.
+        """
+        if not self._length and self._keys and id_ < self._keys[0]:
+            del self._blocks[0], self._keys[0]
 
     def remove(self, id_: Id) -> bool:
         """Remove an entry and return whether it existed."""
-        self._pack()
         found = self._locate(id_)
         if found is None:
             return False
@@ -530,7 +482,6 @@ class Entries:
 
         The trim ends within the first block that it cannot remove as a whole, even with `~`.
         """
-        self._pack()
         before = self._length
         number = 0
         while number < len(self._blocks):
@@ -560,8 +511,6 @@ class Entries:
             excess = self._length - cut.maximum
             if excess <= 0 or (cut.roughly and excess < len(first_of(self._blocks).starts)):
                 return 0
-        if self._fresh and self._reaches_last_block(cut):
-            self._pack()
         before = self._length
         emptied = 0
         for block in self._blocks:
@@ -583,9 +532,3 @@ class Entries:
             break
         del self._blocks[:emptied], self._keys[:emptied]
         return before - self._length
-
-    def _reaches_last_block(self, cut: Cut) -> bool:
-        """Return whether a trim may remove entries of the last block, which the fresh entries continue."""
-        if cut.maximum is None:
-            return cut.minimum > self._keys[-1]
-        return cut.maximum < len(self._fresh) + len(self._blocks[-1:][0])

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Any, ClassVar, NamedTuple, Self
 
 from ironkv.message_pack import pack, unpack
+from ironkv.state.tables import feature_level
 from ironkv.state.types.overlay import layered_by_key
 from ironkv.state.types.stream_blocks import (
     ACKNOWLEDGED,
@@ -78,8 +79,13 @@ class Stream:
 
     # -- adding and removing
 
-    def add(self, id_: Id, words: list[bytes]) -> None:
-        """Add an entry with an id above `last_id`. `words` are field, value, field, value, and so on."""
+    def add(self, id_: Id, words: list[bytes], level: int) -> None:
+        """Add an entry with an id above `last_id`. `words` are field, value, field, value, and so on.
+
+        `level` is the feature level in use.
+        """
+        if level >= feature_level.ORDERED_BLOCKS:
+            self.entries.drop_block_above(id_)
         self.entries.add(id_, words)
         self.last_id = id_
         self.added = (self.added + 1) & HALF_MAX

@@ -152,8 +152,7 @@ CONSTANTS: Final[Table] = {
     "features.memory.lazy_free.MACHINE_SHARE": (0.0,),
     "state.expiry.CROWD": (1, 3),
     "state.expiry.FEW": (0, 2),
-    "state.types.field_expiry.FEW": (0, 1),
-    "state.types.field_expiry.COUNTED": (1, 3),
+    "state.types.field_expiry.BLOCK": (1, 2),
     "state.types.overlay.FEW": (0, 2),
     "state.types.overlay.PART": (1, 3),
     "state.types.packing.ELEMENTS_MAX": (0, 1, 3),
@@ -166,7 +165,6 @@ CONSTANTS: Final[Table] = {
     "modules.json.commands.access.CHECKED_BYTES_MAX": (0,),
     "state.types.lists.BLOCK": (4, 8),
     "state.types.zsets.BLOCK": (4, 8),
-    "state.types.stream_blocks.FRESH_MAX": (0, 2),
     "features.memory.eviction.KEYS_MAX": (1, 2),
     "features.memory.eviction.NAMES_BYTES": (1, 20),
     # search

@@ -19,7 +19,6 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
 from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.encoding_limits import EncodingLimits
-from ironkv.state.types import stream_blocks
 from ironkv.state.types.rax_size import node_count
 from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX, Block, Cut, Entries, Id, id_of
 from ironkv.state.types.streams import Stream
@@ -68,11 +67,9 @@ def check_invariants(entries: Entries) -> None:
     st.lists(changes, max_size=60),
     st.sampled_from([2, 4, 100]),
     st.sampled_from([90, 4096]),
-    st.sampled_from([1, 4, 16]),
 )
-def test_entries_behave_like_a_dict(steps: list[Any], maximum: int, size: int, fresh_part: int) -> None:
+def test_entries_behave_like_a_dict(steps: list[Any], maximum: int, size: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(stream_blocks, "FRESH_PART", fresh_part)
         patch.setattr(encoding_limits, "active", EncodingLimits(stream_entries=maximum, stream_bytes=size))
         entries = Entries()
         model = Model()
@@ -85,24 +82,6 @@ def test_entries_behave_like_a_dict(steps: list[Any], maximum: int, size: int, f
         twin = entries.copy()
         assert [block.parts() for block in twin.blocks] == [block.parts() for block in entries.blocks]
         assert len(twin) == len(entries) == len(model)
-
-
-@settings(max_examples=EXAMPLES, deadline=None)
-@given(st.lists(changes, max_size=60), st.lists(st.sampled_from([2, 3, 5]), min_size=60, max_size=60))
-def test_blocks_do_not_depend_on_when_entries_are_packed(steps: list[Any], limits: list[int]) -> None:
-    """After a restart from a snapshot, all entries are packed. Later trims must remove the same ones."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(stream_blocks, "FRESH_PART", 1)
-        entries = Entries()
-        restored = Entries()
-        top = 0
-        for step, maximum in zip(steps, limits, strict=False):
-            patch.setattr(encoding_limits, "active", EncodingLimits(stream_entries=maximum))
-            for twin in entries, restored:
-                after = _do(twin, dict(twin.between(0, ID_MAX)), top, *step)
-            top = after
-            restored = restored.copy()
-            assert [block.parts() for block in restored.blocks] == [block.parts() for block in entries.blocks]
 
 
 def _do(entries: Entries, model: Model, top: Id, what: str, *given: Any) -> Id:

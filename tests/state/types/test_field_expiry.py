@@ -11,7 +11,8 @@ from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
-from ironkv.state.types.field_expiry import COUNTED, NEVER, Deadlines, ExpiringHash
+from ironkv.state.types import field_expiry
+from ironkv.state.types.field_expiry import NEVER, Deadlines, ExpiringHash
 
 BUCKET_MS = 1_024
 NOW_MS = 1_800_000_000 * BUCKET_MS
@@ -74,78 +75,57 @@ def test_commands_read_few_deadlines(command: bytes, reply: Any, scripted: bool)
         database = draft.database(0)
     answer = run(database, *command.split())
     assert reply is None or answer == reply
-    assert watched.reads < 5 * COUNTED
+    assert watched.reads < 10
 
 
-def test_number_of_passed_deadlines() -> None:
-    """It is exact if there are few, and else without the present bucket."""
+def test_deadlines_behave_like_a_sorted_dict(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(field_expiry, "BLOCK", 2)
     choose = random.Random(1)
-    deadlines = Deadlines()
-    names = [b"%d" % n for n in range(4 * COUNTED)]
-    for turn in range(8_000):
-        name = choose.choice(names[: COUNTED // 2 if turn < 2_000 else None])
-        if choose.random() < 0.4:
-            deadlines.discard(name)
-        else:
-            deadlines.set(name, choose.randrange(10 * BUCKET_MS))
-        if turn % 50 == 0:
-            now_ms = choose.randrange(10 * BUCKET_MS)
-            for each in (deadlines, deadlines.fork()):
-                passed = [deadline for deadline in each.by_name.values() if deadline <= now_ms]
-                earlier = [deadline for deadline in passed if deadline < now_ms // BUCKET_MS * BUCKET_MS]
-                count, latest_ms = each.passed(now_ms)
-                assert count in (len(passed), len(earlier)) if turn > 2_000 else count == len(passed)
-                assert latest_ms <= now_ms
-                assert each.any_after(now_ms) is (len(passed) < len(each.by_name))
-    assert deadlines.take(5 * BUCKET_MS, 10_000) != []
-    assert deadlines.passed(5 * BUCKET_MS - 1) == (0, 0)
-
-
-class Scanned(dict[bytes, int]):
-    """Deadlines by name. They count how often all of them are read."""
-
-    scans = 0
-
-    def items(self) -> Any:
-        self.scans += 1
-        return super().items()
-
-    def values(self) -> Any:
-        self.scans += 1
-        return super().values()
-
-
-def test_deleting_the_latest_fields_searches_all_deadlines_once() -> None:
-    """HDEL is plain, so every node would repeat that search for each request of a transaction."""
-    keyspace = Keyspace()
-    keyspace.advance(NOW_MS + 500)
-    database = keyspace.database(0)
-    names = [b"%05d" % n for n in range(2_000)]
-    hash_ = ExpiringHash(indexed=True)
-    for name in names:
-        hash_.set(name, b"v")
-    hash_.deadlines = Deadlines({**dict.fromkeys(names, NOW_MS + 1_000), names[0]: NOW_MS})
-    hash_.deadlines.by_name = scanned = Scanned(hash_.deadlines.by_name)
-    database.set(b"h", hash_)
-    for name in (*names[:-300:-1], *names[1:300]):
-        assert run(database, b"HDEL", b"h", name) == 1
-        assert database.next_deadline(b"h") == NOW_MS + 1_000
-    assert scanned.scans == 1
-
-
-def test_latest_and_next_deadline_after_random_changes() -> None:
-    choose = random.Random(2)
-    deadlines = Deadlines()
-    names = [b"%d" % n for n in range(2 * COUNTED)]
+    original = deadlines = Deadlines()
+    model: dict[bytes, int] = {}
     for turn in range(3_000):
-        if turn % 500 == 499:
-            deadlines = deadlines.fork() if turn > 2_000 else deadlines
-        elif deadlines.by_name and choose.random() < 0.3:
-            deadlines.discard(max(deadlines.by_name, key=deadlines.by_name.__getitem__))
+        if turn == 2_000:
+            deadlines = original.fork()
+            before = sorted((deadline_ms, name) for name, deadline_ms in model.items())
+        name = b"%d" % choose.randrange(40)
+        now_ms = choose.randrange(1, 30)
+        if choose.random() < 0.4:
+            assert deadlines.discard(name) is (model.pop(name, None) is not None)
         else:
-            deadlines.set(choose.choice(names), choose.randrange(1, 10 * BUCKET_MS))
-        assert deadlines.latest_ms() == max(deadlines.by_name.values(), default=0)
-        if turn % 20 == 0 and turn < 2_000:
-            now_ms = choose.randrange(10 * BUCKET_MS)
-            next_ms = min((each for each in deadlines.by_name.values() if each > now_ms), default=NEVER)
-            assert now_ms < deadlines.next_ms(now_ms) <= next_ms
+            deadlines.set(name, choose.randrange(1, 30))
+            model[name] = deadlines.by_name[name]
+        order = sorted((deadline_ms, name) for name, deadline_ms in model.items())
+        passed = [deadline_ms for deadline_ms, _ in order if deadline_ms <= now_ms]
+        assert deadlines.first() == min(order, default=(NEVER, b""))
+        assert deadlines.from_ms == min(model.values(), default=NEVER)
+        assert deadlines.latest_ms() == max(model.values(), default=0)
+        assert deadlines.passed(now_ms) == (len(passed), max(passed, default=0))
+        assert deadlines.next_ms(now_ms) == min(order[len(passed) :], default=(NEVER,))[0]
+        if turn % 50 == 0:
+            taken = deadlines.take(now_ms + 1, 5)
+            assert taken == [name for _, name in order[: min(len(passed), 5)]]
+            for name in taken:
+                del model[name]
+    assert original.take(NEVER, 100) == [name for _, name in before]
+
+
+class Stored(bytes):
+    """Name that stands for one of megabytes."""
+
+
+def _compare_with_request(name: Stored, other: object) -> bool:
+    assert type(other) is not Stored, "two stored names are compared"
+    return bytes.__eq__(name, other)
+
+
+def test_no_change_compares_two_stored_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    deadlines = Deadlines()
+    for number in range(4):
+        deadlines.set(Stored(b"%d" % number), 5)
+    monkeypatch.setattr(Stored, "__eq__", _compare_with_request)
+    for turn in range(100):
+        deadlines.set(b"short", 4 + turn % 3)
+        assert deadlines.latest_ms() >= 5
+        assert deadlines.passed(5)[0] >= 4
+        if turn % 2:
+            deadlines.discard(b"short")
