@@ -206,11 +206,12 @@ def hdel_among_deadlines(client: Attacker) -> None:
 
 @attack
 def deadlines_of_huge_fields(client: Attacker) -> None:
-    """Set the deadline of a field 60,000 times in a script, beside four fields whose names have 15 MB."""
+    """Set the deadline of a field thousands of times, beside four fields whose names have 15 MB."""
     for letter in "abcd":
         name = "x" * 15 * MB + letter
         client.prepare(["HSET", KEY, name, 1], ["HEXPIREAT", KEY, 4_000_000_000, "FIELDS", 1, name])
     client.prepare(["HSET", KEY, "f", 1])
+    client.send(["HGETEX", KEY, "EXAT", 4_000_000_001, "FIELDS", 2_000, *["f"] * 2_000])
     script = "for i = 1, 60000 do redis.call('hexpireat', KEYS[1], '4000000001', 'FIELDS', 1, 'f') end"
     client.send(["EVAL", script, 1, KEY])
 
@@ -264,9 +265,9 @@ def snapshot_of_a_full_slot(client: Attacker) -> None:
 
 @attack
 def snapshot_of_a_huge_element(client: Attacker) -> None:
-    """Cause a snapshot that meets an entry of 30 MB in its last slots while the memory is full."""
-    client.send(["XADD", *keys_in(range(16_000, 16_384), 1), "*", "f", b"x" * 30 * MB])
-    client.send(*(["SETRANGE", name, 10 * MB, "x"] for name in keys_in(range(8_000), 29)))
+    """Cause a snapshot that meets a stream entry of 55 MB while the memory is full."""
+    client.send(["XADD", KEY, "*", "f", b"x" * 55 * MB])
+    client.send(*(["SETRANGE", name, 10 * MB, "x"] for name in keys_in(range(16_384), 22)))
     force_snapshot(client)
 
 
