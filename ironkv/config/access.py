@@ -15,7 +15,7 @@ from ironkv.config.settings import Settings
 from ironkv.config.validation import keys
 
 UNRELATED_SECTIONS: Final = frozenset(
-    {"node", "raft", "limits", "journal", "snapshot", "disk", "slowlog", "latency", "log", "audit"}
+    {"node", "raft", "limits", "journal", "snapshot", "disk", "slowlog", "latency", "log", "audit", "search"}
 )
 UNRELATED: Final = frozenset(
     {

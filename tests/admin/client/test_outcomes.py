@@ -16,8 +16,8 @@ from ironkv.modules.migration.state.migration import READ_ONLY
 from tests.test_layers import PACKAGE, modules, tree_of
 
 CODE = re.compile(r"-?(NOTLEADER|MOVED|READONLY|CLUSTERDOWN|TRYAGAIN|LOADING|BUSY|UNKNOWN) ?")
-MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "retry_limit.py")
-"""The proxy has a session, and so its own rules for retries. Nodes share them in `retry_limit`."""
+MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "resp/proxy_notices.py")
+"""The proxy has a session, and so its own rules for retries. Nodes share them in `proxy_notices`."""
 
 
 @pytest.mark.parametrize(
