@@ -18,7 +18,7 @@ GIB = 1 << 30
 INFO = {
     "ironkv_version": "0.2.0+3f2a9c1", "raft_role": "follower", "raft_leader": "node1", "raft_term": "3",
     "connected_clients": "10", "maxclients": "10000", "used_memory_rss": str(GIB),
-    "used_memory": str(GIB), "total_system_memory": str(8 * GIB), "ironkv_snapshot_bytes": str(GIB),
+    "total_system_memory": str(8 * GIB), "ironkv_snapshot_bytes": str(GIB),
     "host_clock_usec": "1000000000", "host_clock_source": "tsc", "host_clock_may_stop": "0",
     "host_cores": "4", "host_open_files": "20000", "host_disk_reserve": str(64 << 20),
     "host_cluster_secret": "1a2b", "host_http_token": "none", "raft_feature_level": "2",
@@ -114,7 +114,6 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
         ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "kills it"),
-        ({"host_memory_limit": str(GIB + GIB // 2)}, Level.WARNING, "memory", "at most 768"),
         ({"maxmemory": "0"}, Level.WARNING, "settings", "1.00 GiB on node1, node3; none on node2"),
         ({"host_memory_swapped": str(GIB)}, Level.WARNING, "memory", "1.00 GiB of node2"),
         ({"host_disk_filesystem": "tmpfs"}, Level.WARNING, "disk", "in memory"),

@@ -90,7 +90,7 @@ class Defragmenter:
         is_quiet = abs(changes - self._changes) <= QUIET
         self._changes = changes
         # A snapshot in progress may still hold deleted keys.
-        is_freed = not (group.loading or keyspace.holds_extra)
+        is_freed = not (group.loading or keyspace.garbage.is_pending) and keyspace.before_write is None
         if not (is_quiet and is_freed) or changes == self._changes_when_returned or now_s < self._next_s:
             return
         if _held() - self._at_start < GROWTH_MIN or sum(map(len, keyspace.used())) > KEYS_LEFT:

@@ -69,8 +69,6 @@ class StateMachine:
 
         Its argument tells whether the leader has requested this comparison (`effects.CHECK`).
         """
-        self.on_holding: Callable[[], None] = lambda: None
-        """Callback before an entry while a snapshot or a flushed database holds memory. It may free that."""
 
     @property
     def is_within_entry(self) -> bool:
@@ -115,17 +113,16 @@ class StateMachine:
             # With an upstream the time of the state stands still, so every entry would be due.
             if is_requested or (is_due and keyspace.upstream is None):
                 self.on_check(is_requested)
-        if keyspace.before_write is not None or keyspace.garbage.flushed:
-            self.on_holding()
         self.skip(index)
         keyspace.advance(stamp_ms)
         keyspace.applied_index = index
         keyspace.applying = True
         encoding_limits.active = keyspace.tables.encoding_limits
-        if len(keyspace.garbage.flushed) > 1:
+        garbage = keyspace.garbage
+        if garbage.flushed and (len(garbage.flushed) > 1 or not garbage.allowance):
             # On a serving node, a timer frees a flushed database. A slice for each entry would multiply the
-            # time of all small entries, and a queue would build up. But a client can fill and flush
-            # databases faster than the timer frees them.
+            # time of all small entries, and a queue would build up. But there is no timer during a replay or
+            # in a tool, and a client can fill and flush databases faster than the timer frees them.
             keyspace.sweep(SWEEP_SLOTS)
         recorder = None
         if keyspace.tables.recording is not None:
