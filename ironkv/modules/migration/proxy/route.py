@@ -10,7 +10,7 @@ from ironkv.proxy.link import NodeAddress
 
 
 class Destination(Enum):
-    """Who serves the clients. Each value is that of the metric."""
+    """The server that gets the clients. The metric reports these values."""
 
     UNKNOWN = 0
     SOURCE = 1
