@@ -18,7 +18,8 @@ this table:
       EXEC behind SELECT, AUTH, HELLO, …   the transaction ends      the connection closes
       any other EXEC                       the transaction ends      the transaction ends
 
-Only the reasons of Redis are listed, by their codes. So a refusal with a new code is safe from the start.
+Only the reasons of Redis are listed: by their codes, and by their words if the code is ERR, which nearly any
+error may have. So a new refusal is safe from the start.
 An unknown outcome counts as another reason, too. So do users that may be out of date: a node gives WRONGPASS
 or NOPERM to such a request only once it knows that its users are current (`features.acl.stale_denials`).
 
@@ -36,18 +37,28 @@ from typing import Final, Protocol
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError
 from ironkv.state.commands.blocking import wait_ms
-from ironkv.state.commands.slot_checks import ONE_DATABASE
+from ironkv.state.commands.slot_checks import NOT_IN_TRANSACTION, ONE_DATABASE
 from ironkv.state.commands.table import Args, Command
-from ironkv.state.commands.transactions import ABORTED, TOO_LARGE
+from ironkv.state.commands.transactions import ABORTED
 
 _OF_REDIS: Final = (
-    b"-ERR ", b"-NOAUTH ", b"-NOPERM ", b"-WRONGPASS ", b"-NOPROTO ", b"-MISCONF ", OUT_OF_MEMORY.wire,
+    b"-NOAUTH ", b"-NOPERM ", b"-WRONGPASS ", b"-NOPROTO ", b"-MISCONF ", OUT_OF_MEMORY.wire,
+    # Any command.
+    b"-ERR unknown command ", b"-ERR unknown subcommand ", b"-ERR wrong number of arguments ",
+    b"-ERR syntax error", b"-ERR value is ", b"-ERR Can't execute ",
+    b"-ERR Command not allowed inside a transaction\r\n",
+    # SELECT, AUTH and HELLO.
+    b"-ERR DB index ", b"-ERR AUTH <password> ", b"-ERR Protocol version ", b"-ERR Syntax error in HELLO ",
+    b"-ERR Client names ",
+    # CLIENT TRACKING and CLIENT CACHING.
+    b"-ERR A client can only redirect ", b"-ERR The client ID ", b"-ERR PREFIX option ", b"-ERR Prefix ",
+    b"-ERR OPTIN and OPTOUT ", b"-ERR You can't ", b"-ERR CLIENT CACHING ",
+    # MONITOR and SCRIPT DEBUG. Redis has a debugger, but `WantsDebugger` already stops what relies on it.
+    b"-ERR MONITOR isn't allowed ", b"-ERR Use SCRIPT DEBUG ", b"-ERR SCRIPT DEBUG is not supported",
 )  # fmt: skip
-"""Beginnings of the errors that Redis gives, too."""
-_OF_REDIS_CLUSTER: Final = (b"-MOVED ", b"-CROSSSLOT ", b"-" + ONE_DATABASE.encode())
+"""Beginnings of the errors that Redis gives, too, to a request in the table or in place of QUEUED."""
+_OF_REDIS_CLUSTER: Final = (b"-MOVED ", b"-CROSSSLOT ", b"-" + ONE_DATABASE.encode(), NOT_IN_TRANSACTION.wire)
 """Beginnings of the errors that only a client of Redis Cluster expects."""
-_ONLY_OURS: Final = (b"-ERR internal error", b"-" + TOO_LARGE.encode())
-"""Beginnings of the errors that Redis does not give, although it has their code."""
 _ABORTED: Final = b"-%b: " % ABORTED.encode()
 _HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
 """The only errors between MULTI and EXEC that do not fail the transaction."""
@@ -143,7 +154,7 @@ def _is_of_redis(command: Command | None, error: bytes, is_cluster_client: bool)
         return "allow_busy" not in flags
     if error.startswith(b"-LOADING "):
         return "loading" not in flags
-    return error.startswith(_OF_REDIS) and not error.startswith(_ONLY_OURS)
+    return error.startswith(_OF_REDIS)
 
 
 # -- blocking commands

@@ -144,8 +144,9 @@ class ClientBackends:
         self.bound = target
         state.lose_watch()  # the new shard cannot tell whether a watched key has changed
         # A client that does not pipeline comes here in most transactions, with its first key. So that case
-        # keeps the links. After a move, new links simply get the right state.
-        keeps_links = state.bound_slot is None
+        # keeps the links. In any other, new links simply get the right state. For example, the DISCARD would
+        # make the former link forget a refused WATCH, and the transaction may come back to that link.
+        keeps_links = state.bound_slot is None and not state.has_refused_watch
         for backend, request in (
             (self._by_shard.get(former), [b"DISCARD"]),
             (self._by_shard.get(target), restore_request(state.transaction_requests())),

@@ -24,7 +24,7 @@ from typing import Final, Protocol, cast
 from ironkv.proxy.core import ProxyCore
 from ironkv.resp.parser import Parser
 from ironkv.state.commands.table import Args
-from ironkv.system.hangup import has_hung_up
+from ironkv.system.hangup import ClosedTransport, has_hung_up, has_peer_left
 from ironkv.system.keepalive import keep_alive
 
 log = logging.getLogger(__name__)
@@ -223,8 +223,13 @@ class ClientSocket(asyncio.Protocol):
         return self._transport.get_extra_info("sslcontext") is None
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.owner.on_leave()
-        self._end()
+        if not self.closing and has_peer_left(exc, has_input_ended=self.ending):
+            self._transport = ClosedTransport()  # the requests go on, and their replies are discarded
+            self.is_slow = False
+            self.eof_received()
+        else:
+            self.owner.on_leave()
+            self._end()
 
     def pause_writing(self) -> None:
         self.is_slow = True

@@ -70,7 +70,7 @@ class GroupSender(ClientPart):
             if self._socket.is_half_closed:
                 # End the group before the next read, so that `_withhold_requests` gets to see that read.
                 candidates = islice(candidates, attempts.before_next_read(candidates))
-        size, recorded, handling = plan_group(candidates)
+        size, recorded, handling = plan_group(candidates, self._state.transaction)
         wire = self._queue.wire
         self._queue.wire = b""
         if recorded and self._proxy.subscribing and self.waits_for_subscribers():

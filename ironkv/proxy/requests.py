@@ -14,10 +14,11 @@ from typing import Any, Final
 import ironkv.state.commands.registry  # noqa: F401
 from ironkv.errors import CommandError
 from ironkv.proxy.replies import decode
-from ironkv.refusals import may_wait
+from ironkv.refusals import QueuedCommands, is_relied_on, may_wait
 from ironkv.state.commands import blocking
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, find
+from ironkv.state.commands.transactions import EXEC
 from ironkv.state.tables.sessions import GROUP_MAX
 
 INVALID: Final = [b"GET"]
@@ -103,17 +104,25 @@ WRITES: Final = _names_with(Handling.RECORDED)
 """Names of the commands whose replies must be kept, and that need no other handling."""
 
 
-def plan_group(requests: Iterable[Args]) -> tuple[int, int, Handling]:
+def plan_group(
+    requests: Iterable[Args], transaction: QueuedCommands | None = None
+) -> tuple[int, int, Handling]:
     """Return (size, recorded, handling) of the group that begins with the first of these requests.
 
     `size` is the number of requests in the group. `recorded` counts them up to and including the last one
     that may write. Reads in front of a write are recorded, too: repeated after a failover, they would see the
     effect of that later write. `handling` is `PLAIN` if all requests are in `READS` or `WRITES`, and
     otherwise has the flags of the other requests.
+
+    A group ends with the EXEC of a transaction that holds a setting, such as SELECT or AUTH. Only the proxy
+    can tell whether the next requests may run, and as which user: the node may not have seen why the
+    transaction has failed, nor what it held. `transaction` is the one that is open before these requests.
     """
     size = 0
     recorded = 0
     combined = PLAIN
+    has_begun = transaction is not None
+    has_setting = transaction is not None and transaction.is_relied_on
     for args in islice(requests, REQUESTS_MAX):
         if args[0] in WRITES:
             recorded = size + 1
@@ -126,6 +135,11 @@ def plan_group(requests: Iterable[Args]) -> tuple[int, int, Handling]:
             if Handling.ALONE in handling:
                 return 1, recorded, handling
             combined |= handling
+            if has_setting and args[0].upper() == EXEC:
+                return size + 1, recorded, combined
+            if Handling.OBSERVED in handling and (command := command_of(args)) is not None:
+                has_begun |= command.name == "MULTI"
+                has_setting |= has_begun and is_relied_on(command)
         size += 1
     return size, recorded, combined
 

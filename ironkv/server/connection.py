@@ -16,7 +16,7 @@ from ironkv.server.backpressure import CHUNK_MAX
 from ironkv.server.client import HELD, OUT_SLICE, PENDING_MAX, Client
 from ironkv.server.read_ahead import ReadAhead
 from ironkv.server.server import Server
-from ironkv.system.hangup import has_hung_up
+from ironkv.system.hangup import ClosedTransport, has_hung_up, has_peer_left
 from ironkv.system.keepalive import keep_alive
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
@@ -36,25 +36,19 @@ READ_AHEAD: Final = "read ahead"
 """Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
 
 
-class ClosedTransport(asyncio.Transport):
-    """Transport that ignores everything, as a closed socket does.
+class _BrokenTransport(ClosedTransport):
+    """Stand-in for the socket of a client that has left before its requests have run."""
 
-    A lost connection without a socket takes it in place of its own transport. That one refers back to the
-    connection, and the cycle would never be freed.
-    """
-
-    def write(self, data: object) -> None:
-        pass
+    def __init__(self, connection: Connection) -> None:
+        super().__init__()
+        self._connection: Connection | None = connection
 
     def close(self) -> None:
-        pass
+        if (connection := self._connection) is not None:
+            self._connection = None
+            connection.server.group.scheduler.call_later(0, lambda: connection.connection_lost(None))
 
     abort = close
-    pause_reading = close
-    resume_reading = close
-
-    def get_write_buffer_size(self) -> int:
-        return 0
 
 
 class Connection(Client, asyncio.Protocol):
@@ -191,6 +185,10 @@ class Connection(Client, asyncio.Protocol):
             self.future.on_end_of_input()
         if self.transport.get_extra_info("sslcontext") is not None:
             return False  # a TLS connection cannot be half-closed
+        return self._has_work_left
+
+    @property
+    def _has_work_left(self) -> bool:
         return not self.is_finished or READ_AHEAD in self._pauses
 
     def has_input_ended(self) -> bool:
@@ -198,12 +196,24 @@ class Connection(Client, asyncio.Protocol):
         return self.ending or (has_socket and has_hung_up(self.transport))
 
     def connection_lost(self, exc: Exception | None) -> None:
+        # A proxy decides itself what becomes of the requests on a lost link.
+        may_go_on = self._has_work_left and self.fd >= 0 and not (self.closing or self.is_proxied)
+        if may_go_on and has_peer_left(exc, has_input_ended=self.ending):
+            self._finish_without_socket()
+            return
         self.lost = self.closing = True
         self._drop_output()
         self._drop_read_ahead()
         self.parser.clear()
         self.server.backpressure.leave(self)
         self.forget()
+
+    def _finish_without_socket(self) -> None:
+        """Run the requests that have arrived, as after the end of the input, and discard their replies."""
+        self.transport = _BrokenTransport(self)
+        if not self.ending:
+            self.eof_received()
+        self.resume_writing()
 
     def pause_writing(self) -> None:
         self.pause_reading("slow reader")

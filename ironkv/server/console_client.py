@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
-from ironkv.server.connection import ClosedTransport, Connection
+from ironkv.server.connection import Connection
 from ironkv.state.commands.table import TABLE, Route
+from ironkv.system.hangup import ClosedTransport
 
 if TYPE_CHECKING:
     import asyncio

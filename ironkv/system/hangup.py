@@ -1,8 +1,4 @@
-"""Hang-ups: asks the kernel whether a peer has closed a connection, before the event loop has read that far.
-
-The event loop reports the bytes of a socket first, and their end in a later turn. A process that was stopped
-for a while would therefore run the requests of clients that have left long ago.
-"""
+"""Hang-ups: how a node or a proxy learns that a client has closed its connection."""
 
 from __future__ import annotations
 
@@ -19,6 +15,9 @@ _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)
 def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     """Return whether the end of the stream, or a reset, has arrived. Unread bytes may precede it.
 
+    The event loop reports the bytes of a socket first, and their end in a later turn. A process that was
+    stopped for a while would therefore run the blocking commands of clients that have left long ago.
+
     This costs one system call. A transport without a socket, as in the simulation, registers its own answer.
     """
     sock = transport.get_extra_info("socket")
@@ -27,3 +26,34 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     poller = select.poll()
     poller.register(sock.fileno(), _HUNG_UP)
     return bool(poller.poll(0))
+
+
+def has_peer_left(error: Exception | None, *, has_input_ended: bool) -> bool:
+    """Return whether the peer has caused a `connection_lost` with this error. Its requests must still run.
+
+    A client may send a pipeline and call `close()` without reading. Its kernel answers the first reply with a
+    reset, and with TLS the connection ends at once. Redis has run the whole pipeline by then, but here the
+    later requests may still wait for the commit of earlier ones.
+    """
+    return isinstance(error, ConnectionError) or (error is None and has_input_ended)
+
+
+class ClosedTransport(asyncio.Transport):
+    """Transport that ignores everything, as a closed socket does.
+
+    A lost connection takes it in place of its own transport. That one may refuse writes, or may refer back to
+    the connection in a cycle that would never be freed.
+    """
+
+    def write(self, data: object) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+    abort = close
+    pause_reading = close
+    resume_reading = close
+
+    def get_write_buffer_size(self) -> int:
+        return 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from itertools import product
 from typing import Any
 from unittest import mock
 
@@ -15,7 +16,9 @@ from ironkv.features.limits.rate_limits import LIMITED
 from ironkv.features.scripts.scripts import WantsDebugger
 from ironkv.refusals import Consequence, consequence_of, is_relied_on, may_wait
 from ironkv.server.client import Client as NodeClient
+from ironkv.state.commands.costs.meter import ReadMeter, TooCostly
 from ironkv.state.commands.table import Args, Command, RejectedName, every, find
+from ironkv.state.slots import slot_of
 from tests.modules.shards.node.conftest import shards  # noqa: F401
 from tests.modules.shards.node.virtual import Shards
 from tests.node.exceptions import Planted
@@ -63,6 +66,24 @@ class Caller:
         else:
             client.end.write(b"".join(encode(each.split()) for each in commands))
             client.end.write_eof()
+
+    def send_and_vanish(self, *commands: str, error: Exception | None) -> None:
+        """Send requests and call `close()`. A reset follows, or with TLS an end without an error."""
+        client = self._client
+        protocol = client.connection
+        data = b"".join(encode(each.split()) for each in commands)
+
+        def arrive() -> None:
+            protocol.data_received(data)
+            if error is None:
+                protocol.eof_received()
+            protocol.connection_lost(error)
+
+        if isinstance(client, Client):
+            client.node.do(arrive)
+        else:
+            arrive()
+        self._cluster.settle()
 
     @property
     def is_closed(self) -> bool:
@@ -154,14 +175,26 @@ def failing_step(node: VirtualNode, refused: Args) -> Iterator[None]:
 
 @contextmanager
 def failing_handler(node: VirtualNode, refused: Args) -> Iterator[None]:
-    error = CommandError("OOM the node has too little free memory for this request")
+    error = TooCostly("read", 2_000_000, 1_000_000)
     with mock.patch.dict(node.server.loop.handlers, {find(refused).name: mock.Mock(side_effect=error)}):
+        yield
+
+
+@contextmanager
+def spent_meter(node: VirtualNode, refused: Args) -> Iterator[None]:
+    """Let the earlier commands of a transaction use up its time."""
+    with (
+        mock.patch.object(find(refused), "estimated_from", 0),
+        mock.patch("ironkv.server.loop.check_read", return_value=0),
+        mock.patch.object(ReadMeter, "add", side_effect=TooCostly("read", 2_000_000, 1_000_000)),
+    ):
         yield
 
 
 OBSTACLES: dict[str, Obstacle] = {
     "rate limit": rate_limit,
     "a reason of tomorrow": gate_with(CommandError("NEWCODE not now")),
+    "a reason of tomorrow without a code": gate_with(CommandError("ERR not now")),
     "exception in the step": failing_step,
     "error of the handler": failing_handler,
 }
@@ -195,8 +228,6 @@ def test_no_command_is_left_out() -> None:
 def test_nothing_runs_behind_a_refused_setting(way: Way) -> None:
     for name, obstacle in OBSTACLES.items():
         for setting in SETTINGS:
-            if setting == "MONITOR" and isinstance(way.proxy, RoutingProxy):
-                continue  # it reaches no shard
             caller = way.caller()
             replies = ask_past(way, obstacle, setting, caller, setting, "INCR a")
             assert ([*map(is_error, replies)], caller.is_closed) == ([True], True), (name, setting, replies)
@@ -228,6 +259,58 @@ def test_nothing_runs_behind_a_refused_transaction_with_a_setting(way: Way) -> N
     assert way.ask_leader("EXISTS a {a}later") == [0]
 
 
+@pytest.mark.parametrize("setting", ["SELECT 0", "AUTH default x"])
+def test_nothing_runs_behind_a_setting_that_fails_within_its_transaction(way: Way, setting: str) -> None:
+    for obstacle in failing_handler, spent_meter:
+        caller = way.caller()
+        replies = ask_past(
+            way, obstacle, setting, caller, "MULTI", setting, "INCR a", "EXEC", "INCR {a}later"
+        )
+        assert ("would take" in str(replies[-1]), caller.is_closed) == (True, True)
+    assert way.ask_leader("EXISTS {a}later") == [0]
+
+
+def test_nothing_runs_behind_a_flaw_that_only_the_proxy_knows(shards: Shards) -> None:  # noqa: F811
+    stage = Stage(shards)
+    way = Way("proxy with shards", stage.second, stage.proxy)
+    for setting, flaw in product(("SELECT 0", "AUTH default x"), ("on an earlier link", "CROSSSLOT")):
+        caller = way.caller()
+        begin = ["MULTI", setting, "INCR a"]
+        if flaw == "CROSSSLOT":
+            replies = caller.ask(*begin, "INCR b", "EXEC", "INCR {a}later", ms=50)
+        else:
+            ask_past(way, rate_limit, "DECR a", caller, *begin, "DECR a")
+            for backend in [*stage.proxy.proxy.shards.table.owners[slot_of(b"a")].users]:
+                backend.drop_link()
+            replies = caller.ask("EXEC", "INCR {a}later", ms=300)
+        assert (replies[-1][:10], caller.is_closed) == ("-EXECABORT", True), (setting, flaw)
+        assert way.ask_leader("EXISTS a {a}later") == [0], (setting, flaw)
+
+
+def test_a_write_behind_a_login_in_a_transaction_survives_a_failover(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster = proxy.cluster
+    assert app.ask("ACL SETUSER u on >p +@all ~*", "MULTI", "AUTH u p", "INCR a") == [OK, OK, QUEUED, QUEUED]
+    cluster.automatic_disk = False
+    app.send("EXEC", "INCR b")
+    for end in proxy.ends_to(cluster.leader().id):
+        end.piece = lambda: 1
+    answer = app.data_received
+
+    def lose_the_rest(data: bytes) -> None:
+        answer(data)
+        proxy.mute(cluster.leader().id)
+
+    with mock.patch.object(app, "data_received", lose_the_rest):
+        cluster.automatic_disk = True
+        cluster.advance(50)
+    assert app.take() == [[OK, 1]]
+    proxy.fail_over()
+    cluster.advance(200)
+    assert app.take() == [1]
+
+
 def test_nothing_runs_behind_a_transaction_with_a_setting_that_is_too_large(way: Way) -> None:
     for node in way.nodes:
         assert node.client().ask("CONFIG SET client-query-buffer-limit 1mb") == [OK]
@@ -245,9 +328,22 @@ def test_the_connection_stays_open_where_nothing_relies_on_a_request(way: Way) -
     assert replies[2:] == ["-EXECABORT Transaction discarded because of previous errors.", b"PONG"]
 
 
+MISTAKES = (
+    "SELECT", "SELECT x", "SELECT 4294967296", "AUTH nobody x", "AUTH x", "AUTH x y z", "HELLO 4", "HELLO x",
+    "HELLO 2 x", "HELLO 2 SETNAME \x01", "WATCH", "MULTI x", "CLIENT CACHING YES", "CLIENT REPLY x",
+    "CLIENT NO-EVICT x", "CLIENT NO-TOUCH x", "CLIENT TRACKING x", "CLIENT TRACKING ON PREFIX a",
+    "CLIENT TRACKING ON REDIRECT x", "CLIENT TRACKING ON REDIRECT 999", "CLIENT TRACKING ON OPTIN OPTOUT",
+    "CLIENT TRACKING ON BCAST OPTIN", "CLIENT TRACKING ON BCAST PREFIX a PREFIX ab", "SCRIPT DEBUG x",
+    "SCRIPT DEBUG YES", "SELECT 16",
+)  # fmt: skip
+"""Requests on which later ones would rely, and whose errors are the client's own fault."""
+
+
 def test_the_reasons_of_redis_have_the_consequences_of_redis(way: Way) -> None:
     caller = way.caller()
-    for refused in ("SELECT", "AUTH nobody x", "HELLO 4", "WATCH", "MULTI x", "CLIENT CACHING YES"):
+    for refused in MISTAKES:
+        if refused.startswith("SELECT ") and isinstance(way.proxy, RoutingProxy):
+            continue  # with shards, every index but 0 gets an error that a single server does not give
         assert [*map(is_error, caller.ask(refused, "PING", ms=50))] == [True, False], refused
     for refused in ("WATCH a", "SELECT 0", "MULTI"):
         denial = gate_with(CommandError("NOPERM no"))
@@ -294,6 +390,18 @@ def test_a_refused_watch_survives_a_failover(proxy: VirtualProxy, app: Applicati
     app.send("MULTI", "INCR a", "EXEC")
     proxy.cluster.advance(200)
     assert app.take() == [OK, QUEUED, None]
+
+
+def test_a_refused_watch_follows_its_transaction(shards: Shards) -> None:  # noqa: F811
+    stage = Stage(shards)
+    for home, detour, key in product("ab", ("", "a", "b"), "ab"):
+        stage.ask(f"GET {home}")
+        assert stage.ask("WATCH a b") == [CROSS_SLOT]
+        stage.ask("GET a", "GET b")
+        assert stage.ask("MULTI") == [OK]
+        if detour:  # this error neither binds a slot nor fails the transaction
+            assert stage.ask(f"WATCH {detour}")[0].startswith("-ERR WATCH inside MULTI")
+        assert stage.ask(f"INCR {key}") + stage.ask("EXEC") == [QUEUED, None], (home, detour, key)
 
 
 def test_a_standalone_client_does_not_expect_the_errors_of_shards(shards: Shards) -> None:  # noqa: F811
@@ -450,6 +558,29 @@ def test_exec_checks_users_and_limits_again(way: Way) -> None:
     assert way.ask_leader("GET a") == [None]
 
 
+# -- writes of clients that have left
+
+BETWEEN_WRITES = (
+    "PING", "SELECT 0", "AUTH default x", "HELLO 2", "RESET", "PUBLISH c m", "GET a", "WATCH a,MULTI,EXEC",
+)  # fmt: skip
+"""Requests that end a request group, or that wait for the writes in front of them."""
+
+
+@pytest.mark.parametrize("error", [BrokenPipeError(), None], ids=["reset", "TLS"])
+def test_a_pipeline_runs_to_its_end_although_its_client_has_left(way: Way, error: Exception | None) -> None:
+    def clients() -> list[int]:
+        return [len(node.server.clients.by_id) for node in way.nodes]
+
+    before = clients()
+    way.ask_leader("RPUSH {a}list job")
+    for count, between in enumerate(BETWEEN_WRITES, 1):
+        requests = [*between.split(","), "INCR a"] * 3
+        way.caller().send_and_vanish(*requests, "BLPOP {a}list 0", "INCR a", error=error)
+        way.cluster.advance(100)
+        assert way.ask_leader("GET a", "LLEN {a}list") == [b"%d" % (3 * count), 1], between
+    assert sum(clients()) - sum(before) == 1 + len(BETWEEN_WRITES)  # those of `ask_leader`
+
+
 # -- blocking commands of clients that have left
 
 BLOCKING = (
@@ -571,6 +702,33 @@ def test_a_job_goes_to_the_next_worker_if_the_first_one_has_left_unnoticed(make_
     first.transport.is_hung_up = True
     assert leader.client().ask("RPUSH jobs 1") == [1]
     assert (first.take(), first.transport.closed, second.take()) == ([], True, [[b"jobs", b"1"]])
+
+
+def test_a_job_for_a_newcomer_goes_only_to_a_worker_that_may_have_it(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # No attempt follows the write, as if it had added more than expected. So the newcomer comes first.
+    monkeypatch.setattr("ironkv.features.blocking.blocking._filled_by", lambda *args: {})
+    leader = make_cluster(1).boot().elect()
+    admin = leader.client()
+    pops = [each for each in BLOCKING if each.startswith("B")]
+    cases = [(pop, pop, fate) for pop in pops for fate in ("stays", "leaves", "is revoked")]
+    for word in ("left", "right", "min", "max", "other"):
+        for move in ("BRPOPLPUSH {a}list % 0", "BLMOVE {a}list % LEFT LEFT 0"):
+            cases.append((move.replace("%", word), move.replace("%", word.upper()), "wants another key"))
+    for earlier, later, fate in cases:
+        assert admin.ask("FLUSHALL", "ACL SETUSER w on >p +@all allkeys") == [OK, OK]
+        worker = leader.client()
+        assert worker.ask("AUTH w p", earlier) == [OK]
+        worker.transport.is_hung_up = fate == "leaves"
+        if fate == "is revoked":
+            assert admin.ask("ACL SETUSER w resetkeys") == [OK]
+        newcomer = leader.client()
+        replies = newcomer.ask("ZADD {a}zset 1 job" if "zset" in earlier else "RPUSH {a}list job", later)
+        has_job = ["job" in str(each) for each in (worker.take(), replies)]
+        assert has_job == [fate == "stays", fate != "stays"], (earlier, fate)
+        worker.vanish()
+        newcomer.vanish()
 
 
 def test_a_client_that_leaves_during_wait_is_closed(way: Way) -> None:

@@ -81,11 +81,12 @@ def test_requests_reach_their_shards_and_replies_keep_their_order(stage: Stage) 
 
 def test_what_cannot_work_is_refused_even_within_one_shard(stage: Stage) -> None:
     assert stage.ask("RENAME b c", "MSETNX b 1 c 2", "BRPOP b c 0") == [CROSS_SLOT] * 3
-    for request in ("MONITOR", "SSUBSCRIBE b", "SPUBLISH b m", "MSET b 1 a"):
+    for request in ("SSUBSCRIBE b", "SPUBLISH b m", "MSET b 1 a"):
         assert stage.ask(request)[0].startswith("-ERR"), request
     for queued in ("SET c 1", "MGET b c", "DBSIZE"):
         assert stage.ask("MULTI", "SET b 1", queued, "EXEC")[3].startswith("-EXECABORT")
     assert stage.ask("SELECT 0", "EXISTS b c") == [OK, 0]
+    assert stage.ask("MONITOR")[0].startswith("-ERR")
 
 
 def test_requests_without_keys_ask_all_shards(stage: Stage) -> None:

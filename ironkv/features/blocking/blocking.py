@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Final
 
 from ironkv.errors import SLOT_IS_MOVING, CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
@@ -238,10 +239,11 @@ class Blocking(Feature, Observer):
             key = reply[0]  # the reply of a pop begins with the key that had the element
         else:
             key = waiter.keys[0]
-        for other in self.queues.get((waiter.database, key), ()):
-            if other is waiter:
-                return None
-            if not other.pending and waiter.wants_as(other) and not other.client.in_session:
+        queue = self.queues.get((waiter.database, key), ())
+        for other in [*takewhile(lambda each: each is not waiter, queue)]:
+            if other.pending or other.client.in_session or not waiter.wants_as(other):
+                continue
+            if not self._drops_out(other):
                 return other
         return None
 
@@ -283,7 +285,10 @@ class Blocking(Feature, Observer):
         waiter.interrupt(reply_for(error))
 
     def _drops_out(self, waiter: Waiter) -> bool:
-        """End the waiting of a client that has left or has lost the permission. Return whether it has."""
+        """End the waiting of a client that has left or has lost the permission. Return whether it has.
+
+        Every way by which a client that has waited gets data must ask this first.
+        """
         if waiter.client.has_input_ended():
             waiter.client.close_while_blocked()
             return True

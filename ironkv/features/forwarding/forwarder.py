@@ -540,8 +540,11 @@ class Forwarder:
                 reply = command.answer(self._group.keyspace.database(0), 0)
                 items[position] = encode(reply, client.proto)
             data = b"*%d\r\n%b" % (len(items), b"".join(items))
-        if selection is not None and selection.database is not None:
-            client.db_index = selection.database
+        if selection is not None:
+            if selection.database is not None:
+                client.db_index = selection.database
+            for select, error in selection.failures:
+                client.clients.failed(client, select, error)
         client.is_amid_reply = False
         _pass_on(client, request_group, data)
         if (watch := request_group.watch) is not None:

@@ -61,13 +61,14 @@ from ironkv.replication.messages import (
 )
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply
 from ironkv.server.client import OUT_SLICE, Client
-from ironkv.server.connection import ClosedTransport, Connection
+from ironkv.server.connection import Connection
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.state.commands.blocking import UNBLOCKED
 from ironkv.state.commands.table import Args
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.tables.sessions import Ticket
+from ironkv.system.hangup import ClosedTransport
 
 if TYPE_CHECKING:
     import asyncio

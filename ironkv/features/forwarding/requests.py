@@ -91,7 +91,7 @@ class Selection:
     reply to EXEC may be far larger than the memory, so the reply is read in parts, and is not kept.
     """
 
-    __slots__ = ("_commands", "_splitter", "database")
+    __slots__ = ("_commands", "_splitter", "database", "failures")
 
     def __init__(self, commands: list[tuple[Command, Args]]) -> None:
         self._commands = iter(commands)
@@ -100,6 +100,8 @@ class Selection:
         """None until the array of replies has begun."""
         self.database: int | None = None
         """Index of the last successful SELECT so far; None without one."""
+        self.failures: list[tuple[Command, bytes]] = []
+        """Each SELECT that has failed so far, with its encoded error."""
 
     def read(self, data: bytes) -> None:
         """Take the next bytes of the reply to EXEC. The first call must include its whole first line."""
@@ -109,8 +111,12 @@ class Selection:
             self._splitter = ReplySplitter()
             data = data[data.index(b"\n") + 1 :]
         for wire, (command, args) in zip(self._splitter.split(data), self._commands, strict=False):
-            if command.name == "SELECT" and wire == OK.wire:
+            if command.name != "SELECT":
+                continue
+            if wire == OK.wire:
                 self.database = database_index(args[1])
+            else:
+                self.failures.append((command, wire))
         self._splitter.take()  # this drops only whole lines, so never a part of an OK
 
 

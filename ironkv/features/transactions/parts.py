@@ -74,19 +74,23 @@ class LocalCommand(Unlogged):
         return CommandError(f"UNKNOWN the leader changed before {self._command.lower_name} was answered")
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
-        if self._reply is None and len(self._args) >= self._command.estimated_from:
+        if self._reply is None:
+            reply = self._run(db)
+            if isinstance(reply, ReplyError):  # the requests behind EXEC may rely on the command
+                self._server.clients.failed(self._client, self._command, reply.wire)
+            self._reply = (reply,)
+        return self._reply[0]
+
+    def _run(self, db: Database) -> Reply:
+        if len(self._args) >= self._command.estimated_from:
             try:
                 self._meter.add(self, self._command, db, self._args)
             except CommandError as error:
-                self._reply = (error.as_reply(),)
-        if self._reply is None:
-            self._client.in_exec = True
-            reply = self._server.loop.call(self._client, self._command, self._args)
-            self._client.in_exec = False
-            if isinstance(reply, ReplyError):
-                self._server.clients.failed(self._client, self._command, reply.wire)
-            self._reply = (CommandError(NOT_INSIDE) if isinstance(reply, ReplyFuture) else reply,)
-        return self._reply[0]
+                return error.as_reply()
+        self._client.in_exec = True
+        reply = self._server.loop.call(self._client, self._command, self._args)
+        self._client.in_exec = False
+        return CommandError(NOT_INSIDE) if isinstance(reply, ReplyFuture) else reply
 
 
 class Read(Unlogged):

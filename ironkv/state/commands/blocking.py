@@ -76,18 +76,17 @@ def with_less_time(command: Command, args: Args, waited_ms: float) -> Args:
 
 def same_request(command: Command, args: Args, other_command: Command, other_args: Args) -> bool:
     """Return whether two commands do the same with a key for which both wait."""
-    if command is not other_command:
-        return False
+    return command is other_command and _wish(command, args) == _wish(command, other_args)
+
+
+def _wish(command: Command, args: Args) -> Args:
+    """Return the arguments without the timeout and the awaited keys. Only options are in upper case."""
     if command.keys == BUT_LAST:
-        return True
-    if TIMEOUT_FIRST in command.own_traits:  # compare the side and the count
-        mine, other = (each[3 + len(command.key_args(each)) :] for each in (args, other_args))
-    else:  # compare the destination and the sides
-        mine = args[2:-1]
-        other = other_args[2:-1]
-    return [word.upper() for word in mine] == [word.upper() for word in other] and (
-        mine[:1] == other[:1] or mine[0].upper() in (b"LEFT", b"RIGHT", b"MIN", b"MAX")
-    )
+        return []
+    if TIMEOUT_FIRST in command.own_traits:  # the side and the count
+        return [word.upper() for word in args[3 + len(command.key_args(args)) :]]
+    destination, *sides = args[2:-1]  # for streams the result only groups readers, which share no reply
+    return [destination, *map(bytes.upper, sides)]
 
 
 # -- lists
