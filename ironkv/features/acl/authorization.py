@@ -208,7 +208,7 @@ class Authorizer(Feature, Observer):
 
     def _log_failed_login(self, client: Client, name: bytes) -> None:
         if client.state(_FailureLogged) is None:
-            self._log_denial(client, Denial(name, Reason.AUTH, b"AUTH"))
+            self.log_denial(client, Denial(name, Reason.AUTH, b"AUTH"))
             self.login_failed(client, name)
 
     def _become(
@@ -327,15 +327,18 @@ class Authorizer(Feature, Observer):
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
         if type(error) is PermissionDenied:
-            self._log_denial(client, error.denial)
+            self.log_denial(client, error.denial)
             if command is not None:
                 self.denied(client, command)
 
-    def _log_denial(self, client: Client, denial: Denial) -> None:
+    def log_denial(self, client: Client, denial: Denial, *, in_script: bool = False) -> None:
+        """Enter a denial into ACL LOG, and count it for INFO."""
         in_multi = client.in_exec or any("x" in state.flags for state in client.states)
         line = line_of(client, self.group.cron.now_s)
         now_ms = int(clock.wall_ms())
         context = b"multi" if in_multi else b"toplevel"
+        if in_script:
+            context = b"lua"
         self.accounts.log.add(denial.reason, context, denial.object, denial.user, line, now_ms)
 
 

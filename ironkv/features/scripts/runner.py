@@ -391,6 +391,8 @@ class Runner:
             stats.note_slow(call.command, call.request, result.ns, call.client)
         for error in context.errors:
             self._server.statistics.count_error(error)
+        for denial in context.denials:
+            self._authorizer.log_denial(call.client, denial, in_script=True)
         if context.audited:
             is_discarded = result.is_void and isinstance(reply, ReplyError)
             for command, args, database, failure in context.audited.values():

@@ -97,6 +97,14 @@ def script(client: Client, text: str, *keys: str, command: str = "EVAL") -> list
     return ask(client, command, text, str(len(keys)), *keys)
 
 
+def test_denials_within_scripts_are_logged(leader: VirtualNode) -> None:
+    bob = make(leader, "bob", "~a* +@all -incr")
+    script(bob, "redis.pcall('GET','b') redis.pcall('GET','b') return redis.call('INCR','a')")
+    log, info = leader.client().ask("ACL LOG", "INFO stats")
+    assert [entry[1:8:2] for entry in log] == [[1, b"command", b"lua", b"incr"], [2, b"key", b"lua", b"b"]]
+    assert b"acl_access_denied_cmd:1\r\nacl_access_denied_key:2\r\n" in info
+
+
 def test_scripts(cluster: Cluster, leader: VirtualNode) -> None:
     """The node that runs a script checks permissions, and all replicas get the same state."""
     bob = make(leader, "bob", "~a* +@all -incr")

@@ -61,7 +61,6 @@ DIFFERENT = {
         "tracking_total_items": (0, 1),
     },
     "ACL SETUSER u on nopass +eval +auth; AUTH u x; EVAL redis.call('PING') 0; AUTH default x": {
-        "acl_access_denied_cmd": (0, 1),
         "errorstat_ERR": (0, 1),
         "errorstat_NOPERM": (1, 0),
         "total_net_output_bytes": (173, 170),

@@ -19,7 +19,7 @@ from ironkv.errors import CommandError, NotAvailable
 from ironkv.interruption import runs_reads
 from ironkv.message_pack import FIRST_BYTES, pack_into
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
-from ironkv.state.commands.acl.permissions import Permissions
+from ironkv.state.commands.acl.permissions import Denial, Permissions
 from ironkv.state.commands.arguments import database_index, integer
 from ironkv.state.commands.costs.meter import HELD_FREE, check_read
 from ironkv.state.commands.costs.model import Cost
@@ -214,6 +214,8 @@ class Context(Struct):
     """Messages to publish after the commit instead: (whether to a shard channel, channel, message)."""
     errors: list[CommandError] = field(default_factory=list)
     """Errors of failed commands for INFO errorstats, at most `ERRORS_MAX`."""
+    denials: tuple[Denial, ...] = ()
+    """Calls that an ACL rule has denied, for ACL LOG; at most `ERRORS_MAX`."""
     audited: dict[tuple[str, str], tuple[Command, Args, int, CommandError | None]] | None = None
     """First call of each audited or denied command with each result: (command, request, database, error)."""
 
@@ -476,6 +478,8 @@ class ScriptCommands:
                 error, denial = refusal
                 if denial is None:
                     raise error
+                if len(self._context.denials) < ERRORS_MAX:
+                    self._context.denials += (denial,)
                 raise CommandError(f"NOPERM ACL failure in script: {str(error).partition(' ')[2]}")
         if self._read_only and ("write" in command.flags or command.may_replicate):
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
