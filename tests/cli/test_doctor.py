@@ -27,7 +27,7 @@ INFO = {
     "host_thp_defrag": "madvise", "host_somaxconn": "4096", "host_disk_filesystem": "ext4",
     "host_disk_options": "rw,relatime", "host_disk_total": str(100 * GIB), "host_disk_free": str(50 * GIB),
     "host_journal_writes": "1000", "host_journal_p50_usec": "900", "host_journal_p99_usec": "3000",
-    "host_loop_late_p99_usec": "900",
+    "host_loop_samples": "6000", "host_loop_late_p99_usec": "900",
 }  # fmt: skip
 CONFIG = {
     "bind": "0.0.0.0", "requirepass": "***", "protected-mode": "yes", "cluster.enabled": "yes",
@@ -143,6 +143,10 @@ def test_one_fact_makes_one_finding(facts: dict[str, str], level: Level, subject
     assert (finding.level, finding.subject) == (level, subject)
     assert said in finding.text
     assert "node2" in finding.text
+
+
+def test_one_pause_after_a_start_is_not_often() -> None:
+    assert not wrong(cluster(host_loop_samples="40", host_loop_late_p99_usec="150000"))
 
 
 @pytest.mark.parametrize(

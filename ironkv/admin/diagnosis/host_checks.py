@@ -23,6 +23,8 @@ QUICK_US: Final = 30
 """Microseconds below which a journal write implies a cache in the disk."""
 SLOW_US: Final = 50_000
 LATE_US: Final = 100_000
+ENOUGH_SAMPLES: Final = 1_000
+"""Minimum number of samples of the event loop's delay. Among fewer, one pause at the start can be the 99th percentile."""
 STALLS_MAX: Final = 9
 """Recent stalls of the event loop that chance can explain."""
 BACKLOG: Final = 511
@@ -202,7 +204,7 @@ def _kernel(node: NodeStatus) -> Iterator[Finding]:
 
 def _loop(node: NodeStatus) -> Iterator[Finding]:
     late = node.number("host_loop_late_p99_usec")
-    if late > LATE_US:
+    if late > LATE_US and node.number("host_loop_samples") >= ENOUGH_SAMPLES:
         yield warning(
             "event loop",
             f"{node.id}'s event loop is often blocked for {late / 1000:.0f} ms or more. Look for slow commands (SLOWLOG GET) or a "

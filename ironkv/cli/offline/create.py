@@ -52,8 +52,12 @@ def must_be_empty(nodes: dict[str, Path]) -> None:
     """Raise FileExistsError if a directory is not empty."""
     for path in nodes.values():
         if path.exists() and any(each.name not in NOT_DATA for each in path.iterdir()):
-            unfinished = "" if (path / "identity").exists() else " (unfinished? remove it)"
-            raise FileExistsError(f"{path} is not empty{unfinished}")
+            remedy = (
+                "It holds the data of a node: name a new directory, or stop that node and move this one away"
+                if (path / "identity").exists()
+                else "Name a new directory, or remove this one if an interrupted run has left it"
+            )
+            raise FileExistsError(f"{path} is not empty. {remedy}")
 
 
 def founders(nodes: dict[str, Path], *, joinable: bool = False) -> Configuration:

@@ -50,7 +50,11 @@ def advise(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         return "ironkv_archive0" in node.info or age_s < BACKUP_COUNTS_S
 
     if nodes and not any(map(knows_backup, nodes)):
-        yield advice("backup", "no backup is known. Set archive.url on the nodes (docs/guides/archive.md)")
+        yield advice(
+            "backup",
+            "no backup is known. Take one with `ironkv backup FILE`, or set archive.url on the nodes for a "
+            "continuous one (docs/guides/archive.md)",
+        )
 
 
 def _progress(name: str, seen: Sequence[_ArchiveView]) -> Finding:
