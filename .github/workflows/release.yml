@@ -1,6 +1,7 @@
 # A tag vX.Y.Z publishes the files of tools/release and the documentation as a release.
 # It publishes the image, too, if the repository's variable IMAGE names one (registry.example/ironkv). Any other
 # registry than that of GitHub also needs the variable REGISTRY_USER and the secret REGISTRY_TOKEN.
+# It publishes the package on PyPI if the variable PYPI is `true`. CONTRIBUTING.md lists what to set up once.
 name: Release
 
 on:
@@ -35,6 +36,11 @@ jobs:
           tools/release "${IMAGE:---no-image}"
           tools/site
           tar -czf "dist/ironkv-docs-${GITHUB_REF_NAME#v}.tar.gz" -C build/site html
+      - uses: actions/upload-artifact@v4
+        with:
+          name: package
+          path: dist/ironkv-[0-9]*
+          if-no-files-found: error
       - name: Publish the image
         if: ${{ vars.IMAGE != '' }}
         env:
@@ -47,3 +53,19 @@ jobs:
         run: |
           awk -v version="${GITHUB_REF_NAME#v}" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >build/notes.md
           gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "IronKV ${GITHUB_REF_NAME#v}" --notes-file build/notes.md
+
+  # This job comes last, because PyPI never accepts a version twice. It runs none of the project's code.
+  pypi:
+    needs: publish
+    if: ${{ vars.PYPI == 'true' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: package
+          path: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
