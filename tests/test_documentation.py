@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from ironkv import __version__
 from ironkv.modules import NAMES
 from tools.docs import reference
 
@@ -27,17 +28,32 @@ def test_generated_page_is_current(page: str) -> None:
         pytest.fail(f"docs/reference/{page} is out of date: run tools/reference")
 
 
+def shown_to_users(pattern: str) -> list[tuple[str, str]]:
+    """Return each match in the documents, the package and the files for deployment, behind its path."""
+    files = [*ROOT.glob("*.md"), *PACKAGE.rglob("*.py"), *(ROOT / "docs").rglob("*.md"), *DESIGNS]
+    files += [path for part in ("config", "deploy") for path in (ROOT / part).rglob("*") if path.is_file()]
+    return [
+        (str(file.relative_to(ROOT)), found)
+        for file in files
+        for found in re.findall(pattern, file.read_text())
+    ]
+
+
 def test_named_documents_and_tools_exist() -> None:
     """Messages and comments name pages, too, where the build of the site cannot check them."""
-    files = [*ROOT.glob("*.md"), *(ROOT / "ironkv").rglob("*.py"), *(ROOT / "docs").rglob("*.md"), *DESIGNS]
-    files += [path for part in ("config", "deploy") for path in (ROOT / part).rglob("*") if path.is_file()]
-    missing = [
-        f"{file.relative_to(ROOT)}: {name}"
-        for file in files
-        for name in re.findall(r"(?<![\w/])(docs/[\w/-]+\.md|tools/\w+(?=`))", file.read_text())
-        if not (ROOT / name).exists()
-    ]
-    assert not missing
+    named = shown_to_users(r"(?<![\w/])(docs/[\w/-]+\.md|tools/\w+(?=`))")
+    assert not [(file, name) for file, name in named if not (ROOT / name).exists()]
+
+
+def test_nothing_installs_the_bare_name() -> None:
+    """Until IronKV is on PyPI, anyone may publish a package of that name. Remove this test afterwards."""
+    installer = r"(?:pip[3x]? install|pipx run|uv tool (?:install|run)|uv add|uvx)"
+    assert not shown_to_users(rf"""{installer}(?: [^\s`]+)*? ['"]?(?i:ironkv)(?![\w/-])""")
+
+
+def test_examples_show_this_version() -> None:
+    shown = shown_to_users(r"(?:ironkv[ :-]|image\.tag=)(\d+\.\d+\.\d+)")
+    assert {version for _, version in shown} == {__version__}, shown
 
 
 def test_each_module_has_a_design() -> None:

@@ -175,7 +175,7 @@ def test_each_shard_archives_itself_also_after_a_restore_of_all(url: str, tmp_pa
 def test_node_without_the_extra_says_so(tmp_path: Path, url: str) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys\nsys.modules['obstore'] = None\n")
     with Server(settings=archiving(url), environment={"PYTHONPATH": str(tmp_path)}) as node:
-        assert "pip install 'ironkv[archive]'" in node.log_path.read_text()
+        assert "with the extra `archive`" in node.log_path.read_text()
         assert "lacks the package obstore" in problem_of(node)
 
 

@@ -156,7 +156,8 @@ class UploaderSupervisor:
         packages = ["obstore", "pyrage"] if wanted.recipients or wanted.recipients_file else ["obstore"]
         if missing := [package for package in packages if find_spec(package) is None]:
             reason = (
-                f"this node lacks the package {missing[0]}: pip install 'ironkv[archive]', and restart it"
+                f"this node lacks the package {missing[0]}: install IronKV with the extra `archive` "
+                "(docs/guides/install.md), and restart the node"
             )
             log.error("archive.url is set, but %s", reason)
             self._archives.marks.note_own_failure(reason, is_lasting=True)

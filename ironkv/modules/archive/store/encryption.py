@@ -28,7 +28,10 @@ def optional(package: str) -> Any:
     try:
         return importlib.import_module(package)
     except ImportError:
-        raise NotInstalled(f"this needs the package {package}: pip install 'ironkv[archive]'") from None
+        raise NotInstalled(
+            f"this needs the package {package}: install IronKV with the extra `archive` "
+            "(docs/guides/install.md)"
+        ) from None
 
 
 def _lines(text: str) -> list[str]:
