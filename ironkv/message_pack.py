@@ -79,10 +79,14 @@ class ReusablePacker:
 
     def pack(self, whole: object) -> bytes:
         packer = self._packer
-        packer.pack(whole)
-        # This is a separate call, because copying a large value takes long. Between two calls the node can
-        # report to its peers that it is busy (`replication.peers.probes`).
-        packed: bytes = packer.bytes()
+        try:
+            packer.pack(whole)
+            # This is a separate call, because copying a large value takes long. Between two calls the node
+            # can report to its peers that it is busy (`replication.peers.probes`).
+            packed: bytes = packer.bytes()
+        except BaseException:
+            self._begin()  # or the next result would begin with the bytes of this value
+            raise
         packer.reset()
         if len(packed) > BUFFER_KEPT:
             self._begin()

@@ -47,7 +47,7 @@ def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Write:
 @pytest.fixture(autouse=True)
 def unlimited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ignore the memory limit of a container in which the tests may run, because it changes a default."""
-    monkeypatch.setattr("ironkv.system.cgroups.memory_limit", lambda: None)
+    monkeypatch.setattr("ironkv.system.cgroups.process_limit", lambda: None)
 
 
 def refusal(argv: list[str], environ: dict[str, str] | None = None) -> str:

@@ -226,6 +226,14 @@ class Persistence:
         """Keep all entries behind the index that a function returns, as an archive needs until its upload."""
         self._trim_limits.append(last_unneeded)
 
+    def limit_snapshots(self, has_room: Callable[[int], bool]) -> None:
+        """Let snapshots and checks ask a function before they take some bytes for a copy."""
+        self._snapshotting.has_room = has_room
+
+    def give_up_snapshot(self) -> None:
+        """End a snapshot or a check that holds old values, to free their memory. It is repeated later."""
+        self._snapshotting.give_up()
+
     def begin(self, *, checked: bool = False) -> bool:
         """Begin a snapshot now. Return False if one is in progress or there are no new entries.
 

@@ -7,11 +7,11 @@ import resource
 from pathlib import Path
 from typing import Final
 
-DATA_SHARE: Final = 0.75
-"""Share of a container's memory that data may take.
+DATA_SHARE: Final = 0.5
+"""Share of a node's memory that data may take (docs/decisions/0069-memory-beside-the-state.md).
 
-The rest is for snapshots, client buffers, journal pages, and the gaps that deleted data leaves between live
-data.
+The rest is for steps whose memory follows from the size of the data, whatever the request. For example, one
+SADD can make a full hash table double, and the new table can be as large as the whole set was.
 """
 CLIENTS_SHARE: Final = 0.125
 """Share of a container's memory, or of a process's limit, that the buffers of clients may take."""
@@ -48,9 +48,15 @@ def _read(file: Path) -> int | None:
     return limit if limit < 1 << 60 else None  # version 1 writes the largest number for no limit
 
 
+def process_limit() -> int | None:
+    """Return the bytes that the container and `ulimit -d` allow this process, or None without a limit."""
+    limits = (memory_limit(), resource.getrlimit(resource.RLIMIT_DATA)[0])
+    return min((each for each in limits if each and each != resource.RLIM_INFINITY), default=None)
+
+
 def default_maxmemory() -> int:
     """Return the default of `limits.maxmemory` in bytes, or 0 for no limit."""
-    return int((memory_limit() or 0) * DATA_SHARE)
+    return int((process_limit() or 0) * DATA_SHARE)
 
 
 def default_maxmemory_clients() -> int:

@@ -114,6 +114,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
         ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "kills it"),
+        ({"host_memory_limit": str(GIB + GIB // 2)}, Level.WARNING, "memory", "at most 768"),
         ({"maxmemory": "0"}, Level.WARNING, "settings", "1.00 GiB on node1, node3; none on node2"),
         ({"host_memory_swapped": str(GIB)}, Level.WARNING, "memory", "1.00 GiB of node2"),
         ({"host_disk_filesystem": "tmpfs"}, Level.WARNING, "disk", "in memory"),

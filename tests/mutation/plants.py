@@ -48,6 +48,7 @@ EQUAL_FORMS: Final = ("tests/state/test_equal_forms.py",)
 CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
+PRESSURE: Final = ("tests/features/memory/test_pressure.py",)
 JSON_LIMITS: Final = ("tests/modules/json/test_limits.py",)
 DROPS: Final = ("tests/modules/search/node/test_drop.py",)
 BROKEN_INDEXES: Final = ("tests/modules/search/node/test_broken_indexes.py",)
@@ -2123,8 +2124,8 @@ PLANTS: Final = (
     Plant(
         "garbage: flushed databases pile up in front of the timer",
         "state/machine/state_machine.py",
-        "len(garbage.flushed) > 1 or ",
-        "",
+        "len(keyspace.garbage.flushed) > 1",
+        "False",
         GARBAGE,
     ),
     Plant(
@@ -3122,6 +3123,55 @@ PLANTS: Final = (
         '        limits.check_name("consumer", consumer)\n',
         "",
         ("tests/server/test_name_limit.py",),
+    ),
+    Plant(
+        "a replay leaves flushed databases to a timer that does not run",
+        "state/keyspace/keyspace.py",
+        "(self.garbage.allowance and len(database) > SWEEP_WORTH)",
+        "len(database) > SWEEP_WORTH",
+        GARBAGE,
+    ),
+    Plant(
+        "pressure: entries are applied without a look at the memory",
+        "state/machine/state_machine.py",
+        "self._on_holding()",
+        "pass",
+        PRESSURE,
+    ),
+    Plant(
+        "pressure: a snapshot keeps old values on a full node",
+        "features/memory/pressure.py",
+        "self._persistence.give_up_snapshot()",
+        "pass",
+        PRESSURE,
+    ),
+    Plant(
+        "pressure: a snapshot copies a slot without asking for room",
+        "storage/snapshots/capture.py",
+        "if not self._has_room(size):",
+        "if False:",
+        PRESSURE,
+    ),
+    Plant(
+        "pressure: a write changes the slot that a snapshot reads in place",
+        "storage/snapshots/capture.py",
+        "None if place == self._in_place else ",
+        "",
+        PRESSURE,
+    ),
+    Plant(
+        "pressure: a snapshot goes on after it has given up",
+        "storage/snapshots/writer.py",
+        "elif job.imaging.has_given_up:",
+        "elif False:",
+        PRESSURE,
+    ),
+    Plant(
+        "the data may fill three quarters of a container",
+        "system/cgroups.py",
+        "DATA_SHARE: Final = 0.5",
+        "DATA_SHARE: Final = 0.75",
+        ("tests/system/test_cgroups.py",),
     ),
     Plant(
         "a resolved future keeps its callbacks, and so its client",

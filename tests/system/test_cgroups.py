@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from pathlib import Path
 
 import pytest
@@ -46,8 +47,11 @@ def test_smallest_limit_applies(
 
 
 def test_container_limit_sets_maxmemory_unless_configured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (resource.RLIM_INFINITY,) * 2)
     monkeypatch.setattr(cgroups, "memory_limit", lambda: 4 * GIB)
-    assert sources.load([], {}).limits.maxmemory == 3 * GIB
+    assert sources.load([], {}).limits.maxmemory == 2 * GIB
     assert sources.load([], {"IRONKV_LIMITS_MAXMEMORY": "0"}).limits.maxmemory == 0
     monkeypatch.setattr(cgroups, "memory_limit", lambda: None)
     assert sources.load([], {}).limits.maxmemory == 0
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (2 * GIB, 2 * GIB))
+    assert sources.load([], {}).limits.maxmemory == GIB

@@ -8,6 +8,7 @@ from typing import Final
 from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus
 from ironkv.storage.disk_space import NETWORK
+from ironkv.system.cgroups import DATA_SHARE
 from ironkv.system.open_files import clients_within
 from ironkv.system.units import size
 
@@ -79,11 +80,20 @@ def _memory(node: NodeStatus) -> Iterator[Finding]:
     whole = node.number("total_system_memory")
     limit = node.number("host_memory_limit")
     maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0
+    # Without maxmemory, the whole process counts: a table that doubles cannot use the gaps in its memory.
+    data = node.number("maxmemory") if node.number("maxmemory") > 0 else used
     if maximum and used > FULL * maximum:
         yield trouble(
             "memory",
             f"{node.id} uses {size(used)} of {size(maximum)}. The system kills it when none is left. "
             "Lower maxmemory, delete keys, or give the node more memory",
+        )
+    elif 0 < DATA_SHARE * maximum < data:
+        yield warning(
+            "memory",
+            f"{node.id} may fill {size(data)} of {size(maximum)} with data. One write to a huge collection can "
+            f"then stop every node. Set maxmemory to at most {size(int(DATA_SHARE * maximum))}, or give the node "
+            "more memory",
         )
     if node.number("host_memory_swapped") > SWAPPED:
         yield warning(

@@ -18,7 +18,7 @@ from typing import Final
 
 from ironkv.storage.disk_space import mount
 from ironkv.system import clock
-from ironkv.system.cgroups import memory_limit
+from ironkv.system.cgroups import process_limit
 
 THP: Final = Path("/sys/kernel/mm/transparent_hugepage")
 
@@ -61,7 +61,7 @@ def _limits() -> Facts:
 
 
 def _memory() -> Facts:
-    if limit := memory_limit():
+    if limit := process_limit():
         yield "memory_limit", limit
     swapped = re.search(r"^VmSwap:\s+(\d+) kB", _read("/proc/self/status"), re.MULTILINE)
     if swapped:

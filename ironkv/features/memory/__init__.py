@@ -8,5 +8,6 @@ Read in this order:
     room             how much more writes may add, and the error when they may not
     counted_memory   what counts against the limit; `buffers` do not
     eviction         which keys the leader deletes, and when
+    pressure         how garbage and snapshots give way to entries, on every node
     machine_memory, lazy_free, cycles, defragmenter, huge_pages    the process and the operating system
 """

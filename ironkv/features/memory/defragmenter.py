@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.errors import Fault
 from ironkv.features.memory.buffers import drop_log_caches
+from ironkv.features.memory.pressure import holds_extra
 from ironkv.state.commands.admin.process_memory import SELDOM, process_memory
 from ironkv.state.commands.table import every
 from ironkv.state.types.recent import forget_recent
@@ -90,7 +91,7 @@ class Defragmenter:
         is_quiet = abs(changes - self._changes) <= QUIET
         self._changes = changes
         # A snapshot in progress may still hold deleted keys.
-        is_freed = not (group.loading or keyspace.garbage.is_pending) and keyspace.before_write is None
+        is_freed = not (group.loading or holds_extra(keyspace))
         if not (is_quiet and is_freed) or changes == self._changes_when_returned or now_s < self._next_s:
             return
         if _held() - self._at_start < GROWTH_MIN or sum(map(len, keyspace.used())) > KEYS_LEFT:

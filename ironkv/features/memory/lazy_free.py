@@ -33,9 +33,12 @@ class LazyFree:
         """Time at which the next slice is due; None if none is scheduled."""
 
     def renew_allowance(self) -> None:
-        """Tell the keyspace how much garbage may wait. While the log is replayed, no client would gain."""
+        """Tell the keyspace how much garbage may wait. While the log is replayed, none may.
+
+        A replay applies in a moment what the timer had minutes to free between.
+        """
         allowance = 0
-        if not self._group.loading:
+        if not self._group.is_replay(self._group.machine.applied + 1):
             allowance = max(0, int(MACHINE_SHARE * machine_memory.available_bytes(process_memory.unused)))
         limit = self._group.settings.limits.maxmemory
         if limit:

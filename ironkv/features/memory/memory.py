@@ -14,6 +14,7 @@ from ironkv.features.memory.defragmenter import Defragmenter
 from ironkv.features.memory.eviction import SETTINGS, Eviction
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.features.memory.lazy_free import LazyFree
+from ironkv.features.memory.pressure import MemoryPressure
 from ironkv.features.memory.room import RoomForWrites
 from ironkv.replication.group import STORAGE_INTERVAL_S
 from ironkv.resp.replies import OK, Reply, Verbatim
@@ -71,6 +72,7 @@ class NodeMemory(Feature):
         lazy_free = LazyFree(group)
         cron.every(1.0, lazy_free.renew_allowance)
         cron.every(0.0, lazy_free.check)
+        cron.every(0.0, MemoryPressure(group).check)
         cron.every(0.0, self.keyspace.pack_oldest)
         cron.every(1.0, shared_copy.cache_clear)
         cron.every(0.0, self.eviction.advance)

@@ -320,9 +320,13 @@ class Keyspace:
             self.database(index).pack(key)
 
     def _free_later(self, database: Database) -> None:
-        """Leave the memory of a database's present keys to `sweep`, if they are many or a snapshot runs."""
+        """Leave the memory of a database's present keys to `sweep`, if they are many or a snapshot runs.
+
+        Without an allowance, nobody may be calling `sweep`, as in a replay or a tool. The keys are then freed
+        at once. Otherwise a log that fills and flushes a database ten times would need ten times its memory.
+        """
         is_held_by_snapshot = self.before_write is not None and len(self.garbage.flushed) < DATABASES
-        if is_held_by_snapshot or len(database) > SWEEP_WORTH:
+        if is_held_by_snapshot or (self.garbage.allowance and len(database) > SWEEP_WORTH):
             self.garbage.flushed.append((database.values, database.deadlines))
             # These have an item for each key, too. Their bytes count as a part of `cleared_share`.
             self.garbage.add(database.expiry_index, 0)

@@ -17,10 +17,11 @@ and no random numbers. The state outside the slots has an image of its own (`enc
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from io import BytesIO
 from itertools import compress, groupby
+from sys import getsizeof
 from typing import Any, Final
 
 from ironkv.errors import Fault
@@ -40,6 +41,7 @@ PIECE_ITEMS: Final = 4_096
 PART_KEYS: Final = 1_024
 ITEM_BYTES: Final = 24
 """Estimated bytes of an element or a key in addition to its own bytes."""
+REFERENCE_BYTES: Final = 8
 DIGEST_SIZE: Final = 16
 GROUP_SLOTS: Final = 8
 """Slots stored together: few enough that a change writes little, many enough to fill a disk's pages."""
@@ -75,16 +77,21 @@ def encode_slot(values: Values, deadlines: Deadlines) -> Iterator[bytes]:
     yield from _long_image(values, deadlines or {})
 
 
-def encode_detached(values: Values, deadlines: Deadlines) -> Iterator[bytes]:
+def encode_detached(
+    values: Values, deadlines: Deadlines, before_copy: Callable[[int], None] = lambda size: None
+) -> Iterator[bytes]:
     """Return the parts of a slot's image as the slot is now. The slot may change while they are taken.
 
     This copies references only. Encoding a large value at once would stop the node for up to a second, and
-    would need as much memory again as the value.
+    would need as much memory again as the value. But even references can be most of the memory, as in a list
+    of single letters. So `before_copy` gets the approximate bytes of each copy, and may raise MemoryError.
     """
+    before_copy(getsizeof(values) + getsizeof(deadlines))
     values = values.copy()
     if not set(map(type, values.values())) <= IMMUTABLE:
         for key, value in values.items():
             if type(value) not in IMMUTABLE:
+                before_copy(REFERENCE_BYTES * type_of(value).items_each * len(value))
                 values[key] = _Detached(value)
     return encode_slot(values, None if deadlines is None else deadlines.copy())
 

@@ -69,6 +69,11 @@ class StateMachine:
 
         Its argument tells whether the leader has requested this comparison (`effects.CHECK`).
         """
+        self._on_holding: Callable[[], None] = lambda: None
+
+    def report_holding(self, callback: Callable[[], None]) -> None:
+        """Call back before each entry at which a snapshot or a flushed database holds memory, to free it."""
+        self._on_holding = callback
 
     @property
     def is_within_entry(self) -> bool:
@@ -113,16 +118,17 @@ class StateMachine:
             # With an upstream the time of the state stands still, so every entry would be due.
             if is_requested or (is_due and keyspace.upstream is None):
                 self.on_check(is_requested)
+        if keyspace.before_write is not None or keyspace.garbage.flushed:
+            self._on_holding()
         self.skip(index)
         keyspace.advance(stamp_ms)
         keyspace.applied_index = index
         keyspace.applying = True
         encoding_limits.active = keyspace.tables.encoding_limits
-        garbage = keyspace.garbage
-        if garbage.flushed and (len(garbage.flushed) > 1 or not garbage.allowance):
+        if len(keyspace.garbage.flushed) > 1:
             # On a serving node, a timer frees a flushed database. A slice for each entry would multiply the
-            # time of all small entries, and a queue would build up. But there is no timer during a replay or
-            # in a tool, and a client can fill and flush databases faster than the timer frees them.
+            # time of all small entries, and a queue would build up. But a client can fill and flush
+            # databases faster than the timer frees them.
             keyspace.sweep(SWEEP_SLOTS)
         recorder = None
         if keyspace.tables.recording is not None:

@@ -3,21 +3,35 @@
 `walk` encodes the groups that changed since the last snapshot, slot by slot. Before a write changes a slot
 that was not encoded yet, `before_write` detaches it. So all images show the state at the moment when
 `Capture` was created. It also keeps the data of databases that are cleared or swapped meanwhile.
+
+Detaching a slot copies its references, and there may be no memory for that. `walk` then reads the slot in
+place, so a snapshot of a state that does not change always succeeds. A write cannot wait, and must not fail.
+If a write needs a copy that does not fit, the capture gives up (`has_given_up`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
-from typing import Any
+from typing import Any, Final
 
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.keyspace.slot_codec import GROUP_SLOTS, GROUPS, encode_detached, encode_globals, slots_of
+from ironkv.state.keyspace.slot_codec import (
+    GROUP_SLOTS,
+    GROUPS,
+    encode_detached,
+    encode_globals,
+    encode_slot,
+    slots_of,
+)
 from ironkv.state.slots import SLOTS
 from ironkv.state.types.values import Value
 
 Place = tuple[int, int]
 """(database, slot)."""
+
+UNCHECKED_BYTES: Final = 1 << 20
+"""Bytes of copies after which a capture asks again whether there is room."""
 
 
 class Capture:
@@ -26,8 +40,16 @@ class Capture:
     It is created between two commands, and the keyspace then reports slot changes.
     """
 
-    def __init__(self, keyspace: Keyspace) -> None:
+    def __init__(self, keyspace: Keyspace, has_room: Callable[[int], bool] = lambda size: True) -> None:
+        """`has_room(size)` tells whether the machine can spare that many bytes for a copy."""
         self._keyspace = keyspace
+        self._has_room = has_room
+        self._unchecked = 0
+        """Bytes that were copied since the last call of `has_room`."""
+        self._in_place: Place | None = None
+        """Last slot that `walk` has begun to read without a copy."""
+        self.has_given_up = False
+        """Whether a write has changed a slot that could not be copied. `walk` must not be continued then."""
         self.stamp_ms = keyspace.stamp_ms
         self.keys = sum(map(len, keyspace.used()))
         self.extras = encode_globals(keyspace)
@@ -64,13 +86,33 @@ class Capture:
         if number is None:
             return
         index, slot = place = divmod(number, SLOTS)
-        if self._todo[index][slot]:
-            self._early[place] = self._detach(index, slot)
+        if not self._todo[index][slot]:
+            return
+        image = None if place == self._in_place else self._detach(index, slot)
+        if image is None:
+            self.has_given_up = True
+            self.end()
+        else:
+            self._early[place] = image
 
-    def _detach(self, index: int, slot: int) -> Iterator[bytes]:
-        image = encode_detached(self._values[index][slot], self._deadlines[index][slot])
+    def _detach(self, index: int, slot: int) -> Iterator[bytes] | None:
+        """Return an image of a slot that later changes do not affect, or None if memory is too short."""
+        try:
+            image = encode_detached(
+                self._values[index][slot], self._deadlines[index][slot], self._before_copy
+            )
+        except MemoryError:
+            return None
         self._todo[index][slot] = 0
         return image
+
+    def _before_copy(self, size: int) -> None:
+        """Raise MemoryError if a copy does not fit. In a container, the allocation would kill the node."""
+        self._unchecked += size
+        if self._unchecked >= UNCHECKED_BYTES:
+            self._unchecked = 0
+            if not self._has_room(size):
+                raise MemoryError
 
     def walk(self) -> Iterator[tuple[tuple[int, int], list[Any] | None]]:
         """Yield the parts of each group as `(group, [slot, part])`, then `(group, None)` at its end.
@@ -88,7 +130,14 @@ class Capture:
 
     def _parts(self, place: Place) -> Iterator[bytes]:
         index, slot = place
-        return self._detach(index, slot) if self._todo[index][slot] else self._early.pop(place)
+        if not self._todo[index][slot]:
+            return self._early.pop(place)
+        return self._detach(index, slot) or self._read_in_place(index, slot)
+
+    def _read_in_place(self, index: int, slot: int) -> Iterator[bytes]:
+        self._in_place = index, slot
+        yield from encode_slot(self._values[index][slot], self._deadlines[index][slot])
+        self._todo[index][slot] = 0
 
     @property
     def progress(self) -> float:

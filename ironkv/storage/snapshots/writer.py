@@ -43,6 +43,9 @@ QUEUED_MAX: Final = 16 << 20
 """Maximum image bytes waiting for the disk. Beyond that, the walk waits too."""
 REHASHED_SHARE: Final = 16
 """One in this many groups is hashed again by each check even if unchanged, which reveals damaged memory."""
+WRITE_COPIES: Final = 3
+"""Copies that the disk thread makes of a part. They matter for a huge element, which no part divides."""
+NO_MEMORY: Final = "too little memory is free for copies of the data"
 
 
 class AppliedState(Protocol):
@@ -125,6 +128,8 @@ class SnapshotWriter:
         """Digests of groups that, according to checks, differ from their newest images."""
         self._checks = 0
         self.keep = 1
+        self.has_room: Callable[[int], bool] = lambda size: True
+        """Function that tells whether the machine can spare some bytes for a copy."""
         self.pinned = 1 << 63
         """Index from which on all snapshots are kept, because one of them is being sent."""
         self.error: str | None = None
@@ -156,7 +161,7 @@ class SnapshotWriter:
             return False
         self.abandon()
         now = self._env.steady_ms()
-        imaging = Capture(self._machine.keyspace)
+        imaging = Capture(self._machine.keyspace, self.has_room)
         job = self._job = _Job(imaging, self._machine, term, now, stored=True, checked=checked)
         job.orders += 1
         self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._written(job, 0, error))
@@ -171,15 +176,22 @@ class SnapshotWriter:
         again = range(self._checks % REHASHED_SHARE, slot_codec.GROUPS, REHASHED_SHARE)
         mark_changed(keyspace, [(database.index, group) for database in keyspace.used() for group in again])
         now = self._env.steady_ms()
-        self._job = _Job(Capture(keyspace), self._machine, 0, now, stored=False, checked=True)
+        imaging = Capture(keyspace, self.has_room)
+        self._job = _Job(imaging, self._machine, 0, now, stored=False, checked=True)
 
     def abandon(self) -> None:
         """Abort the current job and forget the results of checks: the state will be replaced or captured."""
         if self._job is not None:
             self._job.imaging.abandon()
+            self._job.walk = None  # it holds a slot, and tasks of the disk thread may still hold the job
             self._job = None
         mark_changed(self._machine.keyspace, self._digests)
         self._digests = {}
+
+    def give_up(self) -> None:
+        """Let the current job fail for lack of memory, unless it has encoded everything."""
+        if self._job is not None and self._job.walk is not None:
+            self._fail(self._job, MemoryError())
 
     def step(self, busy: bool, *, hurry: bool = False) -> float | None:
         """Do one slice. Return the ms until the next call, or None if nothing is in progress."""
@@ -188,9 +200,14 @@ class SnapshotWriter:
             return None
         if job.walk is None:
             self._try_to_finish(job)
+        elif job.imaging.has_given_up:
+            self.give_up()
         elif job.queued < QUEUED_MAX:
             started = self._env.steady_ms()
-            self._walk(job, job.walk, started + SLICE_MS)
+            try:
+                self._walk(job, job.walk, started + SLICE_MS)
+            except MemoryError as error:  # the walk only reads, so the state is not in doubt
+                self._fail(job, error)
             self.longest_slice_ms = max(self.longest_slice_ms, self._env.steady_ms() - started)
         if not busy:
             return PAUSE_MS
@@ -203,7 +220,10 @@ class SnapshotWriter:
         chunks = job.chunks
         for group, piece in walk:
             if piece is not None:
-                job.chunks_bytes += len(piece[1])
+                size = len(piece[1])
+                if size > ORDER_BYTES and not self.has_room(WRITE_COPIES * size):
+                    raise MemoryError
+                job.chunks_bytes += size
             if (chunk := take(group, piece)) is not None:
                 chunks.append(chunk)
                 if job.chunks_bytes >= ORDER_BYTES:
@@ -275,8 +295,7 @@ class SnapshotWriter:
         if job is not self._job:
             return
         if error is not None:
-            log.error("the state at entry %d could not be hashed: %s", job.index, error)
-            self.abandon()
+            self._fail(job, error)
             return
         self._job = None
         stored = self._snapshots.digests
@@ -291,11 +310,13 @@ class SnapshotWriter:
             log.error("old snapshots could not be removed; the next snapshot will retry: %s", error)
 
     def _fail(self, job: _Job, error: BaseException) -> None:
+        reason = NO_MEMORY if isinstance(error, MemoryError) else str(error)
         if not job.stored:
+            log.error("the state at entry %d could not be hashed: %s", job.index, reason)
             self.abandon()
             return
-        self.error = str(error)
-        log.error("the snapshot at entry %d failed: %s", job.index, error)
+        self.error = reason
+        log.error("the snapshot at entry %d failed: %s", job.index, reason)
         self.abandon()
         self._finished(None)
 

@@ -20,6 +20,7 @@ from typing import Any
 from unittest import mock
 
 from ironkv.config.settings import Settings, validate
+from ironkv.features.memory import pressure
 from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.node.exceptions import Unexpected, no_countdown
@@ -610,6 +611,11 @@ class Cluster:
         def worker(name: str) -> threads.Worker:
             return threads.Worker(turn())
 
+        def has_room_for_snapshot(size: int) -> bool:
+            """Let the shortage of `REFERENCE_BYTES` end with the storm: a member may wait for a snapshot."""
+            return not self.stormy or has_room(size)
+
+        has_room = pressure._has_room_for_snapshot
         memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else 1 << 40)
         with (
             self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, memory),
@@ -621,6 +627,7 @@ class Cluster:
             contextlib.nullcontext() if self.workers is None else self.workers.applied(),
             source.applied(self),
             lifecycle.applied(),
+            mock.patch.object(pressure, "_has_room_for_snapshot", has_room_for_snapshot),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),
         ):
             try:

@@ -233,8 +233,9 @@ LIMITS: Final[Table] = {
     "modules.bloom.state.layout.LAYERS_MAX": (1, 3),
     "modules.feeds.commands.estimates.SMALL_RECORD": (0, 12),
     "state.types.definitions.stream_type.RESTORED_BLOCK_MAX": (0, 4),
+    "state.keyspace.slot_codec.REFERENCE_BYTES": (1 << 37, 1 << 50),  # copies of structures find no room
 }
-"""Limits beyond which a write is refused. Unlike `CONSTANTS`, they change replies."""
+"""Limits beyond which a write or a snapshot is refused. Unlike `CONSTANTS`, they change replies."""
 
 SETTINGS: Final[Table] = {
     "audit.file": ("/dev/null",),

@@ -153,6 +153,13 @@ def test_a_flush_leaves_a_crowded_slot_and_the_deadlines_to_slices(monkeypatch: 
     assert_freed_in_slices(keyspace)
 
 
+def test_a_replay_keeps_no_flushed_database(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.state.keyspace.keyspace.SWEEP_WORTH", 0)
+    machine = StateMachine()
+    machine.run(1, 1, [[b"SET", b"k", b"v"], [b"FLUSHALL"]])
+    assert not machine.keyspace.garbage.is_pending
+
+
 def test_entries_help_the_timer_if_flushes_follow_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ironkv.state.keyspace.keyspace.SWEEP_WORTH", 0)
     machine = StateMachine()

@@ -175,6 +175,7 @@ def test_purges_are_limited_and_in_order() -> None:
 def test_cleared_databases_are_freed_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     keyspace = Keyspace()
     monkeypatch.setattr("ironkv.state.keyspace.keyspace.SWEEP_WORTH", 0)
+    keyspace.garbage.allow(1)
     database = keyspace.database(0)
     database.set(b"a", b"1")
     database.set_deadline(b"a", 100)

@@ -1,0 +1,61 @@
+"""Memory pressure: what a node holds beside its state gives way to the entries that it must apply.
+
+The leader admits a write by its own memory. Another node may hold much more at that entry: a flushed database
+that the leader has freed long ago, or the old values that its own snapshot keeps. That node cannot refuse the
+entry. So every node checks its memory between two entries while it holds anything of that kind, and lets go
+of it if memory is short. None of this is state, so the result of an entry stays the same (decision 69).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from ironkv.features.memory import machine_memory
+from ironkv.state.commands.admin.process_memory import process_memory
+
+if TYPE_CHECKING:
+    from ironkv.replication.group import Group
+    from ironkv.state.keyspace.keyspace import Keyspace
+
+UNMEASURED_BYTES: Final = 1 << 20
+"""Growth of the process after which an entry waits for a measurement, which takes about 0.1 ms."""
+
+
+class MemoryPressure:
+    """Frees garbage at once, and gives up a snapshot in progress, when the machine runs short of memory."""
+
+    def __init__(self, group: Group) -> None:
+        self._keyspace = group.keyspace
+        self._persistence = group.persistence
+        self._measured_size = 0
+        """Size of the process at the last measurement."""
+        group.machine.report_holding(self._before_entry)
+        group.persistence.limit_snapshots(_has_room_for_snapshot)
+
+    def _before_entry(self) -> None:
+        if abs(process_memory.own_bytes() - self._measured_size) >= UNMEASURED_BYTES:
+            self.check()
+
+    def check(self) -> None:
+        """Let go of what the machine has no room for. No entry may be running."""
+        keyspace = self._keyspace
+        if not holds_extra(keyspace):
+            return
+        self._measured_size = process_memory.own_bytes()
+        # Freeing only costs a pause, so it begins well before writes are refused.
+        if machine_memory.available_bytes(process_memory.unused) >= machine_memory.RESERVE:
+            return
+        keyspace.free_at_once()
+        if not _has_room_for_snapshot(0):
+            self._persistence.give_up_snapshot()
+            keyspace.free_at_once()  # a snapshot keeps flushed databases
+
+
+def holds_extra(keyspace: Keyspace) -> bool:
+    """Return whether memory is held beside the state: by the garbage, or by a snapshot in progress."""
+    return keyspace.before_write is not None or keyspace.garbage.is_pending
+
+
+def _has_room_for_snapshot(size: int) -> bool:
+    """Return whether a snapshot may take `size` more bytes. Like a read, it must work on a full node."""
+    return size <= machine_memory.free_for_query()

@@ -1,0 +1,128 @@
+"""Memory pressure in virtual time: flushed databases and snapshots give way to entries, on every node."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+import pytest
+
+from ironkv.features.memory import lazy_free, machine_memory, pressure
+from ironkv.message_pack import ReusablePacker, pack
+from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.storage.snapshots import capture, writer
+from ironkv.storage.snapshots.capture import Capture
+from tests.node.virtual import Cluster, VirtualNode
+
+PLENTY = 1 << 40
+
+
+def leave(monkeypatch: pytest.MonkeyPatch, available: int) -> None:
+    """Let the machine have so many bytes for writes, and the process grow with each entry."""
+    sizes = count(0, pressure.UNMEASURED_BYTES)
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: available)
+    monkeypatch.setattr(process_memory, "own_bytes", lambda: next(sizes))
+
+
+def assert_next_snapshot_is_complete(cluster: Cluster, node: VirtualNode) -> None:
+    assert node.persistence.begin()
+    cluster.advance(500)
+    newest = node.persistence.snapshots.newest
+    assert newest is not None
+    assert newest.digest == slot_codec.digest_of_keyspace(node.keyspace)
+
+
+def test_a_flushed_database_is_freed_before_the_next_entry(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.state.keyspace.keyspace.SWEEP_WORTH", 0)
+    monkeypatch.setattr(lazy_free, "SLICE_SLOTS", 1)
+    leave(monkeypatch, PLENTY)
+    cluster.advance(1_100)
+    client = leader.client()
+    assert client.ask("SET k v", "FLUSHALL") == [b"OK"] * 2
+    assert client.ask("SET k v") == [b"OK"]
+    assert all(node.keyspace.garbage.flushed for node in cluster.nodes.values())
+    leave(monkeypatch, machine_memory.RESERVE // 2)
+    assert client.ask("SET k w") == [b"OK"]
+    assert not leader.keyspace.garbage.flushed
+    cluster.advance(100)
+    assert not any(node.keyspace.garbage.flushed for node in cluster.nodes.values())
+
+
+def test_a_follower_gives_up_its_snapshot_for_an_entry(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(writer, "QUEUED_MAX", 0)  # the snapshot stays in progress
+    client = leader.client()
+    follower = cluster.followers()[0]
+    assert client.ask("SET k v", "SET other v") == [b"OK"] * 2
+    cluster.advance(100)
+    assert follower.persistence.begin()
+    leave(monkeypatch, -machine_memory.RESERVE)
+    assert client.ask("DEL k") == [1]
+    cluster.advance(100)
+    assert follower.persistence.status().error == writer.NO_MEMORY
+    assert not pressure.holds_extra(follower.keyspace)
+    monkeypatch.undo()
+    assert_next_snapshot_is_complete(cluster, follower)
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_slot_that_cannot_be_copied_fails_a_snapshot_only_if_it_is_written(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_written: bool
+) -> None:
+    monkeypatch.setattr(slot_codec, "REFERENCE_BYTES", PLENTY)
+    client = leader.client()
+    assert client.ask("RPUSH l" + " x" * 200) == [200]
+    if is_written:
+        with monkeypatch.context() as patch:
+            patch.setattr(writer, "QUEUED_MAX", 0)  # the write comes first
+            assert leader.persistence.begin()
+            assert client.ask("RPUSH l y") == [201]
+        cluster.advance(100)
+        assert leader.persistence.status().error == writer.NO_MEMORY
+    assert_next_snapshot_is_complete(cluster, leader)
+
+
+def test_a_huge_element_fails_a_snapshot_that_has_no_room_for_its_copies(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(writer, "ORDER_BYTES", 1_000)
+    monkeypatch.setattr(writer, "WRITE_COPIES", PLENTY)
+    client = leader.client()
+    assert client.ask("RPUSH l " + "x" * 2_000, "SET k v") == [1, b"OK"]
+    assert leader.persistence.begin()
+    cluster.advance(500)
+    assert leader.persistence.status().error == writer.NO_MEMORY
+    assert client.ask("DEL l") == [1]
+    assert_next_snapshot_is_complete(cluster, leader)
+
+
+def test_a_write_ends_a_capture_that_is_reading_its_slot_in_place(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A copy that fits by now would not help, because the first parts are taken already."""
+    monkeypatch.setattr(capture, "UNCHECKED_BYTES", 0)
+    machine = StateMachine()
+    machine.run(1, 1, [[b"RPUSH", b"l", *[b"x"] * 2 * slot_codec.PIECE_ITEMS]])
+    has_room = False
+    imaging = Capture(machine.keyspace, lambda size: has_room)
+    walk = imaging.walk()
+    next(walk)
+    has_room = True
+    assert machine.run(2, 1, [[b"LPOP", b"l"]]) == [b"x"]
+    assert imaging.has_given_up
+
+
+def test_a_packer_that_has_lacked_memory_keeps_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    packer = ReusablePacker()
+
+    class WithoutMemory(type(packer._packer)):  # type: ignore[misc]
+        def bytes(self) -> Any:
+            raise MemoryError
+
+    monkeypatch.setattr(packer, "_packer", WithoutMemory(autoreset=False))
+    with pytest.raises(MemoryError):
+        packer.pack(b"first")
+    assert packer.pack(b"second") == pack(b"second")

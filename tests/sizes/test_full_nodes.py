@@ -1,0 +1,100 @@
+"""Nodes of 512 MB that clients have filled: no step whose memory follows from the data may end one.
+
+The cases without `maxmemory` show that garbage and snapshots give way even beyond half of the memory.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.testing import Cluster, wait_for
+from tests.sizes.campaign import MEMORY_MB, TIMEOUT_S
+
+pytestmark = [pytest.mark.nightly, pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_DATA")]
+
+
+def add_strings(client: Client, count: int, size: int) -> None:
+    for number in range(count):
+        client.call("SETRANGE", f"{{b}}{number}", size, "x")  # in a low slot, which is freed last
+
+
+def finish_snapshot(client: Client) -> None:
+    def has_ended() -> bool:
+        return info(client.call("INFO", "persistence"))["rdb_bgsave_in_progress"] == "0"
+
+    wait_for(has_ended, "the end of the snapshot", TIMEOUT_S, 0.1)
+
+
+def flush_and_refill(client: Client) -> None:
+    client.call("MSET", *(word for number in range(10_001) for word in (number, 1)))
+    add_strings(client, 8, 35_000_000)
+    client.call("FLUSHALL")
+    wait_for(lambda: info(client.call("INFO", "memory"))["lazyfree_pending_objects"] == "0", "the sweep")
+    add_strings(client, 8, 35_000_000)
+
+
+def grow_a_set(client: Client) -> None:
+    for first in range(0, 3_000_000, 10_000):
+        (reply,) = client.pipeline([("SADD", "set", *range(first, first + 10_000))])
+        if isinstance(reply, ErrorReply):
+            assert reply.code == "OOM"
+            return
+    raise AssertionError("the set is too large for the node")
+
+
+def save_lists_in_one_slot(client: Client) -> None:
+    for _ in range(5):
+        client.call("RPUSH", "{a}0", *[1] * 100_000)
+    for number in range(1, 66):
+        client.call("COPY", "{a}0", f"{{a}}{number}")
+    client.call("SAVE")
+
+
+def change_a_filter_during_a_snapshot(client: Client) -> None:
+    client.call("BF.RESERVE", "filter", "0.01", 220_000_000)
+    client.call("BGSAVE")
+    client.pipeline([("BF.MADD", "filter", *range(first, first + 300)) for first in range(0, 48_000, 300)])
+    finish_snapshot(client)
+
+
+def save_a_huge_element(client: Client) -> None:
+    client.call("XADD", "stream", "*", "field", b"x" * 55_000_000)
+    client.pipeline([("SETRANGE", number, 10_000_000, "x") for number in range(22)])
+    client.pipeline([("BGSAVE",)])
+    finish_snapshot(client)
+
+
+@pytest.mark.parametrize(
+    ("fill", "has_maxmemory"),
+    [
+        (grow_a_set, True),
+        (flush_and_refill, False),
+        (save_lists_in_one_slot, False),
+        (change_a_filter_during_a_snapshot, False),
+        (save_a_huge_element, False),
+    ],
+)
+def test_nodes_survive_and_start_again(
+    tmp_path: Path, fill: Callable[[Client], None], has_maxmemory: bool
+) -> None:
+    cluster = Cluster(3, parent=tmp_path, settings={} if has_maxmemory else {"limits": {"maxmemory": 0}})
+    for node in cluster.nodes:
+        node.command = sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"
+    with cluster:
+        with cluster.wait_for_leader(TIMEOUT_S).connect(TIMEOUT_S) as client:
+            fill(client)
+            keys = client.call("DBSIZE")
+        cluster.wait_until_level(TIMEOUT_S)
+        assert all(node.process() for node in cluster.nodes)
+        cluster.kill_all()
+        for node in cluster.nodes:
+            node.start()
+        with cluster.wait_for_leader(TIMEOUT_S).connect(TIMEOUT_S) as client:
+            assert client.call("DBSIZE") == keys
+        cluster.wait_until_level(TIMEOUT_S)
+        assert all(node.process() for node in cluster.nodes)
