@@ -109,7 +109,7 @@ class CountedMemory:
         return max(used - self.buffers, 0)
 
     def of_few_keys(self, share: float = USUAL) -> int | None:
-        """Return the bytes in use by the sizes of the keys, or None if there are too many."""
+        """Return the bytes in use by the sizes of the keys, or None if the process must be measured."""
         keys = self._keys_bytes()
         if keys is None:
             return None
@@ -125,7 +125,10 @@ class CountedMemory:
             if is_exact and abs(rest - self._rest) >= self._tolerance:
                 self._rest = rest
                 self._tolerance = FLUCTUATION
-        return self._rest + keys
+        # If the keys were overestimated, as by a sample that met the few long elements of a list, the rest is
+        # negative. After their deletion it stays so until the next exact measurement.
+        total = self._rest + keys
+        return total if total > 0 else None
 
     def _keys_bytes(self) -> int | None:
         """Return the estimated size of all keys and their indexes, or None if there are too many."""
