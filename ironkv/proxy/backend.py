@@ -224,7 +224,7 @@ class Backend(LinkOwner):
         leader = tracker.leader
         if self.link is not None or leader is None or tracker.confirmed_poll < self._needed_poll:
             return
-        if self._proxy.now < self._retry_at:
+        if self._proxy.now < self._retry_at or not self._proxy.accepts_leader(leader):
             return
         if leader is self._closed_by:
             self._owner.close()

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import logging
 import secrets
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, Protocol
 
 from ironkv.proxy.known_shards import KnownShards
+from ironkv.proxy.leader_tracker import KnownLeader
 from ironkv.proxy.link import NodeAddress, ProxyNetwork
 from ironkv.version import full_version
 
@@ -122,6 +124,8 @@ class ProxyCore:
             self.wake,
             self._on_shards_change,
         )
+        self.accepts_leader: Callable[[KnownLeader], bool] = lambda leader: True
+        """Whether clients may open links to a leader yet. A `Frontend` may want to examine it first."""
         self._leader_changed_at = 0.0
         """Time at which any shard last got a new leader."""
         self.now = 0.0

@@ -123,7 +123,7 @@ PLANTS: Final = (
     Plant(
         "relay: the switch of another source counts",
         "modules/migration/node/relay_leases.py",
-        "if set(switched_from).isdisjoint(names):",
+        "if set(SWITCH.of(keyspace).names).isdisjoint(names):",
         "if False:",
         RELAY,
     ),
@@ -132,6 +132,34 @@ PLANTS: Final = (
         "modules/migration/commands/follow.py",
         "    elif keyspace.feature_level >= RECORDED_SWITCH:",
         "    if keyspace.feature_level >= RECORDED_SWITCH:",
+        RELAY,
+    ),
+    Plant(
+        "relay: a cancelled switch commits",
+        "modules/migration/commands/follow.py",
+        "if wanted.attempt != switch.attempt:",
+        "if False:",
+        RELAY,
+    ),
+    Plant(
+        "relay: the record outlasts a release of the source",
+        "modules/migration/commands/follow.py",
+        "SwitchStep.RELEASE:\n        _record_switch(keyspace, ())",
+        "SwitchStep.RELEASE:\n        pass",
+        RELAY,
+    ),
+    Plant(
+        "relay: a switch without a record sends the clients back",
+        "modules/migration/proxy/route.py",
+        "state is RelayState.IN_USE and",
+        "False and",
+        RELAY,
+    ),
+    Plant(
+        "relay: waiting requests run on a leader that has not shown the record",
+        "proxy/backend.py",
+        " or not self._proxy.accepts_leader(leader):",
+        ":",
         RELAY,
     ),
     Plant(

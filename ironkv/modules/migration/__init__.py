@@ -9,7 +9,7 @@ from ironkv.modules.module import Module
 MODULE = Module(
     __name__,
     needs=["json", "search", "feeds", "shards"],
-    tables=["state.migration:MIGRATION", "state.switch:SWITCHED_FROM"],
+    tables=["state.migration:MIGRATION", "state.switch:SWITCH"],
     commands=["commands.follow"],
     write_guards=["commands.follow:GUARD"],
     parts=["node.part:MigrationPart"],

@@ -11,7 +11,10 @@ import argparse
 import contextlib
 import os
 import secrets
+import signal
 import ssl
+import threading
+from collections.abc import Iterator
 from typing import Final
 
 from ironkv.admin.client.access import Access
@@ -63,7 +66,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     steps.add_argument("--abort", action="store_true", help="delete what has arrived, and stop following")
     steps.add_argument(
-        "--release-source", action="store_true", help="let the source accept writes again after --finish"
+        "--release-source",
+        action="store_true",
+        help="let the source accept writes again, unless the switch has happened",
     )
     parser.add_argument(
         "--mode", choices=("replica", "scan"), default="replica",
@@ -73,7 +78,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--force", action="store_true",
         help="with --finish: continue if the source cannot refuse writes, or a proxy relays to another "
-        "source, and do not wait for Sentinels or search indexes",
+        "source, and do not wait for Sentinels or search indexes. With --release-source: go back although "
+        "the switch has happened, or the cluster does not answer",
     )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)
@@ -81,17 +87,41 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the step that the options name. Raises Refused, OSError, ErrorReply."""
-    with arguments.commentary(options), ClusterClient(access_from(options), patience_s=LEADER_S) as target:
+    with (
+        _interruptible(),
+        arguments.commentary(options),
+        ClusterClient(access_from(options), patience_s=LEADER_S) as target,
+    ):
         state = _run_step(target, options)
     if options.json:
         output.as_json({"state": state})
     return 0
 
 
+@contextlib.contextmanager
+def _interruptible() -> Iterator[None]:
+    """Let SIGHUP and SIGTERM act like Ctrl-C, so that a lost terminal leaves no fence behind."""
+    numbers = [each for each in (signal.SIGHUP, signal.SIGTERM) if signal.getsignal(each) == signal.SIG_DFL]
+    if threading.current_thread() is not threading.main_thread():
+        numbers = []
+
+    def interrupt(number: int, frame: object) -> None:
+        signal.signal(number, signal.SIG_IGN)  # the terminal and the shell may both send SIGHUP
+        raise KeyboardInterrupt
+
+    for number in numbers:
+        signal.signal(number, interrupt)
+    try:
+        yield
+    finally:
+        for number in numbers:
+            signal.signal(number, signal.SIG_DFL)
+
+
 def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
     """Run the step, and return the state in which it leaves the migration."""
     if options.release_source:
-        _release(_named_source(options))
+        _release(target, _named_source(options), force=options.force)
         return "released"
     if options.source is not None or options.mode == "scan" or not (options.abort or options.finish):
         _url(options)  # wrong usage shows before any connection
@@ -189,10 +219,10 @@ def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
         fence = scan_source.take_over(source, cluster, at_once=options.finish, force=options.force)
     address = f"{source.host}:{source.port}"
     migration_steps.explain_addresses(address, maps(target.call("RAFT", "MEMBERS")))
-    fence.explain(address)
+    fence.explain()
 
 
-def _release(source: MigrationSource) -> None:
+def _release(target: ClusterClient, source: MigrationSource, *, force: bool) -> None:
     """Let the source accept writes again: its primaries and all replicas."""
     servers = [
         source.server if "myself" in node.flags else node.access
@@ -213,6 +243,8 @@ def _release(source: MigrationSource) -> None:
                 raise
             except OSError as error:
                 failures.append(error)
+        if clients:
+            stack.enter_context(migration_steps.without_switch(target, owner, force=force))
         for server, client in clients:
             try:
                 release(client)

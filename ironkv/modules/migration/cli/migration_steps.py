@@ -4,10 +4,10 @@ A cluster without shards is one shard, and follows the one server that the opera
 takes these steps, each for all shards together:
 
 1. The replicas are set to refuse all writes once they are promoted (`source_replicas`).
-2. The primaries delay all writes (CLIENT PAUSE).
+2. Relaying proxies hold their requests, and the primaries delay all writes (CLIENT PAUSE).
 3. The shards receive the rest of the replication streams.
 4. The primaries refuse all writes (`min-replicas-to-write`), so two servers never accept writes for a key.
-5. The shards stop following, and accept writes. A leader first outwaits the leases of relaying proxies.
+5. The shards stop following, and accept writes. This is an entry in their logs (`switch_log`).
 
 A step that fails before the last one is undone. The switch first waits until the search indexes are built. If
 the source has Sentinels, it also waits until they confirm the primary that the cluster follows.
@@ -32,7 +32,7 @@ from ironkv.admin.client.connection import Argument, Client, ErrorReply, Protoco
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.checks import describe_progress
-from ironkv.modules.migration.cli import index_copy, redis_cluster, relays, source_replicas
+from ironkv.modules.migration.cli import index_copy, redis_cluster, relays, source_replicas, switch_log
 from ironkv.modules.migration.cli.migration_lock import MigrationLocked, lock, locked_nodes
 from ironkv.modules.migration.cli.redis_cluster import SlotMoves, SourceNode
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource, SentinelSet
@@ -40,14 +40,13 @@ from ironkv.modules.migration.cli.source_fence import (
     CATCH_UP_S,
     NEAR_BYTES,
     SourceFence,
-    confirm,
     is_fenced,
     offset_of,
     raised,
 )
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.modules.migration.state.migration import format_address, parse_address
-from ironkv.modules.migration.state.switch import SCAN_MARK
+from ironkv.modules.migration.state.switch import SCAN_MARK, Standing
 from ironkv.modules.shards import client as shards
 from ironkv.state.slot_ranges import Ranges, format_ranges
 
@@ -381,6 +380,9 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
             _wait_for_sentinels(found[0], source_of)
         owner = secrets.token_hex(8)
         stack.enter_context(locked_nodes(found[0].leader, owner))
+        if _has_switched(found):
+            output.line("the switch has happened already: this cluster accepts writes")
+            return
         statuses = [each.status() for each in found]
         if not is_sharded and (state := statuses[0]["migration_state"]) != "following":
             raise Refused(f"nothing to finish: the state of the migration is {state!r}")
@@ -423,8 +425,13 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
     else:
         explain_addresses(weakest.source_address, members)
     index_copy.explain_followed(cluster)
-    weakest.fence.explain(weakest.source_address)
+    weakest.fence.explain()
     source_replicas.explain(replicas, warnings)
+
+
+def _has_switched(found: Sequence[TargetShard]) -> bool:
+    """Return whether all shards have switched. No earlier run of the tool can switch any afterwards."""
+    return {switch_log.settle(each.leader).standing for each in found} == {Standing.SWITCHED}
 
 
 def _was_switched(target: TargetShard, primary: Client) -> bool:
@@ -514,27 +521,17 @@ def _switch(
     """
     _wait_until_near(followers)
     with source_replicas.fenced(replicas, force=force) as warnings:
+        fences = [each.fence for each in followers]
+        attempts = [switch_log.prepare(each.target.leader) for each in followers]
         began = time.monotonic()
-        with raised([each.fence for each in followers], lambda: _wait_until_equal(followers)):
+        with raised(fences, lambda: _wait_until_equal(followers)):
             _wait_until_equal(followers)
             _check_unchanged(pairs)  # no key can move now, because that is a write
             # A replica without a fence may have been promoted meanwhile, and have writes of its own.
             if warnings and sentinels and (doubt := sentinels.doubt(followers[0].source_address)):
                 raise Refused(f"{doubt}. Try again later")
-    # From here on nothing is undone: the outcome of the next commands may be unknown.
-    try:
-        for each in followers:
-            each.target.leader.call("IRONKV", "FOLLOW", "NO", "ONE")
-        took = time.monotonic() - began
-    except (OSError, ErrorReply) as error:
-        state = "Some shards may accept writes already" if len(pairs) > 1 else "The source refuses writes now"
-        raise Refused(f"{error}. {state}: repeat --finish") from error
-    finally:
-        for each in followers:
-            with contextlib.suppress(OSError):  # the pause ends by itself
-                each.fence.reject_delayed()
-    confirm([each.fence for each in followers])
-    return took, warnings
+    switch_log.commit(attempts, fences, replicas)
+    return time.monotonic() - began, warnings
 
 
 def _wait_until_near(followers: Sequence[_FollowingShard]) -> None:
@@ -560,6 +557,35 @@ def _wait_until_equal(followers: Sequence[_FollowingShard]) -> None:
             time.sleep(0.002)
 
 
+# -- release
+
+
+@contextlib.contextmanager
+def without_switch(cluster: ClusterClient, owner: str, *, force: bool) -> Iterator[None]:
+    """Rule out a switch during the block, in which the source may be released. Raises Refused.
+
+    With `force`, a switch that has happened is revoked, and a cluster that does not answer is passed over.
+    """
+    with contextlib.ExitStack() as stack:
+        try:
+            found = stack.enter_context(_targets(cluster))
+            stack.enter_context(locked_nodes(found[0].leader, owner))
+            attempts = [switch_log.settle(each.leader) for each in found]
+        except MigrationLocked:
+            raise
+        except switch_log.ERRORS as error:
+            doubt = f"the cluster does not say whether the switch has happened ({error})"
+            if not force:
+                raise Refused(
+                    f"{doubt}. Name one of its nodes with --host and --port. If the cluster is lost, stop "
+                    "the relaying proxies, and add --force"
+                ) from error
+            output.line(f"{doubt}: keep all clients and proxies away from the cluster")
+        else:
+            switch_log.revoke(attempts, force=force)
+        yield
+
+
 # -- abort
 
 
@@ -569,7 +595,11 @@ def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]
         # A switch that is under way would otherwise go on, and hand the clients a cluster without their keys.
         owner = secrets.token_hex(8)
         stack.enter_context(locked_nodes(found[0].leader, owner))
-        fenced = _lock_reachable(_sources(found), source_of, owner, stack)
+        with contextlib.suppress(switch_log.NoRecord):  # an abort must also work during an upgrade
+            if _has_switched(found):
+                raise Refused("there is no migration to abort: the switch has happened")
+        sources = _lock_reachable(_sources(found), source_of, owner, stack)
+        fenced = any(has_fence for _, has_fence in sources)
         following = [each for each in found if each.status()["migration_state"] != "none"]
         if following:
             _discard(found, following)
@@ -578,6 +608,10 @@ def abort(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource]
             cluster.call("FLUSHALL")
         else:
             raise Refused("there is no migration to abort")
+        if sources and not fenced:  # a switch that was killed may have fenced only the replicas
+            members = maps(cluster.call("RAFT", "MEMBERS"))
+            with contextlib.suppress(*switch_log.ERRORS):
+                source_replicas.unfence(source_replicas.replicas_of([each for each, _ in sources], members))
     empty = "all shards are empty" if len(found) > 1 else "the cluster is empty"
     output.line(f"the migration is aborted, and {empty}. The source was not changed")
     if fenced:
@@ -598,22 +632,23 @@ def _lock_reachable(
     source_of: Callable[[Fields], MigrationSource],
     owner: str,
     stack: contextlib.ExitStack,
-) -> bool:
-    """Lock the sources that answer, and return whether one of them is fenced. Raises MigrationLocked.
+) -> list[tuple[MigrationSource, bool]]:
+    """Lock the sources that answer, and return each with whether it is fenced. Raises MigrationLocked.
 
     An abort must also work when the source is gone, or its password is not at hand.
     """
-    fenced = False
+    sources = []
     for status in statuses:
         try:
-            client = stack.enter_context(source_of(status).server.connect(timeout=source_replicas.REACH_S))
+            source = source_of(status)
+            client = stack.enter_context(source.server.connect(timeout=source_replicas.REACH_S))
             lock(client, owner)
-            fenced |= is_fenced(client)
+            sources.append((source, is_fenced(client)))
         except MigrationLocked:
             raise
         except (OSError, ProtocolFault, ValueError):
             continue
-    return fenced
+    return sources
 
 
 def _discard(found: Sequence[TargetShard], following: Sequence[TargetShard]) -> None:

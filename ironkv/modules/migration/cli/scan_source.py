@@ -32,12 +32,13 @@ from ironkv.cli import output
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.json_type import encoded_size
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
-from ironkv.modules.migration.cli import index_copy, relays, source_replicas
+from ironkv.modules.migration.cli import index_copy, relays, source_replicas, switch_log
 from ironkv.modules.migration.cli.import_target import run_batch
 from ironkv.modules.migration.cli.migration_lock import lock, locked_nodes
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource
-from ironkv.modules.migration.cli.source_fence import SourceFence, confirm, raised
-from ironkv.modules.migration.state.switch import SCAN_MARK
+from ironkv.modules.migration.cli.source_fence import SourceFence, raised
+from ironkv.modules.migration.state.migration import format_address
+from ironkv.modules.migration.state.switch import SCAN_MARK, Standing
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
@@ -343,8 +344,9 @@ def _attempt(
         lock(source, owner)  # a second run would go on copying after the switch, over the clients' writes
         index_copy.check_target(cluster, index_copy.catalog_at(source))
         relays.refuse(cluster, "--mode scan")
-        _claim(cluster, f"{access.host}:{access.port}".encode())
-        fence = SourceFence(source)
+        earlier = switch_log.settle(cluster)  # the switch of an earlier run must not happen amid this copy
+        _claim(cluster, f"{access.host}:{access.port}".encode(), earlier.standing)
+        fence = SourceFence(source, access)
         fence.check(force=force)
         with _publishing(source) as is_certain:
             changes = Changes(events, source, shows_settings=is_certain)
@@ -378,15 +380,13 @@ def _attempt(
             with locked_nodes(cluster, owner):  # again, because nodes may have restarted during the copy
                 with source_replicas.fenced(replicas, force=force) as warnings:
                     copy.catch_up()
+                    attempt = switch_log.prepare(cluster)
                     began = time.monotonic()
                     with raised([fence], copy_the_rest):
                         copy.catch_up()
-                _write(cluster, 0, [[b"DEL", SCAN_MARK]])
+                switch_log.commit([attempt], [fence], replicas, format_address(access.host, access.port))
             # From here on, nothing may be copied again: clients write to the cluster.
             took = time.monotonic() - began
-            with contextlib.suppress(OSError, ErrorReply):
-                fence.reject_delayed()
-            confirm([fence])
             output.line(f"this cluster accepts writes. No server accepted writes for {took:.2f} s")
             source_replicas.explain(replicas, warnings)
             return fence
@@ -403,13 +403,15 @@ def _check_dump(source: Client) -> None:
         ) from None
 
 
-def _claim(cluster: ClusterClient, address: bytes) -> None:
+def _claim(cluster: ClusterClient, address: bytes, standing: Standing) -> None:
     """Mark an empty cluster as the target, or continue. Raises OSError if it is in use."""
     keyspace, mark, indexes = run_batch(
         cluster, 0, [[b"INFO", b"keyspace"], [b"GET", SCAN_MARK], [b"FT._LIST"]]
     )
     has_indexes = isinstance(indexes, list) and bool(indexes)
     if mark != address and (_databases(keyspace) or has_indexes):
+        if standing is Standing.SWITCHED:
+            raise OSError("the cluster is in use: the switch has happened already")
         raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
     if mark != address and _write(cluster, 0, [[b"FUNCTION", b"LIST"]])[0]:
         raise OSError(f"the cluster is in use: {Tables.libraries.blocks_migration}")

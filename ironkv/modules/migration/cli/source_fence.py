@@ -5,6 +5,7 @@ makes this survive a restart of the source.
 
 A source that hides CONFIG can only be paused, and any of its clients can end that with CLIENT UNPAUSE. The
 tool cannot prevent this. It renews the pause, and sees from INFO whether the source has accepted a write.
+A source before Redis 7.0 stays paused, too, because its scripts ignore `min-replicas-to-write`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
@@ -29,6 +30,13 @@ NEAR_BYTES: Final = 1 << 20
 """Maximum distance in the stream at which the switch begins."""
 
 
+class _WriteCounters(NamedTuple):
+    """Fields of INFO. Each write raises `changes`, and a save sets that number back."""
+
+    changes: str | None
+    saves: tuple[str | None, ...]
+
+
 class SourceFence:
     """What a source can do against writes, and the commands for it."""
 
@@ -39,10 +47,13 @@ class SourceFence:
         """
         self.source = source
         self._access = access
-        self.may_pause = self.may_refuse = self.is_durable = False
+        self.may_pause = False
+        self.may_limit = False
+        """Whether `min-replicas-to-write` can be raised."""
+        self._may_rewrite = False
         self.is_inherited = is_fenced(source)
         """Whether an earlier switch has raised the fence. That one may have made the cluster writable."""
-        self._counters: list[str | None] = []
+        self._counters = _WriteCounters(None, ())
         """Result of `_write_counters` at `secure`."""
         with contextlib.suppress(ErrorReply):
             source.call("CLIENT", "PAUSE", 1, "WRITE")
@@ -50,9 +61,13 @@ class SourceFence:
         with contextlib.suppress(ErrorReply):
             before = mapped(source.call("CONFIG", "GET", "min-replicas-*"))
             source.call("CONFIG", "SET", "min-replicas-to-write", before["min-replicas-to-write"])
-            self.may_refuse = before["min-replicas-max-lag"] != "0"  # 0 switches the limit off
+            self.may_limit = before["min-replicas-max-lag"] != "0"  # 0 switches the limit off
             source.call("CONFIG", "REWRITE")
-            self.is_durable = self.may_refuse
+            self._may_rewrite = True
+        version = info(source.call("INFO", "server")).get("redis_version", "0")
+        self.may_refuse = self.may_limit and int(version.partition(".")[0]) >= 7
+        """Whether that limit stops all writes, so that the pause may end."""
+        self.is_durable = self.may_refuse and self._may_rewrite
 
     def check_role(self, *, force: bool) -> None:
         """Raise OSError if the source is a replica, unless forced."""
@@ -67,49 +82,47 @@ class SourceFence:
         self.check_role(force=force)
         if not (self.may_pause or self.may_refuse or force):
             raise OSError(
-                "the source supports neither CLIENT PAUSE … WRITE nor CONFIG SET min-replicas-to-write, so "
-                "it would accept writes after the switch. Use --force, and stop all clients before the switch"
+                "the source can neither delay nor refuse all writes, so it would accept some after the "
+                "switch. Use --force, and stop all clients before the switch"
             )
         if not self.may_refuse:
             output.line("the source cannot refuse writes: it will delay them until --release-source")
         if not self.is_durable:
-            output.line("the source cannot save its settings: it will accept writes again after a restart")
+            output.line("the source will accept writes again after a restart")
 
     def delay(self) -> None:
         """Let the source delay writes, or refuse them if it cannot."""
         if self.may_pause:
             self.source.call("CLIENT", "PAUSE", PAUSE_MS if self.may_refuse else FOREVER_MS, "WRITE")
-        elif self.may_refuse:
+        elif self.may_limit:
             self.refuse()
 
     def secure(self) -> None:
-        """Let the source refuse writes. If it cannot, renew its pause, and note how much it has written."""
-        if self.may_refuse:
+        """Let the source refuse writes as far as it can, renew its pause, and note its counters."""
+        if self.may_limit:
             self.refuse()
-        else:
-            self.delay()
-            self._counters = _write_counters(self.source)
+        self.delay()
+        self._counters = _write_counters(self.source)
 
     def has_held(self) -> bool:
         """Return False if the source may have accepted a write since `secure`. This renews its pause."""
-        if self.may_refuse:
-            return True
         self.delay()
-        return _write_counters(self.source) == self._counters
+        counters = _write_counters(self.source)
+        if counters.saves != self._counters.saves:  # a save hides the changes, so only the fence can tell
+            return self.may_refuse
+        return counters.changes == self._counters.changes
 
     def reject_delayed(self) -> None:
         """Let the source refuse the writes that it has delayed."""
         if self.may_pause and self.may_refuse:
             self.source.call("CLIENT", "UNPAUSE")
 
-    def explain(self, address: str) -> None:
+    def explain(self) -> None:
         """Print until when the source does not accept writes."""
         if self.may_pause or self.may_refuse:
             does = "refuses" if self.may_refuse else "delays"
-            output.line(
-                f"source:  it {does} writes until {'' if self.is_durable else 'it restarts, or until '}"
-            )
-            output.line(f"         ironkv migrate --release-source redis://{address}")
+            until = "until" if self.is_durable else "until it restarts, or until"
+            output.line(f"source:  it {does} writes {until} `ironkv migrate --release-source`")
         if not self.is_durable:
             output.line("source:  stop it, or keep its clients away: writes to it would be lost")
 
@@ -128,7 +141,7 @@ class SourceFence:
         value = _min_replicas(self.source)
         if value < FENCE:
             self.source.call("CONFIG", "SET", "min-replicas-to-write", value + FENCE)
-        if self.is_durable:
+        if self._may_rewrite:
             self.source.call("CONFIG", "REWRITE")
 
 
@@ -138,7 +151,7 @@ def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda:
 
     `catch_up` is called once writes are refused, and must bring over all that the cluster still lacks: any
     client of a source may have ended its pause during the block. Raises OSError if a source may have accepted
-    writes since. Call `confirm` once the cluster accepts writes.
+    writes since. `switch_log.commit` is the next step.
     """
     began = time.monotonic()
     try:
@@ -154,36 +167,42 @@ def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda:
         if may_expire and time.monotonic() - began > PAUSE_MS / 1000:
             raise OSError("the switch took longer than the source delays writes. Try again")
     except BaseException:
-        _undo([fence for fence in fences if fence.may_pause or fence.may_refuse])
+        undo(fences)
         raise
 
 
 def confirm(fences: Sequence[SourceFence]) -> None:
     """Raise Refused if a source may have accepted a write between `raised` and the end of the switch."""
-    why = "INFO shows a change"
-    try:
-        if all(fence.has_held() for fence in fences):
-            return
-    except (OSError, ErrorReply, ProtocolFault) as error:
-        why = f"it cannot be asked: {error}"
-    raise Refused(
-        f"the cluster accepts writes now, but may lack the last writes of the source ({why}). Keep the "
-        "clients at the source: run --release-source, send FLUSHALL and FUNCTION FLUSH to the cluster, and "
-        "begin again"
-    )
+    for fence in fences:
+        try:
+            if fence.has_held():
+                continue
+            why = "INFO shows a change"
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            if fence.may_refuse:  # no client can end this fence, and a failover does not either
+                continue
+            why = f"it cannot be asked: {error}"
+        raise Refused(
+            f"the cluster accepts writes now, but may lack the last writes of the source ({why}). Relaying "
+            "proxies move their clients to the cluster. Move the others, too, and keep the source's data for "
+            "a comparison"
+        )
 
 
-def _write_counters(source: Client) -> list[str | None]:
-    """Return fields of INFO of which at least one changes with each write.
+def _write_counters(source: Client) -> _WriteCounters:
+    """Return how much a source has written.
 
     The offset of the replication stream would not do: it also counts the pings to replicas, and stands still
-    without a replica. A save sets the number of changes back, so its start and end count as writes.
+    without a replica.
     """
     fields = info(source.call("INFO", "persistence"))
-    return [fields.get(name) for name in ("rdb_changes_since_last_save", "rdb_last_save_time", "rdb_saves")]
+    saves = fields.get("rdb_last_save_time"), fields.get("rdb_saves")
+    return _WriteCounters(fields.get("rdb_changes_since_last_save"), saves)
 
 
-def _undo(fences: Sequence[SourceFence]) -> None:
+def undo(fences: Sequence[SourceFence]) -> None:
+    """Lower the fences of a switch that has certainly not happened, and print the result."""
+    fences = [fence for fence in fences if fence.may_pause or fence.may_limit]
     result = "nothing was changed: the source accepts writes again"
     if any(fence.is_inherited for fence in fences):
         result = "the source still refuses writes since an earlier switch: see --release-source"

@@ -98,7 +98,7 @@ def fenced(replicas: Sequence[Access], *, force: bool) -> Iterator[list[str]]:
             try:
                 with replica.connect(timeout=REACH_S) as client:
                     fence = SourceFence(client)
-                    if fence.may_refuse and not is_fenced(client):
+                    if fence.may_limit and not is_fenced(client):
                         changed.append(replica)
                         fence.refuse()
                     # Asked afterwards, because it could be promoted between the question and the fence.
@@ -110,19 +110,27 @@ def fenced(replicas: Sequence[Access], *, force: bool) -> Iterator[list[str]]:
             if role == "master" and not force:
                 raise Refused(f"{address} is a primary, too: the source is failing over. Try again later")
             if not fence.may_refuse:
-                warnings.append(f"its replica {address} cannot refuse writes")
+                warnings.append(f"its replica {address} cannot refuse all writes")
             elif not fence.is_durable:
                 warnings.append(f"its replica {address} refuses writes only until it restarts")
         yield warnings
     except BaseException:
-        for replica in changed:
-            try:
-                with replica.connect(timeout=REACH_S) as client:
-                    release(client)
-            except _ERRORS:
-                address = format_address(replica.host, replica.port)
-                output.line(f"{address} may refuse writes after a failover: see --release-source")
+        unfence(changed)
         raise
+
+
+def unfence(replicas: Sequence[Access]) -> None:
+    """Let the replicas accept writes once they are promoted. Print those that cannot be reached."""
+    failed: list[str] = []
+    for replica in replicas:
+        try:
+            with replica.connect(timeout=REACH_S) as client:
+                if is_fenced(client):
+                    release(client)
+        except _ERRORS:
+            failed.append(format_address(replica.host, replica.port))
+    for address in failed:  # afterwards, because printing fails once the terminal is gone
+        output.line(f"{address} may refuse writes after a failover: see --release-source")
 
 
 def explain(replicas: Sequence[Access], warnings: Sequence[str]) -> None:

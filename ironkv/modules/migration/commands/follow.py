@@ -17,7 +17,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from enum import IntEnum
+from enum import Enum, IntEnum
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import LOCAL_FAILURES, CommandError, Fault, SyntaxFault
@@ -31,12 +31,20 @@ from ironkv.modules.migration.state.migration import (
     Phase,
     SourceSentinels,
     is_host,
+    parse_address,
 )
-from ironkv.modules.migration.state.switch import SWITCHED_FROM, names_of
+from ironkv.modules.migration.state.switch import (
+    SCAN_MARK,
+    SWITCH,
+    Standing,
+    names_of,
+    source_names,
+)
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
 from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.local import declare
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.scripting import effects
@@ -93,6 +101,19 @@ _WITHOUT_TRANSFER: Final = frozenset(
 """The kinds whose guard is the number of the migration."""
 
 
+class SwitchStep(Enum):
+    """Word after NO ONE with which `ironkv migrate` makes the switch, or undoes it."""
+
+    CANCEL = "CANCEL"
+    """Let no earlier attempt commit any more. The reply is the next attempt's number, and the `Standing`."""
+    PREPARE = "PREPARE"
+    """The same, once the relaying proxies hold their requests."""
+    COMMIT = "COMMIT"
+    """`COMMIT attempt [scanned-address]`: switch, unless the attempt was cancelled."""
+    RELEASE = "RELEASE"
+    """`RELEASE attempt`: delete the record of the switch, because the source will accept writes again."""
+
+
 class Following(NamedTuple):
     """The parsed arguments of IRONKV FOLLOW. An empty host stands for NO ONE."""
 
@@ -104,6 +125,10 @@ class Following(NamedTuple):
     is_sealed: bool = False
     sentinels: SourceSentinels | None = None
     discard: bool = False
+    step: SwitchStep | None = None
+    attempt: int = 0
+    scanned: tuple[str, int] | None = None
+    """Address of the source, if the tool has copied the keys itself (`--mode scan`)."""
 
 
 def parse_follow(args: Args) -> Following:
@@ -114,9 +139,7 @@ def parse_follow(args: Args) -> Following:
     words = [decode_text(word) for word in args[2:]]
     upper = [word.upper() for word in words]
     if upper[:2] == ["NO", "ONE"]:
-        if upper[2:] not in ([], ["DISCARD"]):
-            raise SyntaxFault
-        return Following(discard=len(upper) == 3)
+        return _parse_ending(upper[2:], args[4:])
     host = words[0]
     port = integer(args[3])
     if not is_host(host):
@@ -130,6 +153,32 @@ def parse_follow(args: Args) -> Following:
     if rest:
         raise SyntaxFault
     return Following(host, port, tls, *login, sentinels)
+
+
+def _parse_ending(words: list[str], args: Args) -> Following:
+    """Parse what follows NO ONE. `words` are the `args` in upper case."""
+    match words:
+        case [] | ["DISCARD"]:
+            return Following(discard=bool(words))
+        case ["CANCEL" | "PREPARE" as step]:
+            return Following(step=SwitchStep(step))
+        case ["COMMIT" | "RELEASE" as step, _]:
+            return Following(step=SwitchStep(step), attempt=integer(args[1]))
+        case ["COMMIT", _, _]:
+            try:
+                scanned = parse_address(decode_text(args[2]))
+            except ValueError as error:
+                raise CommandError(f"ERR {error}") from None
+            return Following(step=SwitchStep.COMMIT, attempt=integer(args[1]), scanned=scanned)
+    raise SyntaxFault
+
+
+def _level(args: Args) -> int:
+    """Return the feature level that a request needs. Version 0.4.0 knows no `SwitchStep`."""
+    match [word.upper() for word in args[2:5]]:
+        case [b"NO", b"ONE", word] if decode_text(word) in SwitchStep.__members__:
+            return RECORDED_SWITCH
+    return 0
 
 
 def _take_login(words: list[str]) -> tuple[str, str, bool]:
@@ -194,6 +243,7 @@ declare(
     Route.WRITE,
     "write admin noscript no_multi +ends_entry +has_password +audited +audits_arguments +needs_slots",
     check=parse_follow,
+    level=_level,
     secrets_from=4,
     counterparts="replicaof slaveof",
 )
@@ -201,10 +251,13 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
     """Take over the data of a Redis server and follow it, or end this.
 
     IRONKV FOLLOW (host port [TLS] [AUTH username password]
-    [SENTINELS master-name config-epoch addresses [AUTH username password]] | NO ONE [DISCARD])
+    [SENTINELS master-name config-epoch addresses [AUTH username password]] |
+    NO ONE [DISCARD | CANCEL | PREPARE | COMMIT attempt [scanned-address] | RELEASE attempt])
     """
     wanted = parse_follow(args)
     keyspace = db.keyspace
+    if wanted.step is not None:
+        return _take_step(keyspace, wanted, now_ms)
     if not wanted.host:
         return _end(keyspace, now_ms, discard=wanted.discard)
     refuse_during_move(db)
@@ -218,7 +271,7 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
         _check_empty(keyspace)
         # Expired keys may still be stored. They would come back to life when the time is set back below.
         keyspace.flush()
-        keyspace.tables.replace(SWITCHED_FROM, ())
+        _record_switch(keyspace, ())
     # The phase CONNECTING makes `_begin` check again that the cluster is empty. After a failed migration that
     # check must be skipped: the keys are those of the failed migration, and may be deleted.
     phase = Phase.CONNECTING if current is None else Phase.TRANSFER
@@ -254,6 +307,46 @@ def _check_empty(keyspace: Keyspace) -> None:
             raise CommandError(f"ERR the cluster is in use: {table.blocks_migration}")
 
 
+def _take_step(keyspace: Keyspace, wanted: Following, now_ms: int) -> Reply:
+    """Apply a `SwitchStep`.
+
+    A COMMIT can outlive its tool, for example in the log of a leader that has lost its majority. Without the
+    number, it could take effect after the operator has let the source accept writes again.
+    """
+    switch = SWITCH.of(keyspace)
+    if wanted.step in (SwitchStep.CANCEL, SwitchStep.PREPARE):
+        keyspace.tables.replace(SWITCH, switch._replace(attempt=switch.attempt + 1))
+        return [switch.attempt + 1, standing_of(keyspace).value]
+    if wanted.attempt != switch.attempt:
+        raise CommandError("ERR this attempt was cancelled")
+    if wanted.step is SwitchStep.RELEASE:
+        _record_switch(keyspace, ())
+    elif MIGRATION.of(keyspace) is not None:
+        return _end(keyspace, now_ms, discard=False)
+    elif wanted.scanned is not None:
+        delete(keyspace.database(0), SCAN_MARK)
+        _record_switch(keyspace, source_names([wanted.scanned]))
+    elif standing_of(keyspace) is not Standing.SWITCHED:  # else the tool has repeated its command
+        raise CommandError("ERR the migration was aborted")
+    return OK
+
+
+def standing_of(keyspace: Keyspace) -> Standing:
+    """Return the standing as of the last entry, so that all replicas agree."""
+    if MIGRATION.of(keyspace) or keyspace.database(0).look_at(SCAN_MARK, as_logged=True) is not None:
+        return Standing.MIGRATING
+    if SWITCH.of(keyspace).names:
+        return Standing.SWITCHED
+    if any(database.key_count() for database in keyspace.used()):
+        return Standing.IN_USE
+    return Standing.EMPTY
+
+
+def _record_switch(keyspace: Keyspace, names: tuple[str, ...]) -> None:
+    """Record the source from which the cluster has taken over. Empty `names` delete the record."""
+    keyspace.tables.replace(SWITCH, SWITCH.of(keyspace)._replace(names=names))
+
+
 def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
     """End the migration: keep the data if it is complete, or delete it."""
     current = MIGRATION.of(keyspace)
@@ -268,7 +361,7 @@ def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
             f"ERR the data of {current.address} is not complete{why}. IRONKV FOLLOW NO ONE DISCARD deletes it"
         )
     elif keyspace.feature_level >= RECORDED_SWITCH:
-        keyspace.tables.replace(SWITCHED_FROM, names_of(current))
+        _record_switch(keyspace, names_of(current))
     keyspace.tables.replace(MIGRATION, None)
     keyspace.advance(now_ms)
     return OK

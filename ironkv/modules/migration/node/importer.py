@@ -158,7 +158,7 @@ class RedisImporter(Feature, ReplyReceiver):
         else:
             wanted = parse_follow(args)
             if self.group.leading and not (wanted.host or wanted.discard):
-                return self._leases.run_switch(client, command, args)
+                return self._leases.run_switch(client, command, args, wanted.step)
         return self.server.writes.run(client, command, args)
 
     def _replaces_keys(self) -> bool:

@@ -15,8 +15,9 @@ from collections.abc import Collection
 from typing import Final
 
 from ironkv.errors import CommandError
+from ironkv.modules.migration.commands.follow import SwitchStep, standing_of
 from ironkv.modules.migration.state.migration import MIGRATION
-from ironkv.modules.migration.state.switch import SCAN_MARK, SWITCHED_FROM, RelayState, names_of
+from ironkv.modules.migration.state.switch import SWITCH, RelayState, Standing, names_of
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -32,6 +33,8 @@ SHARE: Final = 0.9
 """Part of that time for which the proxy may use the lease, because its clock may run more slowly."""
 LATE_S: Final = 0.25
 """Seconds for which leases are still withheld after a waiting switch was due to continue."""
+PREPARED_S: Final = 2.0
+"""Seconds for which leases are withheld after PREPARE, so that no relayed write meets the source's fence."""
 SEEN_S: Final = 3.0
 """Seconds after its last question for which INFO counts a proxy."""
 
@@ -64,8 +67,10 @@ class RelayLeases(Feature):
             self._term = term
             self._expired_at = clock.boot_s() + LEASE_S
 
-    def run_switch(self, client: Client, command: Command, args: Args) -> bool:
-        """Run IRONKV FOLLOW NO ONE on the leader, once no lease is valid. This is a `Step`."""
+    def run_switch(self, client: Client, command: Command, args: Args, step: SwitchStep | None) -> bool:
+        """Run IRONKV FOLLOW NO ONE on the leader. A switch and PREPARE wait until no lease is valid."""
+        if step in (SwitchStep.CANCEL, SwitchStep.RELEASE):
+            return self.server.writes.run(client, command, args)
         self._notice_term()
         wait_s = self._expired_at - clock.boot_s()
         if wait_s > 0:
@@ -74,6 +79,8 @@ class RelayLeases(Feature):
             client.suspend("leases of relays")
             self.group.scheduler.call_later(wait_s + 0.001, client.resume)
             return False
+        if step is SwitchStep.PREPARE:
+            self._withheld_until = clock.boot_s() + PREPARED_S
         self._switching = [*(each for each in self._switching if each.pending), client]
         return self.server.writes.run(client, command, args)
 
@@ -111,21 +118,24 @@ class RelayLeases(Feature):
         keyspace = self.keyspace
         migration = MIGRATION.of(keyspace)
         if migration is not None:
-            if keyspace.slot_ownership is not None:
+            if not all(keyspace.database(0).owned):  # a single shard follows a single server
                 return RelayState.REFUSED, "the source is a Redis Cluster"
             is_other = set(names_of(migration)).isdisjoint(names)
             return RelayState.OTHER if is_other else RelayState.FOLLOWING, ""
-        if switched_from := SWITCHED_FROM.of(keyspace):
-            if set(switched_from).isdisjoint(names):
+        standing = standing_of(keyspace)
+        if standing is Standing.MIGRATING:
+            return RelayState.REFUSED, "the migration uses --mode scan"
+        if standing is Standing.SWITCHED:
+            if set(SWITCH.of(keyspace).names).isdisjoint(names):
                 return RelayState.REFUSED, "the cluster has taken over from another source"
             return RelayState.SWITCHED, ""
-        if keyspace.database(0).look_at(SCAN_MARK, as_logged=True) is not None:
-            return RelayState.REFUSED, "the migration uses --mode scan"
-        return RelayState.NONE, ""
+        if standing is Standing.EMPTY:
+            return RelayState.NONE, ""
+        return RelayState.IN_USE, ""
 
     @reports("migration")
     def _info(self) -> Fields:
         states = [state for _, state in self._proxies.values()]
-        relaying = (RelayState.NONE, RelayState.FOLLOWING, RelayState.OTHER)
+        relaying = (RelayState.NONE, RelayState.IN_USE, RelayState.FOLLOWING, RelayState.OTHER)
         yield "migration_relays", sum(state in relaying for state in states)
         yield "migration_relays_to_other_sources", states.count(RelayState.OTHER)

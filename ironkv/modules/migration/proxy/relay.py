@@ -51,6 +51,9 @@ class Relay(Frontend, LinkOwner):
         self._link: NodeLink | None = None
         self._leader: KnownLeader | None = None
         """The node at the other end of `_link`."""
+        self._switched_leader: KnownLeader | None = None
+        """The leader that has last shown the record of the switch."""
+        proxy.accepts_leader = self._accepts_leader
         self._is_asking = False
         self._asked_at = -POLL_EVERY_S
         self._error = ""
@@ -109,6 +112,13 @@ class Relay(Frontend, LinkOwner):
 
     # -- the leader
 
+    def _accepts_leader(self, leader: KnownLeader) -> bool:
+        """Return whether clients may use a leader. One of the first shard must have shown the record.
+
+        Otherwise the requests that wait during an outage would run on a cluster that was wiped meanwhile.
+        """
+        return leader is self._switched_leader or leader is not self._proxy.shards.first.tracker.leader
+
     def _hurry(self) -> None:
         """Ask at once for a client that waits, unless the last question was in vain."""
         if self._route.expires_at > 0 and not self._error:
@@ -138,10 +148,11 @@ class Relay(Frontend, LinkOwner):
             self._error = text_of(wire)
             return
         self._error = ""
+        self._switched_leader = self._leader if route.state is RelayState.SWITCHED else None
         if route.destination is not before:
             if before is Destination.CLUSTER:
                 for client in [*self._proxy.clients]:
-                    client.finish()
+                    client.close()
             self._wake_clients()
         self._proxy.wake()
 

@@ -1,10 +1,10 @@
-"""Record of the switch: from which source the cluster has taken over, for proxies that relay to a source."""
+"""Record of the switch, from which the tool and the relaying proxies learn whether it has happened."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import Enum
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.modules.migration.state.migration import Migration, format_address
 from ironkv.state.tables.table import Table, TableFields
@@ -14,10 +14,12 @@ SCAN_MARK: Final = b"ironkv:migration"
 
 
 class RelayState(bytes, Enum):
-    """What the leader says about the source of a proxy (IRONKV RELAY). The first three come with a lease."""
+    """What the leader says about the source of a proxy (IRONKV RELAY). The first four come with a lease."""
 
     NONE = b"none"
-    """There is no migration, and no switch is recorded."""
+    """There is no migration, no switch is recorded, and the cluster is empty."""
+    IN_USE = b"in-use"
+    """The same, but the cluster has keys. They may be newer than those of the source."""
     FOLLOWING = b"following"
     """The cluster migrates from this source."""
     OTHER = b"other"
@@ -44,17 +46,40 @@ def names_of(migration: Migration) -> tuple[str, ...]:
     return source_names(migration.sentinels.endpoints(), migration.sentinels.master_name)
 
 
-class SwitchTable(Table[tuple[str, ...]]):
-    """The names of the source if the last migration has ended with a switch. The next one empties it."""
+class Switch(NamedTuple):
+    """What the log says about the switch."""
 
-    def empty(self) -> tuple[str, ...]:
-        return ()
-
-    def to_fields(self, contents: tuple[str, ...]) -> TableFields:
-        return {b"switched from": [name.encode() for name in contents]} if contents else {}
-
-    def from_fields(self, fields: TableFields) -> tuple[str, ...]:
-        return tuple(name.decode() for name in fields.pop(b"switched from", ()))
+    attempt: int = 0
+    """Number of the only attempt that may still commit. Raising it cancels those that are on their way."""
+    names: tuple[str, ...] = ()
+    """The names of the source from the switch on, until its release or the next migration by replication."""
 
 
-SWITCHED_FROM: Final = SwitchTable(15, "switched_from")
+class SwitchTable(Table[Switch]):
+    """The record of the switch. It outlasts FLUSHALL, which an application may send."""
+
+    def empty(self) -> Switch:
+        return Switch()
+
+    def to_fields(self, contents: Switch) -> TableFields:
+        if contents == Switch():
+            return {}
+        return {b"switch": [contents.attempt, [name.encode() for name in contents.names]]}
+
+    def from_fields(self, fields: TableFields) -> Switch:
+        attempt, names = fields.pop(b"switch", Switch())
+        return Switch(attempt, tuple(name.decode() for name in names))
+
+
+SWITCH: Final = SwitchTable(15, "switch")
+
+
+class Standing(bytes, Enum):
+    """Whose keys the cluster has."""
+
+    EMPTY = b"empty"
+    MIGRATING = b"migrating"
+    """The keys are a copy, by replication or by a scan."""
+    SWITCHED = b"switched"
+    IN_USE = b"in-use"
+    """The keys are the cluster's own, without a record: for example, version 0.4.0 has made the switch."""

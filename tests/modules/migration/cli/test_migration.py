@@ -91,7 +91,7 @@ def test_nothing_is_lost_or_doubled_when_leaders_die(
     assert load.writes > RATE
     check_equality(source, cluster, load, expired_at)
     with source.connect() as theirs:
-        assert ctl(cluster, "--release-source", address) == 0
+        assert ctl(cluster, "--release-source", "--force", address) == 0
         assert theirs.call("SET", "a", 1) == "OK"
         assert theirs.call("CONFIG", "GET", "min-replicas-to-write") == [b"min-replicas-to-write", b"0"]
 
@@ -198,7 +198,7 @@ def test_a_source_with_tls_refuses_writes_after_a_restart(
         source.start()
         with source.connect() as client, pytest.raises(ErrorReply, match="NOREPLICAS"):
             client.call("SET", "a", 1)
-        assert ctl(cluster, "--cacert", authority.file, "--release-source", address) == 0
+        assert ctl(cluster, "--cacert", authority.file, "--release-source", "--force", address) == 0
         source.kill()
         source.start()
         with source.connect() as client:

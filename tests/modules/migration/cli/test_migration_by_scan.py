@@ -283,6 +283,7 @@ def test_functions_and_the_name_of_the_mark_are_not_lost_silently(
         )
 
     def load_and_delay(fence: source_fence.SourceFence) -> None:
+        monkeypatch.setattr(source_fence.SourceFence, "delay", delay)
         load("late")
         delay(fence)
 

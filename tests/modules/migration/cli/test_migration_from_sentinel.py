@@ -20,7 +20,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from ironkv.admin.client.connection import ErrorReply, info, maps
-from ironkv.modules.migration.cli import migration_steps
+from ironkv.modules.migration.cli import migration_steps, switch_log
 from ironkv.modules.migration.cli.source_fence import FENCE
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM
@@ -274,10 +274,42 @@ def test_switch_during_a_failover(
         assert "waiting for the source" in succeeded(migrate(cluster, "--finish"))
     check_numbers(cluster, source.wait_for_successor(first), acknowledged[certain_from:])
     assert all(map(is_fenced, others))
-    released = ironkv("migrate", "--release-source", source.url)
+    released = migrate(cluster, "--release-source", "--force", source.url)
     assert released.out.count("accepts writes again") == 2
     assert first.address in released.err
     assert not any(map(is_fenced, others))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("moment", ["pause", "fence"])
+def test_failover_within_the_switch_leaves_one_writable_server(
+    source: WatchedSource, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, moment: str
+) -> None:
+    """Sentinel fails over by itself, because the pause also delays its messages through the primary."""
+    first = source.servers[0]
+    commit = switch_log.commit
+
+    def fail_over(*ignored: Any) -> None:
+        source.wait_for_successor(first)
+
+    def late_commit(*arguments: Any) -> None:
+        fail_over()
+        commit(*arguments)
+
+    with writing(source) as acknowledged:
+        succeeded(migrate(cluster, source.url))
+        with monkeypatch.context() as patch:
+            if moment == "pause":
+                patch.setattr(migration_steps, "_check_unchanged", fail_over)
+            else:
+                patch.setattr(switch_log, "commit", late_commit)
+            ran = migrate(cluster, "--finish")
+        print(ran)
+        primary = source.wait_for_successor(first)
+        assert is_fenced(primary) == (ran.status == 0) == (status(cluster)["migration_state"] == "none")
+        succeeded(migrate(cluster, "--finish"))
+    assert is_fenced(primary)
+    check_numbers(cluster, primary, acknowledged)
 
 
 @pytest.mark.nightly

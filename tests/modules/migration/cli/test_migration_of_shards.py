@@ -72,7 +72,7 @@ def end_move(source: SourceServer, target: SourceServer) -> None:
 def unable_to_end_at_the_second_shard(
     leader: ClusterClient, *words: Any, real: Any = ClusterClient.call, **options: Any
 ) -> Any:
-    if leader.name == "shard2" and words[2:] == ("NO", "ONE"):
+    if leader.name == "shard2" and words[2:5] == ("NO", "ONE", "COMMIT"):
         raise OSError("it is down")
     return real(leader, *words, **options)
 
@@ -141,5 +141,7 @@ def test_each_primary_gets_a_shard(
     with pytest.raises(ErrorReply, match="NOREPLICAS"):
         call(one, "SET", "b", 1)
     assert call(two, "CONFIG", "GET", "min-replicas-to-write")[1] != b"0", "it could be promoted"
-    assert ironkv("migrate", "--release-source", address).out.count("accepts writes again") == 3
+    released = ironkv("migrate", "-p", first.port, "--release-source", "--force", address)
+    assert "the cluster does not say" in released.out
+    assert released.out.count("accepts writes again") == 3
     assert call(one, "SET", "b", 1) == "OK"

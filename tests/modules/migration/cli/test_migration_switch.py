@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -13,8 +14,7 @@ import pytest
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.modules.migration.cli import index_copy, migration_steps, scan_source, source_fence
-from ironkv.modules.migration.state.switch import SCAN_MARK
-from ironkv.testing import Server
+from ironkv.testing import Server, wait_for
 from tests.modules.archive.helpers import Ran, ironkv
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.modules.shards.cli.test_shard_directories import state_of
@@ -179,7 +179,7 @@ def before_first(
 
 
 def ends_migration(words: list[str]) -> bool:
-    return words in (["IRONKV", "FOLLOW", "NO", "ONE"], ["DEL", SCAN_MARK.decode()])
+    return words[:5] == ["IRONKV", "FOLLOW", "NO", "ONE", "COMMIT"]
 
 
 def after_pause(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object], *, is_last: bool) -> None:
@@ -228,6 +228,100 @@ def test_source_that_can_only_be_paused_loses_no_write_silently(
     else:
         assert ran.status == 1
         assert "may lack the last writes" in ran.err
+
+
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+def test_interrupted_switch_cannot_happen_later(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str
+) -> None:
+    commits: list[list[str]] = []
+
+    def is_commit(words: list[str]) -> bool:
+        commits[:] = [words]
+        return ends_migration(words)
+
+    before_first(monkeypatch, is_commit, lambda: signal.raise_signal(signal.SIGHUP))
+    assert "the source accepts writes again" in switch(ours, theirs, mode).out
+    assert theirs.call("SET", "more", 1) == "OK"
+    with pytest.raises(ErrorReply, match="cancelled"):
+        ours.call(*commits[0])
+
+
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+def test_all_steps_know_of_a_completed_switch(ours: Client, theirs: Client, mode: str) -> None:
+    address = f"127.0.0.1:{theirs.socket.getpeername()[1]}"
+    assert switch(ours, theirs, mode).status == 0
+    assert "has happened already" in migrate(ours, "--finish").out
+    assert "has happened already" in migrate(ours, "--mode", "scan", "--finish", address).err
+    assert "has happened" in migrate(ours, "--abort").err
+    assert "has taken over" in migrate(ours, "--release-source", address).err
+    assert "does not say" in ironkv("migrate", "-p", 1, "--release-source", address).err
+    assert source_fence.is_fenced(theirs)
+    assert migrate(ours, "--release-source", "--force", address).status == 0
+    assert theirs.call("SET", "more", 1) == "OK"
+    assert "in-use" in str(ours.call("IRONKV", "FOLLOW", "NO", "ONE", "CANCEL")), "the record is gone"
+
+
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+@pytest.mark.parametrize("has_committed", [False, True])
+def test_switch_with_an_unknown_outcome_keeps_the_fence(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch, mode: str, has_committed: bool
+) -> None:
+    call = ClusterClient.call
+    commits: list[Any] = []
+
+    def silent_from_the_commit_on(client: ClusterClient, *words: Any) -> Any:
+        if ends_migration([*words]):
+            commits.append(words)
+        if commits:
+            raise OSError("no leader")
+        return call(client, *words)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ClusterClient, "call", silent_from_the_commit_on)
+        assert "The switch may still happen" in switch(ours, theirs, mode).err
+    assert source_fence.is_fenced(theirs)
+    if has_committed:
+        ours.call(*commits[0])
+    released = migrate(ours, "--release-source", f"127.0.0.1:{theirs.socket.getpeername()[1]}")
+    assert (released.status, source_fence.is_fenced(theirs)) == (int(has_committed), has_committed)
+    with pytest.raises(ErrorReply, match="cancelled"):
+        ours.call(*commits[0])
+
+
+def test_abort_lowers_the_fence_that_a_killed_switch_has_left_at_a_replica(
+    ours: Client, theirs: Client, source: SourceServer, tmp_path: Path
+) -> None:
+    options = "--replicaof", "127.0.0.1", str(source.port), "--masterauth", PASSWORD
+    with running_source(tmp_path / "replica", *options) as replica, replica.connect() as client:
+        assert migrate(ours, f"127.0.0.1:{source.port}").status == 0
+        wait_for(lambda: info(theirs.call("INFO"))["connected_slaves"] == "2", "the replica is connected")
+        source_fence.SourceFence(client).refuse()
+        assert migrate(ours, "--abort").status == 0
+        assert not source_fence.is_fenced(client)
+
+
+@pytest.mark.parametrize("may_refuse", [False, True])
+def test_source_that_dies_behind_its_fence_casts_doubt_only_if_it_was_merely_paused(
+    ours: Client, theirs: Client, source: SourceServer, monkeypatch: pytest.MonkeyPatch, may_refuse: bool
+) -> None:
+    if not may_refuse:
+        theirs.call("ACL", "SETUSER", "default", "-config")
+    before_first(monkeypatch, ends_migration, source.kill)
+    ran = switch(ours, theirs, "replica")
+    assert ran.status == int(not may_refuse)
+    assert "FLUSHALL" not in ran.err, "the cluster may have writes of relayed clients already"
+    assert ours.call("INCR", "old") == 2
+
+
+def test_source_before_redis_7_stays_paused(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(source_fence, "info", lambda reply: info(reply) | {"redis_version": "6.2.6"})
+    assert "it delays writes" in switch(ours, theirs, "replica").out
+    theirs.set_timeout(0.05)
+    with pytest.raises(TimeoutError):
+        theirs.call("EVAL", "return 1", 0)
 
 
 def test_scan_copies_changes_without_events_after_an_early_end_of_the_pause(

@@ -17,7 +17,7 @@ import pytest
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
-from ironkv.testing import Cluster, free_ports, wait_for
+from ironkv.testing import Cluster, ShardedCluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.archive.helpers import ironkv
 from tests.modules.migration.cli.test_migration_from_sentinel import (
@@ -181,6 +181,16 @@ def test_tls_is_verified_and_a_scan_is_refused(tmp_path: Path, monkeypatch: pyte
             assert "does not work with --mode scan" in ran.err
             succeeded(migrate(cluster, f"redis://127.0.0.1:{source.port}"))
             assert "relays to another source" in migrate(cluster, "--finish").err
+
+
+def test_a_cluster_with_one_shard_keeps_the_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", SOURCE_PASSWORD)
+    with running_source(tmp_path / "redis") as source, ShardedCluster(1, 1, parent=tmp_path) as cluster:
+        node = cluster.nodes[0]
+        address = f"127.0.0.1:{source.port}"
+        succeeded(ironkv("migrate", "-p", node.port, address))
+        with node.connect() as client:
+            assert client.call("IRONKV", "RELAY", address) == [b"following", 900, b""]
 
 
 def test_a_redis_cluster_and_a_login_are_refused(tmp_path: Path) -> None:

@@ -13,9 +13,10 @@ from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.proxy.relayed_client import BUFFER_MAX
 from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.state.switch import RelayState
+from ironkv.state.tables.feature_level import OLDEST
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
-from tests.node.virtual import Cluster, VirtualNode
+from tests.node.virtual import Cluster, Maker, VirtualNode
 
 SWITCH = "IRONKV FOLLOW NO ONE"
 AT_SOURCE = [b"source"]
@@ -90,6 +91,70 @@ def test_the_switch_of_another_source_does_not_count(cluster: Cluster, proxy: Vi
     switch(cluster)
     assert "another source" in proxy.client().ask("GET k")[0]
     assert proxy.relay.problem
+
+
+def test_a_cancelled_attempt_cannot_commit(cluster: Cluster, proxy: VirtualRelay) -> None:
+    follow(cluster)
+    tool = cluster.leader().client().send(f"{SWITCH} PREPARE")
+    cluster.advance(1_200)
+    assert tool.take() == [[1, b"migrating"]]
+    client = proxy.client().send("RPUSH k held")
+    cluster.advance(500)
+    assert not client.take(), "the write would meet the fence"
+    assert cluster.leader().client().ask(f"{SWITCH} CANCEL") == [[2, b"migrating"]]
+    assert "cancelled" in tool.ask(f"{SWITCH} COMMIT 1")[0]
+    cluster.advance(2_000)
+    assert client.take() == AT_SOURCE
+
+
+def test_the_steps_of_the_switch_need_upgraded_members(make_cluster: Maker) -> None:
+    cluster = make_cluster()
+    cluster.levels["node3"] = OLDEST
+    client = cluster.boot().elect("node1").client()
+    for step in ("CANCEL", "prepare", "COMMIT 0", "RELEASE 0"):
+        client.send(f"{SWITCH} {step}")
+        cluster.advance(1_200)
+        assert "needs feature level 5" in client.take()[0]
+
+
+def test_a_release_ends_the_service_from_the_cluster(
+    cluster: Cluster, proxy: VirtualRelay, source: ModelSource
+) -> None:
+    follow(cluster)
+    switch(cluster)
+    assert proxy.client().ask("RPUSH k new") == [1]
+    cluster.leader().client().ask(f"{SWITCH} RELEASE 0")
+    cluster.advance(200)
+    assert "no longer has a record" in proxy.client().ask("GET k")[0]
+    cluster.leader().client().ask("FLUSHALL")
+    assert VirtualRelay(cluster, source).client().ask("GET k") == AT_SOURCE
+
+
+def test_keys_without_a_record_stop_only_a_new_proxy(
+    cluster: Cluster, proxy: VirtualRelay, source: ModelSource
+) -> None:
+    assert proxy.client().ask("GET k") == AT_SOURCE
+    cluster.leader().client().ask("SET k new")
+    cluster.advance(1_200)
+    assert proxy.client().ask("GET k") == AT_SOURCE
+    assert "keys of its own" in VirtualRelay(cluster, source).client().ask("GET k")[0]
+
+
+def test_a_new_leader_gets_requests_only_after_it_has_shown_the_record(
+    cluster: Cluster, proxy: VirtualRelay, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    follow(cluster)
+    switch(cluster)
+    client = proxy.client()
+    assert client.ask("INCR n") == [1]
+    with monkeypatch.context() as patch:
+        patch.setattr(proxy.relay, "_ask", lambda: None)
+        proxy.fail_over()
+        client.send("INCR n")
+        cluster.advance(500)
+        assert not client.take()
+    cluster.advance(500)
+    assert client.take() == [2]
 
 
 def test_a_scan_is_refused(cluster: Cluster, proxy: VirtualRelay) -> None:

@@ -1,22 +1,24 @@
 """A switch under random faults, with three real relays, real nodes, and a model of the source.
 
 The first relay suffers no fault of its own. The others are frozen, cut off and restarted. Meanwhile leaders
-are isolated or replaced, disks stall, and the tool dies and is run again.
+are isolated or replaced, disks stall, and the tool dies or gives up and is run again. An operator then
+cancels the attempt, and releases the source if the log rules out the switch.
 """
 
 from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from math import inf
+from typing import Any
 
 import pytest
 
 from ironkv.modules.migration.node import relay_leases
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
-from tests.node.virtual import Client, Cluster
+from tests.node.virtual import Cluster
 from tests.proxy.virtual import Application
 
 STEP_MS = 20
@@ -74,7 +76,9 @@ class World:
         self.switched_at = inf
         self.writers = [Writer(self, position) for position in range(3)]
         self._repairs: list[tuple[float, Callable[[], object]]] = []
-        self._tool: Client | None = None
+        self._tool = self._switch()
+        self._may_fail = False
+        """Whether the tool may give up waiting for a reply."""
         self._cluster_is_well_at = 0.0
 
     def run(self, ms: float, *, faults: int = 0, switches: bool = False) -> None:
@@ -85,22 +89,48 @@ class World:
                 repair[1]()
             if faults and self.chance.random() < 0.04:
                 self.chance.choice([self._harm_proxy, self._harm_cluster][:faults])()
-            if switches and self.switched_at == inf:
-                self._run_tool(dies=faults == 2)
+            if switches:
+                self._may_fail = faults == 2
+                next(self._tool, None)
             self.cluster.advance(STEP_MS)
             if has_switched(self.cluster):
+                assert self.source.is_fenced, "the source and the cluster both accept writes"
                 self.switched_at = min(self.switched_at, self.cluster.now)
             for writer in self.writers:
                 writer.step()
 
-    def _run_tool(self, *, dies: bool) -> None:
-        self.source.is_fenced = True
-        if self._tool is None:
-            self._tool = self.chance.choice([*self.cluster.nodes.values()]).client()
-            self._tool.send("IRONKV FOLLOW NO ONE")
-        elif self._tool.take() or (dies and self.chance.random() < 0.01):
-            self._tool.vanish()
-            self._tool = None
+    def _switch(self) -> Generator[None, None, None]:
+        """Take the steps of `ironkv migrate` until the log shows the switch. Each `yield` lets time pass."""
+        while True:
+            match (yield from self._ask("PREPARE")):
+                case [number, b"migrating"]:
+                    self.source.is_fenced = True
+                    yield
+                    yield from self._ask(f"COMMIT {number}", patience=0.9)
+            match (yield from self._ask("CANCEL")):
+                case [_, b"switched"]:
+                    return
+                case [_, b"migrating"]:
+                    self.source.is_fenced = False
+                    while self._may_fail and self.chance.random() < 0.97:
+                        yield
+
+    def _ask(self, step: str, patience: float = 0.995) -> Generator[None, None, Any]:
+        """Return the reply to a step, or None. `patience` is the probability of waiting once more."""
+        client = self.chance.choice([*self.cluster.nodes.values()]).client()
+        request = f"IRONKV FOLLOW NO ONE {step}"
+        if self._may_fail and self.chance.random() < 0.3 and step.startswith("COMMIT"):
+            self._repair_later(lambda: client.send(request))  # the network delivers it after the tool is gone
+            return None
+        client.send(request)
+        yield
+        while not (replies := client.take()):
+            if self._may_fail and self.chance.random() > patience:
+                if self.chance.random() < 0.5:
+                    client.vanish()
+                return None
+            yield
+        return replies[0]
 
     def _repair_later(self, repair: Callable[[], object]) -> float:
         due = self.cluster.now + self.chance.uniform(50, 2_500)
@@ -147,12 +177,13 @@ def test_switch_under_faults(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, 
     faults = 1 if seed % 3 == 0 else 2
     lease_s = chance.choice([0.05, 0.3, 1.0] if faults == 1 else [0.05, 0.3, 1.0, 3.0])
     monkeypatch.setattr(relay_leases, "LEASE_S", lease_s)
+    monkeypatch.setattr(relay_leases, "PREPARED_S", chance.choice([0.0, 2.0] if faults == 2 else [2.0]))
     monkeypatch.setattr(clock, "may_stop", lambda: chance.random() < 0.2)
     world = World(cluster, chance)
     follow(cluster)
     world.run(chance.uniform(100, 1_000), faults=faults)
     began = cluster.now
-    world.run(2_500, faults=faults, switches=True)
+    world.run(2_500 * faults, faults=faults, switches=True)
     if faults == 1:
         assert world.writers[0].wrote_to_cluster_at - began < 2_000
     for _ in range(100):

@@ -11,7 +11,7 @@ import hiredis
 from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.commands.follow import EffectKind
 from ironkv.modules.migration.proxy.relay import Relay, RelaySource
-from ironkv.modules.migration.state.switch import SWITCHED_FROM
+from ironkv.modules.migration.state.switch import SWITCH
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.link import NodeAddress
 from tests.modules.migration.test_failovers import begin_transfer, post
@@ -31,7 +31,7 @@ def follow(cluster: Cluster, source: str = "redis 1") -> None:
 
 
 def has_switched(cluster: Cluster) -> bool:
-    return any(SWITCHED_FROM.of(node.server.group.keyspace) for node in cluster.nodes.values())
+    return any(SWITCH.of(node.server.group.keyspace).names for node in cluster.nodes.values())
 
 
 class ModelSource:

@@ -1,0 +1,129 @@
+"""The tool's side of the switch in the cluster's log, which alone says whether the switch has happened.
+
+A COMMIT without a reply may still take effect. So a step that depends on the outcome first logs a CANCEL.
+Behind that entry, no earlier attempt can commit, and the reply says whether one has.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.cli import output
+from ironkv.cli.failure import Refused
+from ironkv.modules.migration.cli import source_fence, source_replicas
+from ironkv.modules.migration.cli.source_fence import SourceFence
+from ironkv.modules.migration.state.switch import Standing
+
+ERRORS: Final = (OSError, ErrorReply, ProtocolFault, Refused)
+_END: Final = ("IRONKV", "FOLLOW", "NO", "ONE")
+
+
+class NoRecord(Refused):
+    """Error: the cluster has a feature level that does not record a switch."""
+
+
+class Attempt(NamedTuple):
+    """The only attempt that may commit at a shard, and the shard's standing when it began."""
+
+    leader: ClusterClient
+    number: int
+    standing: Standing
+
+
+def settle(leader: ClusterClient) -> Attempt:
+    """Cancel all earlier attempts, and learn whether one has committed. Raises NoRecord, OSError."""
+    return _next_attempt(leader, "CANCEL")
+
+
+def prepare(leader: ClusterClient) -> Attempt:
+    """Do what `settle` does, and let the relaying proxies hold their requests for the switch."""
+    return _next_attempt(leader, "PREPARE")
+
+
+def _next_attempt(leader: ClusterClient, step: str) -> Attempt:
+    try:
+        reply = leader.call(*_END, step)
+    except ErrorReply as error:
+        if "syntax error" in str(error) or "feature level" in str(error):  # version 0.4.0 says the first
+            raise NoRecord("the cluster cannot record a switch yet: upgrade all members first") from None
+        raise
+    match reply:
+        case [int(number), bytes(standing)]:
+            return Attempt(leader, number, Standing(standing))
+    raise ProtocolFault(f"unexpected reply to {step}")
+
+
+def commit(
+    attempts: Sequence[Attempt], fences: Sequence[SourceFence], replicas: Sequence[Access], scanned: str = ""
+) -> None:
+    """Make the switch behind raised fences. `scanned` is the source's address for `--mode scan`.
+
+    Raises Refused or KeyboardInterrupt. The fences are then lowered only if the log rules out the switch.
+    """
+    address = [scanned] if scanned else []
+    try:
+        for attempt in attempts:
+            attempt.leader.call(*_END, "COMMIT", attempt.number, *address)
+    except (*ERRORS, KeyboardInterrupt) as error:
+        standings = _standings_after_failure(attempts)
+        if standings == {Standing.MIGRATING}:
+            try:
+                source_fence.undo(fences)
+            finally:
+                if not any(fence.is_inherited for fence in fences):
+                    source_replicas.unfence(replicas)
+            if isinstance(error, KeyboardInterrupt):
+                raise
+            raise Refused(f"{error}. The switch has not happened: repeat --finish") from error
+        if standings != {Standing.SWITCHED}:
+            _reject_delayed(fences)
+            state = "The switch may still happen"
+            if len(attempts) > 1:
+                state = "Some shards may accept writes already"
+            raise Refused(
+                f"{str(error) or 'interrupted'}. {state}, so the source accepts no writes: repeat --finish"
+            ) from error
+    try:
+        source_fence.confirm(fences)
+    finally:
+        _reject_delayed(fences)
+
+
+def _standings_after_failure(attempts: Sequence[Attempt]) -> set[Standing]:
+    """Settle the attempts, and return the standings of their shards; none if any shard does not tell."""
+    with contextlib.suppress(OSError):  # the terminal may be gone
+        output.line("asking the cluster whether the switch has happened")
+    try:
+        for attempt in attempts:
+            attempt.leader.close()  # the reply to COMMIT may still arrive there
+        return {settle(attempt.leader).standing for attempt in attempts}
+    except (*ERRORS, KeyboardInterrupt):
+        return set()
+
+
+def _reject_delayed(fences: Sequence[SourceFence]) -> None:
+    for fence in fences:
+        with contextlib.suppress(*ERRORS):  # the pause ends by itself
+            fence.reject_delayed()
+
+
+def revoke(attempts: Sequence[Attempt], *, force: bool) -> None:
+    """Delete the record of any switch, so that no proxy serves from the cluster beside a released source.
+
+    Raises Refused if the cluster has taken over, unless forced.
+    """
+    standings = {attempt.standing for attempt in attempts}
+    if not force and standings & {Standing.SWITCHED, Standing.IN_USE}:
+        raise Refused(
+            "the cluster has taken over, and may have writes that the source lacks. To go back without these "
+            "writes, stop the cluster's clients, and add --force"
+        )
+    for attempt in attempts:  # also during a scan, which keeps the record of an earlier switch
+        attempt.leader.call(*_END, "RELEASE", attempt.number)
+    if Standing.SWITCHED in standings:
+        output.line("proxies: those with --relay-to refuse their clients. Give these the source's address")
