@@ -52,6 +52,8 @@ def main(arguments: Sequence[str]) -> int:
         parser.error(f"no such section: {', '.join(sorted(unknown))}")
     if "docs" in options.sections and options.only:
         parser.error("the tables of the documentation need all rows: omit --only")
+    if "docs" in options.sections and options.clients != ways.CLIENTS:
+        parser.error(f"the tables of the documentation are for {ways.CLIENTS} clients: omit --clients")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all servers are stopped
     log = _narrator()
     parent = disk_directory(options.data_dir)
@@ -69,7 +71,7 @@ def main(arguments: Sequence[str]) -> int:
         wanted = set(summary.SECTIONS)
     for section in (s for s in SECTIONS if s in wanted):
         log(f"== {section}")
-        _measure(section, report, parent, options.only, log)
+        _measure(section, report, parent, options.only, options.clients, log)
         report.write_json(out / "bench.json")
     if "docs" in options.sections:
         log(f"renewed: {', '.join(summary.renew(report))}")
@@ -79,7 +81,9 @@ def main(arguments: Sequence[str]) -> int:
     return 0 if report.is_met() else 1
 
 
-def _measure(section: str, report: Report, parent: Path, only: str, log: Callable[[str], None]) -> None:
+def _measure(
+    section: str, report: Report, parent: Path, only: str, clients: int, log: Callable[[str], None]
+) -> None:
     def is_wanted(name: str) -> bool:
         return re.search(only, name, re.IGNORECASE) is not None
 
@@ -90,7 +94,9 @@ def _measure(section: str, report: Report, parent: Path, only: str, log: Callabl
                 parent, report.rounds, 1_600 if quick else 6_400, is_wanted, log
             )
         case "ways":
-            report.ways = ways.measure(parent, report.rounds, 1_600 if quick else 3_200, is_wanted, log)
+            report.ways = ways.measure(
+                parent, report.rounds, 1_600 if quick else 3_200, clients, is_wanted, log
+            )
         case "durable":
             report.durable = durable.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
         case "memory":
@@ -163,6 +169,13 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--quick", action="store_true", help="rough results in a few minutes")
     parser.add_argument(
         "--only", default="", metavar="REGEX", help="names of workloads, data sets or commands"
+    )
+    parser.add_argument(
+        "--clients",
+        type=int,
+        default=ways.CLIENTS,
+        metavar="N",
+        help=f"plain clients of ways ({ways.CLIENTS})",
     )
     parser.add_argument("--rounds", type=int, help="rounds of which the median is reported (3)")
     parser.add_argument(

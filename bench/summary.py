@@ -90,8 +90,11 @@ def blocks(report: Report) -> dict[str, str]:
         texts["recommended"] = _recommended("speed", lambda name, style: report.workloads[name][style].speeds)
     if report.ways:
         for name, table in (("ways", ways.time_table), ("rates", ways.rate_table)):
-            tables = [_table(*table(report.ways, style, _range)) for style in STYLES]
-            texts[name] = "\n\n".join([*tables, with_ranges])
+            tables = [_table(*table(report.ways, style, _range)) for style in ways.STYLES]
+            texts[name] = "\n\n".join(
+                [*tables, f"Here, plain clients are {ways.CLIENTS} connections. {with_ranges}"]
+            )
+        texts["proxy"] = _through_proxy(report)
         texts["recommended_rates"] = _recommended(
             "rate", lambda name, style: report.ways[name][style].to_redis(ways.PROXY)
         )
@@ -105,7 +108,9 @@ def blocks(report: Report) -> dict[str, str]:
         texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}"
         texts["faults_overview"] = _table(*report.faults.short_table(_range))
     if report.workloads and report.durable and report.memory:
-        texts["overview"] = _table(["", f"IronKV beside Redis {redis_version()}"], _overview(report))
+        texts["overview"] = _table(
+            ["clients of the leader", f"IronKV beside Redis {redis_version()}"], _overview(report)
+        )
     if report.load > report.machine.cores:
         for name in texts.keys() - {"machine", "memory"}:
             texts[name] += f"\n\n{OVERLOADED}"
@@ -136,6 +141,17 @@ def _recommended(what: str, ratios: Callable[[str, str], Sequence[float]]) -> st
     """Return a table of comparison.md. `ratios` gives a value for each round, by workload and style."""
     rows = [[use, *(_range(ratios(name, style)) for style in STYLES)] for use, name in RECOMMENDED.items()]
     return _table(["use", *(f"{what}, {style} clients" for style in STYLES)], rows)
+
+
+def _through_proxy(report: Report) -> str:
+    """Return the first table of the README: the recommended way, beside a Redis with the same promise."""
+    rows = [
+        [clients, f"{_range(ways.mean_rate(report.ways, style))} times the rate"]
+        for clients, style in (("1 client", "one client"), (f"{ways.CLIENTS} clients", "plain"))
+    ]
+    redis = f"beside Redis {redis_version()} with two replicas and `WAITAOF`"
+    table = _table(["eight applications through the proxy", redis], rows)
+    return f"{table}\n\nEach client sends one operation at a time. Both have each write on two disks."
 
 
 def _overview(report: Report) -> list[list[str]]:

@@ -17,11 +17,12 @@ from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
 import ironkv.state.commands.registry  # noqa: F401  (fills the table)
+from bench import workloads
 from bench.cost import Server
 from bench.driver import Chunk, Driver, Request, chunk_of
 from bench.durable import WAIT, replicated_redis
 from bench.targets import Target
-from bench.workloads import APPLICATIONS, LOGIN, STYLES, Operation, Style, prepared
+from bench.workloads import APPLICATIONS, LOGIN, Operation, Style, prepared
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.state.commands.table import TABLE, WRITE
 from ironkv.testing import Cluster
@@ -31,6 +32,15 @@ FOLLOWER: Final = "follower"
 PROXY: Final = "proxy"
 NAMES: Final = {DIRECT: "direct", PROXY: "through the proxy", FOLLOWER: "through a follower"}
 """The ways as the tables name them."""
+CLIENTS: Final = 64
+"""Default number of plain clients."""
+STYLES: Final = {
+    "one client": workloads.STYLES["plain"]._replace(connections=1),
+    "plain": workloads.STYLES["plain"]._replace(connections=CLIENTS),
+    "multiplexed": workloads.STYLES["multiplexed"],
+}
+ALONE_SHARE: Final = 16
+"""Divisor of the number of operations for one client, which waits for a commit after each write."""
 MEANS_MAX: Final = {
     (PROXY, "plain"): 1.5,
     (PROXY, "multiplexed"): 1.61,
@@ -140,14 +150,23 @@ def _has_write(requests: Sequence[Request]) -> bool:
 
 
 def measure(
-    parent: Path, rounds: int, operations: int, is_wanted: Callable[[str], bool], log: Callable[[str], None]
+    parent: Path,
+    rounds: int,
+    operations: int,
+    clients: int,
+    is_wanted: Callable[[str], bool],
+    log: Callable[[str], None],
 ) -> Results:
-    """Run each application on all ways in turns. Return nothing if this redis-server lacks WAITAOF."""
+    """Run each application on all ways in turns. Return nothing if this redis-server lacks WAITAOF.
+
+    `clients` is the number of connections in the plain style.
+    """
+    styles = STYLES | {"plain": STYLES["plain"]._replace(connections=clients)}
     found: Results = {}
     try:
         with replicated_redis(parent) as port, prepared(port), entrances(parent) as own:
             for name in filter(is_wanted, APPLICATIONS):
-                found[name] = _measure_application(own, port, name, rounds, operations)
+                found[name] = _measure_application(own, port, name, styles, rounds, operations)
                 for title, costs in found[name].items():
                     ratios = (f"{way} {median(costs.to_direct(way)):.2f}" for way in (FOLLOWER, PROXY))
                     log(f"{name + ', ' + title:<26} {', '.join(ratios)} times the leader's direct time")
@@ -158,7 +177,7 @@ def measure(
 
 
 def _measure_application(
-    own: Entrances, redis_port: int, name: str, rounds: int, operations: int
+    own: Entrances, redis_port: int, name: str, styles: dict[str, Style], rounds: int, operations: int
 ) -> dict[str, Costs]:
     """Return the costs by style, after twice as many operations that create the application's data."""
     operation = APPLICATIONS[name]
@@ -167,15 +186,16 @@ def _measure_application(
     for port in (own.ports[DIRECT], redis_port):
         with Driver(port, 8, LOGIN) as driver:
             driver.run(filling)
-    found = {title: Costs() for title in STYLES}
-    for title, style in STYLES.items():
+    found = {title: Costs() for title in styles}
+    for title, style in styles.items():
         costs = found[title]
+        count = operations // ALONE_SHARE if style.connections == 1 else operations
         for _ in range(rounds):
             # Each way gets new operations. Repeated ones would often change nothing, and need no entry.
             for way in own.ports:
-                load, _ = loads(operation, rng, style.depth, operations)
+                load, _ = loads(operation, rng, style.depth, count)
                 costs.samples.setdefault(way, []).append(own.sample(way, load, style))
-            _, load = loads(operation, rng, style.depth, operations)
+            _, load = loads(operation, rng, style.depth, count)
             with Driver(redis_port, style.connections, LOGIN) as driver:
                 costs.redis_per_second.append(len(load) * style.depth / driver.run(load))
     return found
@@ -242,6 +262,11 @@ def rate_table(found: Results, title: str, shown: Shown) -> tuple[list[str], lis
         means = map(_means, zip(*ratios.values(), strict=True))
         rows.append(["geometric mean", *(shown(each, 2) for each in means)])
     return [f"{title}: rate to Redis with WAITAOF", *NAMES.values()], rows
+
+
+def mean_rate(found: Results, title: str) -> list[float]:
+    """Return the rate through the proxy as a multiple of the replicated Redis's: the mean of each round."""
+    return _means(styles[title].to_redis(PROXY) for styles in found.values())
 
 
 def answers(found: Results) -> list[tuple[list[str], list[list[str]]]]:
