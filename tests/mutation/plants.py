@@ -2857,7 +2857,7 @@ PLANTS: Final = (
         "modules/shards/machine/slot_fence.py",
         "    served = sharding.served\n",
         "    return True\n",
-        (SHARDS,),
+        ("tests/modules/shards/state/test_slot_fence.py",),
     ),
     Plant(
         "shards, M10: only the leader knows of the freeze",
