@@ -20,12 +20,14 @@ class Chunk(NamedTuple):
 
     data: bytes
     replies: int
+    sequel: Chunk | None = None
+    """What the same connection sends once these replies have arrived."""
 
 
-def chunk_of(requests: Sequence[Request]) -> Chunk:
+def chunk_of(requests: Sequence[Request], sequel: Chunk | None = None) -> Chunk:
     words = (tuple(word if type(word) is bytes else str(word) for word in each) for each in requests)
     packed = map(hiredis.pack_command, words)  # type: ignore[arg-type]  # its stub allows one word only
-    return Chunk(b"".join(packed), len(requests))
+    return Chunk(b"".join(packed), len(requests), sequel)
 
 
 class _Connection:
@@ -34,10 +36,12 @@ class _Connection:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader = hiredis.Reader(notEnoughData=_MORE)
         self.owed = 0
+        self.sequel: Chunk | None = None
 
     def send(self, chunk: Chunk) -> None:
         self.socket.sendall(chunk.data)
         self.owed = chunk.replies
+        self.sequel = chunk.sequel
 
     def receive(self) -> None:
         if not (data := self.socket.recv(1 << 18)):
@@ -83,7 +87,7 @@ class Driver:
                 connection = key.data
                 connection.receive()
                 if not connection.owed:
-                    if (chunk := next(left, None)) is None:
+                    if (chunk := connection.sequel or next(left, None)) is None:
                         busy -= 1
                     else:
                         connection.send(chunk)

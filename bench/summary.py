@@ -178,7 +178,7 @@ def _conditions(report: Report, *, has_ranges: bool) -> str:
         f"Measured on {time.strftime('%Y-%m-%d')} beside Redis {redis_version()}. "
         f"The load average before the run was {report.load:.1f}."
     )
-    return f"{text} Each range covers {report.rounds} rounds." if has_ranges else text
+    return f"{text} Each range covers {report.rounds} rounds." if has_ranges and report.rounds > 1 else text
 
 
 def _range(values: Iterable[float], digits: int = 2) -> str:

@@ -134,15 +134,21 @@ def entrances(parent: Path) -> Iterator[Entrances]:
             yield found
 
 
-def loads(operation: Operation, rng: Random, depth: int, operations: int) -> tuple[list[Chunk], list[Chunk]]:
-    """Return the chunks of about so many new operations: for IronKV, and with WAITAOF for Redis."""
-    own = []
-    waiting = []
+def _batches(operation: Operation, rng: Random, depth: int, operations: int) -> Iterator[list[Request]]:
+    """Yield the requests of about so many new operations, those of `depth` operations at a time."""
     for _ in range(operations // depth):
-        requests = [request for _ in range(depth) for request in operation(rng)]
-        own.append(chunk_of(requests))
-        waiting.append(chunk_of([*requests, WAIT]) if _has_write(requests) else own[-1])
-    return own, waiting
+        yield [request for _ in range(depth) for request in operation(rng)]
+
+
+def _with_wait(requests: list[Request], style: Style) -> Chunk:
+    """Return the chunk for Redis, with WAITAOF if the requests write."""
+    if not _has_write(requests):
+        return chunk_of(requests)
+    if style.connections == 1:
+        # If a lone client pipelines WAITAOF, Redis 8.8 answers after half a second on average, and not after
+        # a millisecond. With many clients, both forms have about the same rate.
+        return chunk_of(requests, sequel=chunk_of([WAIT]))
+    return chunk_of([*requests, WAIT])
 
 
 def _has_write(requests: Sequence[Request]) -> bool:
@@ -182,7 +188,7 @@ def _measure_application(
     """Return the costs by style, after twice as many operations that create the application's data."""
     operation = APPLICATIONS[name]
     rng = Random(name)
-    filling, _ = loads(operation, rng, 32, 2 * operations)
+    filling = [*map(chunk_of, _batches(operation, rng, 32, 2 * operations))]
     for port in (own.ports[DIRECT], redis_port):
         with Driver(port, 8, LOGIN) as driver:
             driver.run(filling)
@@ -193,9 +199,9 @@ def _measure_application(
         for _ in range(rounds):
             # Each way gets new operations. Repeated ones would often change nothing, and need no entry.
             for way in own.ports:
-                load, _ = loads(operation, rng, style.depth, count)
+                load = [*map(chunk_of, _batches(operation, rng, style.depth, count))]
                 costs.samples.setdefault(way, []).append(own.sample(way, load, style))
-            _, load = loads(operation, rng, style.depth, count)
+            load = [_with_wait(each, style) for each in _batches(operation, rng, style.depth, count)]
             with Driver(redis_port, style.connections, LOGIN) as driver:
                 costs.redis_per_second.append(len(load) * style.depth / driver.run(load))
     return found
