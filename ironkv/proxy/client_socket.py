@@ -223,7 +223,7 @@ class ClientSocket(asyncio.Protocol):
         return self._transport.get_extra_info("sslcontext") is None
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if not self.closing and has_peer_left(exc, has_input_ended=self.ending):
+        if not self.closing and has_peer_left(exc):
             self._transport = ClosedTransport()  # the requests go on, and their replies are discarded
             self.is_slow = False
             self.eof_received()

@@ -198,7 +198,7 @@ class Connection(Client, asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         # A proxy decides itself what becomes of the requests on a lost link.
         may_go_on = self._has_work_left and self.fd >= 0 and not (self.closing or self.is_proxied)
-        if may_go_on and has_peer_left(exc, has_input_ended=self.ending):
+        if may_go_on and has_peer_left(exc):
             self._finish_without_socket()
             return
         self.lost = self.closing = True

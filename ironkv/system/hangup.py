@@ -28,14 +28,17 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     return bool(poller.poll(0))
 
 
-def has_peer_left(error: Exception | None, *, has_input_ended: bool) -> bool:
-    """Return whether the peer has caused a `connection_lost` with this error. Its requests must still run.
+def has_peer_left(error: Exception | None) -> bool:
+    """Return whether the peer has ended a connection that this side has not closed. Its requests must run.
 
     A client may send a pipeline and call `close()` without reading. Its kernel answers the first reply with a
     reset, and with TLS the connection ends at once. Redis has run the whole pipeline by then, but here the
     later requests may still wait for the commit of earlier ones.
+
+    `error` is that of `connection_lost`. If a TLS client ends without close_notify, as any process does when
+    it exits, uvloop reports no error, and calls no `eof_received` before.
     """
-    return isinstance(error, ConnectionError) or (error is None and has_input_ended)
+    return error is None or isinstance(error, ConnectionError)
 
 
 class ClosedTransport(asyncio.Transport):

@@ -1352,7 +1352,7 @@ PLANTS: Final = (
     Plant(
         "the rest of a pipeline is dropped when its client leaves",
         "system/hangup.py",
-        "return isinstance(error, ConnectionError) or (error is None and has_input_ended)",
+        "return error is None or isinstance(error, ConnectionError)",
         "return False",
         REFUSALS,
     ),

@@ -75,8 +75,6 @@ class Caller:
 
         def arrive() -> None:
             protocol.data_received(data)
-            if error is None:
-                protocol.eof_received()
             protocol.connection_lost(error)
 
         if isinstance(client, Client):

@@ -16,6 +16,7 @@ from types import FrameType
 from typing import Any
 
 import pytest
+import redis
 import trustme
 import uvloop
 
@@ -137,6 +138,22 @@ def test_client_certificates_and_changes_of_tls_settings(tmp_path: Path, authori
             b"-ERR CONFIG SET failed - tls.cert_file"
         )
         assert answers(port, client(authority)), "and nothing has changed"
+
+
+@pytest.mark.system
+def test_a_pipeline_runs_to_its_end_although_its_client_leaves_without_close_notify(
+    tmp_path: Path, authority: Authority
+) -> None:
+    context = client(authority, authority.files("client.example"))
+    with node(tmp_path, authority.files("127.0.0.1")) as (_, plain, port):
+        for _ in range(5):
+            raw = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+            with context.wrap_socket(raw, server_hostname="127.0.0.1") as sock:
+                sock.sendall(PING)
+                assert sock.recv(100) == b"+PONG\r\n"
+                sock.sendall(b"INCR a\r\nAUTH default x\r\nINCR b\r\n")
+        with redis.Redis(port=plain) as reader:
+            wait_for(lambda: reader.mget("a", "b") == [b"5", b"5"])
 
 
 def configure(port: int, name: str, value: str) -> bytes:
