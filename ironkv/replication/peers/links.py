@@ -9,6 +9,10 @@ Only one kind of late message does harm: one that a node sent before it lost its
 after the node has restarted with an empty one. The node has forgotten that message. So each data directory
 has a random number, its incarnation (`incarnation`), which is part of hello. Once a peer has shown a new
 incarnation, all its older connections are ignored.
+
+Nobody repeats forwarded requests and their replies, so both nodes must learn of a loss before anything else
+arrives. The two ends of a connection notice its end at different times, even seconds apart. So the receiver
+also reports a loss when the peer begins to send on a new connection (`Links.visited`).
 """
 
 from __future__ import annotations
@@ -170,6 +174,8 @@ class Links:
         self._incarnations: dict[str, int] = {}
         self._stale_incarnations: dict[tuple[str, int], float] = {}
         self._links_made = 0
+        self._newest_accepted: dict[str, int] = {}
+        """Number of the newest connection that each peer has dialled and sent messages on."""
         self._published_on: dict[str, int] = {}
         self._forwarded_on: dict[str, int] = {}
         self.missed = 0
@@ -393,6 +399,7 @@ class Links:
         log.warning("%s has connected with another data directory than before", peer)
         self._stale_incarnations[peer, known] = now + STALE_INCARNATION_S
         self._incarnations[peer] = incarnation
+        self._newest_accepted.pop(peer, None)
         for accepted in [link for link in self._accepted if link.peer == peer]:
             accepted.hang_up()
         if peer in self._dialled:
@@ -441,7 +448,18 @@ class Links:
         """Handle a peer's first message on a connection.
 
         If this node does not dial the peer, it replies there.
+
+        If the peer has sent on another connection before, the loss of that one is reported now, even for a
+        second time. For example, a follower notices the loss first, and asks the leader again. The leader
+        writes its answer into the dead connection, and the follower would wait for it forever.
         """
+        previous = self._newest_accepted.get(link.peer, link.number)
+        self._newest_accepted[link.peer] = max(previous, link.number)
+        if previous < link.number:
+            self._forwarded_on[link.peer] = link.number
+            self.events.on_disconnect(link.peer)
+            if link.peer in self._dialled:
+                self.events.on_connect(link.peer)
         if link.peer not in self.peers:
             if link.peer not in self._inbound:
                 log.info("%s has connected, but is not a member as far as this node knows", link.peer)
@@ -473,7 +491,9 @@ class Links:
         self._unidentified.pop(link, None)
         if self._inbound.get(link.peer) is link:
             del self._inbound[link.peer]
-        if link.has_carried:
+        # The loss of an older connection was reported in `visited`. Another report would drop requests that
+        # came on the new connection, and the peer would never learn of that.
+        if link.has_carried and link.number == self._newest_accepted.get(link.peer):
             self.events.on_disconnect(link.peer)
 
     async def close(self) -> None:

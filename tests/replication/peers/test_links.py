@@ -209,6 +209,35 @@ def test_messages_of_an_older_incarnation_are_ignored() -> None:
 
 
 @pytest.mark.system
+@pytest.mark.parametrize("is_end_noticed_first", [True, False])
+def test_a_loss_is_reported_before_the_first_message_of_the_next_connection(
+    is_end_noticed_first: bool,
+) -> None:
+    """The peer may have sent into the old connection until now, and knows of no loss after this moment."""
+
+    async def test() -> None:
+        async with before_b() as a:
+            old = await _speaker(a, 1)
+            old.write(_vote(1))
+            await until(lambda: a.mail, "the old connection carries")
+            if is_end_noticed_first:
+                old.close()
+                await until(lambda: a.downs, "its end is reported")
+            messages_at_loss: list[int] = []
+            a.on_disconnect = lambda peer: messages_at_loss.append(len(a.mail))  # type: ignore[method-assign]
+            new = await _speaker(a, 1)
+            new.write(_vote(2))
+            await until(lambda: len(a.mail) == 2, "the new connection carries")
+            old.close()
+            await until(lambda: len(a.links._accepted) == 1, "the old connection has ended")
+            assert messages_at_loss == [1]
+            new.close()
+            await until(lambda: messages_at_loss == [1, 2], "the end of the new connection is reported")
+
+    run(test)
+
+
+@pytest.mark.system
 def test_unread_messages_of_an_older_incarnation_are_ignored() -> None:
     """A suspended process resumes and reads what both incarnations have sent."""
 

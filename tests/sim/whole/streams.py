@@ -1,15 +1,18 @@
-"""Connections for forwarded requests (`server.forwarding.channel`): all frames in order, until they break.
+"""Connections for forwarded requests (`replication.channel`): all frames in order, until they break.
 
-A lost frame breaks the connection, as a partition or a crash does. Both sides notice this before anything
-arrives on the next connection.
+Each node sends on a connection of its own, as in `replication.peers.links`. A lost frame breaks that
+connection, as a partition or a crash does, while the one in the other direction may go on. The two ends
+notice this at different times. The receiver is told again when the sender's next connection begins.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
-from ironkv.replication.peers import wire
+from ironkv.replication.peers import links, wire
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -21,110 +24,121 @@ NOTICE_MS = 20.0
 
 @dataclass(eq=False)
 class Stream:
-    """A connection between two processes. A restart of either one ends it."""
+    """A connection from one process to another. A restart of either one ends it."""
 
-    ends: tuple[Computer, Computer]
-    lives: tuple[int, int]
-    broken: bool = False
-    noticed: set[str] = field(default_factory=set)
-    arrives_at: dict[str, float] = field(default_factory=dict)
-    """Arrival time of the newest frame, by receiver."""
+    sender: Computer
+    receiver: Computer
+    sender_life: int
+    receiver_life: int
+    is_broken: bool = False
+    has_sender_noticed: bool = False
+    has_receiver_noticed: bool = False
+    arrives_at: float = 0.0
+    """Arrival time of the newest frame."""
 
 
 class Streams:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._streams: dict[frozenset[str], Stream] = {}
+        self._streams: dict[tuple[str, str], Stream] = {}
+        """Newest connection for each (sender, receiver)."""
 
     def send(self, sender: Computer, to: str, frame: bytes) -> bool:
         """Send a frame. Return False if there is no connection."""
-        if to not in self._cluster.computers:  # as `Links.forward` does for a peer that it does not know
-            return False
         cluster = self._cluster
-        receiver = self._cluster.computers[to]
-        stream = self._between(sender, receiver)
+        if to not in cluster.computers:  # as `Links.forward` does for a peer that it does not know
+            return False
+        stream = self._connect(sender, cluster.computers[to])
         if stream is None:
             return False
-        if not stream.broken and (
-            (sender.name, to) in cluster.cuts or cluster.chance.random() < cluster.weather.loss / 10
-        ):
+        if (sender.name, to) in cluster.cuts or cluster.chance.random() < cluster.weather.loss / 10:
             self._break(stream)
-        if stream.broken:  # the sender does not know it yet
-            return True
-        now = cluster.world.now
-        delay = cluster.chance.expovariate(1 / cluster.weather.delay)
-        at = stream.arrives_at[to] = max(now + delay, stream.arrives_at.get(to, 0.0) + 0.001)
-        cluster.world.after(at - now, lambda: self._arrive(stream, sender, receiver, frame))
+        if not stream.is_broken:  # otherwise the sender does not know it yet
+            self._carry(stream, partial(self._arrive, stream, frame))
         return True
 
-    def _between(self, one: Computer, other: Computer) -> Stream | None:
-        """Return the connection.
-
-        It is a new one if both sides know that the last one ended, or have restarted.
-        """
-        key = frozenset((one.name, other.name))
-        stream = self._streams.get(key)
-        if stream is not None:
-            if stream.lives == tuple(end.life for end in stream.ends) and not stream.broken:
-                return stream
-            if not stream.broken:
-                self._break(stream)
-            if one.name not in stream.noticed and one.life == stream.lives[stream.ends.index(one)]:
-                return stream
-            ends = zip(stream.ends, stream.lives, strict=True)
-            if any(end.name not in stream.noticed and end.life == life for end, life in ends):
-                return None
-        if other.process is None or {(one.name, other.name), (other.name, one.name)} & self._cluster.cuts:
+    def _connect(self, sender: Computer, receiver: Computer) -> Stream | None:
+        """Return the sender's connection, which is a new one if the sender knows that the last one ended."""
+        key = sender.name, receiver.name
+        previous = self._streams.get(key)
+        if previous is not None and previous.sender_life == sender.life and not previous.has_sender_noticed:
+            return previous
+        if receiver.process is None or {key, key[::-1]} & self._cluster.cuts:
             return None
-        self._streams[key] = Stream((one, other), (one.life, other.life))
-        return self._streams[key]
+        stream = self._streams[key] = Stream(sender, receiver, sender.life, receiver.life)
+        if previous is not None and previous.receiver_life == receiver.life:
+            self._carry(stream, partial(self._tell_receiver, previous))
+        return stream
+
+    def _carry(self, stream: Stream, arrive: Callable[[], None]) -> None:
+        """Run `arrive` in the receiver, behind all that the connection has carried before."""
+        world = self._cluster.world
+        delay = self._cluster.chance.expovariate(1 / self._cluster.weather.delay)
+        stream.arrives_at = max(world.now + delay, stream.arrives_at + 0.001)
+
+        def unless_ended() -> None:
+            if not stream.has_receiver_noticed:
+                arrive()
+
+        def unless_restarted() -> None:
+            if stream.receiver.life == stream.receiver_life:
+                stream.receiver.do(unless_ended)
+
+        world.after(stream.arrives_at - world.now, unless_restarted)
+
+    def _arrive(self, stream: Stream, frame: bytes) -> None:
+        mail = wire.parse(frame[wire.HEAD.size :], stream.sender.name, stream.receiver.name)
+        assert isinstance(mail, wire.Forwarded | wire.Fragment)
+        assert stream.receiver.process is not None
+        try:
+            stream.receiver.process.peer_events.on_forwarded(stream.sender.name, mail)
+        except wire.FragmentsLost:  # the loss of the other connection with this peer has dropped fragments
+            self._break(stream)
 
     def gone(self, computer: Computer) -> None:
         """Break all connections of a process that has ended."""
         for key, stream in self._streams.items():
-            if computer.name in key and not stream.broken:
+            if computer.name in key:
                 self._break(stream)
 
     def break_between(self, one: Computer, other: Computer) -> None:
-        """Break the connection between two nodes, if they have one."""
-        stream = self._streams.get(frozenset((one.name, other.name)))
-        if stream is not None and not stream.broken:
-            self._break(stream)
+        """Break one or both of the connections between two nodes."""
+        keys = [(one.name, other.name), (other.name, one.name)]
+        for key in self._cluster.chance.sample(keys, self._cluster.chance.choice((1, 2))):
+            if key in self._streams:
+                self._break(self._streams[key])
 
     def _break(self, stream: Stream) -> None:
-        stream.broken = True
-        for end, life, other in zip(stream.ends, stream.lives, reversed(stream.ends), strict=True):
-            delay = self._cluster.chance.expovariate(1 / NOTICE_MS)
-            self._cluster.world.after(
-                delay, lambda end=end, life=life, other=other: self._notice(stream, end, life, other.name)
-            )
+        if stream.is_broken:
+            return
+        stream.is_broken = True
+        delay = partial(self._cluster.chance.expovariate, 1 / NOTICE_MS)
+        if stream.sender.life == stream.sender_life:
+            stream.sender.later(delay(), partial(self._sender_notices, stream))
+        if stream.receiver.life == stream.receiver_life:
+            stream.receiver.later(delay(), partial(self._receiver_notices, stream))
+
+    def _sender_notices(self, stream: Stream) -> None:
+        stream.has_sender_noticed = True
+        _report_loss(stream.sender, stream.receiver)
+        self._dial(stream.sender, stream.receiver)
+
+    def _dial(self, sender: Computer, receiver: Computer) -> None:
+        """Connect again. In a real cluster, Raft's messages begin the connection even without a request."""
+        if self._connect(sender, receiver) is None:
+            sender.later(links.RETRY_MAX_S * 1000, partial(self._dial, sender, receiver))
+
+    def _receiver_notices(self, stream: Stream) -> None:
+        if not stream.has_receiver_noticed:
+            self._tell_receiver(stream)
 
     @staticmethod
-    def _notice(stream: Stream, end: Computer, life: int, other: str) -> None:
-        def notice() -> None:
-            stream.noticed.add(end.name)
-            if end.process is not None:
-                end.process.peer_events.on_disconnect(other)
-                end.process.peer_events.on_connect(other)
+    def _tell_receiver(stream: Stream) -> None:
+        stream.has_receiver_noticed = True
+        _report_loss(stream.receiver, stream.sender)
 
-        if end.life == life and end.process is not None:
-            end.do(notice)
-        else:
-            stream.noticed.add(end.name)
 
-    def _arrive(self, stream: Stream, sender: Computer, receiver: Computer, frame: bytes) -> None:
-        mail = wire.parse(frame[wire.HEAD.size :], sender.name, receiver.name)
-        assert isinstance(mail, wire.Forwarded | wire.Fragment)
-
-        def arrive() -> None:
-            if receiver.process is not None and receiver.name not in stream.noticed:
-                try:
-                    receiver.process.peer_events.on_forwarded(sender.name, mail)
-                except wire.WireError as error:
-                    # The loss of another connection with this peer has dropped fragments. A link ends then.
-                    if not isinstance(error, wire.FragmentsLost):
-                        raise
-                    self._break(stream)
-
-        if receiver.life == stream.lives[stream.ends.index(receiver)]:
-            receiver.do(arrive)
+def _report_loss(computer: Computer, peer: Computer) -> None:
+    assert computer.process is not None
+    computer.process.peer_events.on_disconnect(peer.name)
+    computer.process.peer_events.on_connect(peer.name)
