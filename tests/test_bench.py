@@ -59,7 +59,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert summary.renew(alone) == [summary.PAGES[1], summary.LATENCY_PLOT]
     samples = [ways.Sample(10, 5, 900, 50), ways.Sample(20, 5, 1_200, 50)]
     costs = ways.Costs(dict.fromkeys(ways.NAMES, samples), [1_000, 1_000])
-    report.ways = {name: dict.fromkeys(workloads.STYLES, costs) for name in workloads.APPLICATIONS}
+    report.ways = {name: dict.fromkeys(ways.STYLES, costs) for name in workloads.APPLICATIONS}
     report.faults = Results(
         {(fault, setup): [Outcome(9, 0, 0, 0, 0.3)] for fault in Fault for setup in SETUPS}
     )
