@@ -132,6 +132,11 @@ class OfflineNode:
         ):
             raise Refused(f"--at {index} is out of reach: {self.path} has the states from {first} to {last}")
 
+    def must_be_complete(self) -> None:
+        """Raise Refused if the node has lost its data, and has not fetched all of it again."""
+        if self.journal.hard is not None and self.journal.hard.recovering:
+            raise Refused(f"{self.path} is recovering and lacks entries: use another node's directory")
+
     def _joins(self, manifest: Manifest) -> bool:
         """Return True if the journal continues the snapshot without a gap."""
         return self.journal.first_index <= manifest.index + 1

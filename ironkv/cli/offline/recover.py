@@ -90,11 +90,7 @@ def run(options: argparse.Namespace) -> int:
             )
         if not node.last:
             raise Refused(f"{options.directory} holds no entries")
-        hard = node.journal.hard
-        if hard is not None and hard.recovering:
-            raise Refused(
-                f"{options.directory} is recovering and lacks entries: use another node's directory"
-            )
+        node.must_be_complete()
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
         for step in _STEPS:

@@ -49,7 +49,7 @@ examples:
 The new cluster needs another name, so that no node of the old cluster can join it. Set `cluster.name` and the
 nodes' ids accordingly. A single --into makes a node that runs alone. An archive is restored to its newest
 point, or to --at (an entry or a time). For a file, --journal names the data directory of a stopped node. Its
-entries after the backup that are known to be committed are added, up to --at.
+entries after the backup are added, up to --at. An --at after its last entry is refused.
 
 The new cluster can keep the archive's URL, where it begins a history of its own. A restore takes the history
 that was in use last, or at the time of --at. If two went on side by side, it lists them and needs --history.
@@ -148,7 +148,8 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
             "another name (or --same-name if the old cluster is gone)"
         )
     if options.journal:
-        return with_journal(section, backup.header, stack.enter_context(OfflineNode(options.journal)), limit)
+        node = stack.enter_context(OfflineNode(options.journal))
+        return with_journal(section, backup.header, node, limit, options.program)
     return section
 
 

@@ -30,8 +30,8 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
 from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.backup_file import Header, Reader, sharding_of
-from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Snapshot
-from ironkv.modules.archive.store.objects import Archive, stamp_of
+from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point, Snapshot
+from ironkv.modules.archive.store.objects import Archive, end_of, stamp_of
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.raft.messages import Entry
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -82,8 +82,7 @@ class ReplaySection(NamedTuple):
 
 def section_of_directory(node: OfflineNode) -> ReplaySection:
     """Return all entries of a stopped node. The unconfirmed ones become committed, as in `ironkv recover`."""
-    if node.journal.hard is not None and node.journal.hard.recovering:
-        raise Refused(f"{node.path} is recovering and lacks entries: use another node's directory")
+    node.must_be_complete()
     first, last = node.reach
     return ReplaySection(node, first, last, partial(node.entries, first + 1, last))
 
@@ -108,8 +107,14 @@ def sections_of_archive(archive: Archive, catalog: Catalog, limit: Limit) -> lis
     return [*map(section, snapshots, ends)]
 
 
-def with_journal(backup: ReplaySection, header: Header, node: OfflineNode, limit: Limit) -> ReplaySection:
-    """Return a backup with the committed entries of a stopped node that follow it. Raises Refused."""
+def with_journal(
+    backup: ReplaySection, header: Header, node: OfflineNode, limit: Limit, program: str
+) -> ReplaySection:
+    """Return a backup with the entries of a stopped node that follow it, up to a limit. Raises Refused.
+
+    The unconfirmed entries count, as in `ironkv recover`: the commit hint lags, so after a crash they hold
+    acknowledged writes. A warning says if only the other nodes can know whether the result is complete.
+    """
     manifest = header.manifest
     journal = node.journal
     if node.identity.get("cluster") != header.cluster:
@@ -121,16 +126,37 @@ def with_journal(backup: ReplaySection, header: Header, node: OfflineNode, limit
             f"{node.path} begins at entry {journal.first_index}, the backup ends at {manifest.index}: "
             "entries are missing between them"
         )
-    if journal.last_index >= manifest.index and journal.term(manifest.index) != manifest.term:
+    if journal.last_index < manifest.index:
+        raise Refused(
+            f"{node.path} ends at entry {journal.last_index}, before the backup at {manifest.index}: use "
+            "another node's directory, or omit --journal"
+        )
+    if journal.term(manifest.index) != manifest.term:
         raise Refused(f"{node.path} and the backup have different entries {manifest.index}")
     _check_same_log(header, node)
+    node.must_be_complete()
     if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
         raise Refused("--at is before the backup: use an older backup")
-    if node.committed < limit.entry < UNLIMITED:
-        raise Refused(f"{node.path} is committed only up to {node.committed}: {limit.entry} is out of reach")
-    last = min(limit.entry, node.committed)
-    entries = partial(node.entries, manifest.index + 1, last)
-    return ReplaySection(backup.start, manifest.index, last, lambda: _until(entries(), limit))
+    end = Point(manifest.index, manifest.term, manifest.stamp_ms)
+    for entry in _until(node.entries(manifest.index + 1, limit.entry), limit):
+        end = end_of(end, [entry])
+    if limit != NEWEST and end.entry == journal.last_index < limit.entry and end.time_ms < limit.time_ms:
+        # As with an archive, a node that has stopped early cannot be told from an idle cluster.
+        raise Refused(
+            f"--at is after the journal of {node.path}, which ends with {end}: use the directory of a node "
+            "that has later entries, or omit --at to restore that"
+        )
+    # Without an index, the entry after the end must be committed, too. It shows that no write is left out.
+    is_confirmed = min(limit.entry, end.entry + 1) <= journal.commit
+    if node.first.voters and not is_confirmed:
+        print(
+            f"{program}: warning: the restore ends with {end}, and {node.path} does not know what the "
+            f"cluster has committed after entry {journal.commit}. Acknowledged writes may be missing if "
+            "another node's last entry has a higher term, or the same term and a higher index (`ironkv dump`)",
+            file=sys.stderr,
+        )
+    entries = partial(node.entries, manifest.index + 1, end.entry)
+    return ReplaySection(backup.start, manifest.index, end.entry, entries)
 
 
 def _check_same_log(header: Header, node: OfflineNode) -> None:
