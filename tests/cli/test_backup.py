@@ -87,6 +87,18 @@ def test_backup_under_load_is_restored_into_a_new_cluster(tmp_path: Path) -> Non
         new.close()
 
 
+def test_leader_without_a_majority_is_not_backed_up_as_current(tmp_path: Path) -> None:
+    """Until its election timeout, such a node claims to lead, although it may have a successor."""
+    with Cluster(2, parent=tmp_path, settings=CALM) as cluster:
+        leader = cluster.wait_for_leader()
+        cluster.write("SET", "a", 1)
+        words = ["backup", str(tmp_path / "b"), "--port", str(leader.port)]
+        next(node for node in cluster.nodes if node is not leader).kill()
+        assert main([*words, "--leader"]) == 69
+        assert not (tmp_path / "b").exists()
+        assert main(words) == 0
+
+
 def test_json_document_above_the_limit_is_restored(tmp_path: Path) -> None:
     file = tmp_path / "large.backup"
     text = b'"%b"' % (b"x" * (4 << 20))

@@ -61,7 +61,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the backup; - for standard output, or with --verify for standard input",
     )
     parser.add_argument(
-        "--leader", action="store_true", help="back up the leader, which has every acknowledged write"
+        "--leader", action="store_true", help="back up the leader, with every acknowledged write"
     )
     parser.add_argument("--verify", action="store_true", help="read and check FILE instead of writing it")
     parser.add_argument("--force", action="store_true", help="replace FILE if it exists")
@@ -189,6 +189,9 @@ def _fetch_all(
                 connected.abort()  # or the other shards would wait for ever
                 raise
             try:
+                if only_leaders and not backup_file.is_current(client):
+                    why = f"no majority confirms that {node.host}:{node.port} has every acknowledged write"
+                    raise Refused(f"{why}: retry, or omit --leader", exit_status.UNAVAILABLE)
                 manifest, sharding = backup_file.fetch(client, out, report_if_alone)
             except ErrorReply as error:
                 if shard.name and shard_changes.is_unjoined(client):

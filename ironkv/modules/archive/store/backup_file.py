@@ -151,6 +151,19 @@ class Reader:
             raise Fault(f"{self.name} holds more data after its last frame")
 
 
+def is_current(client: Client) -> bool:
+    """Wait until a node has applied every write that was acknowledged before. False if no majority answers.
+
+    That a node leads is not enough. After a restart, a new leader has not applied the end of its log until a
+    follower has caught up, and a leader that is cut off may have a successor. IRONKV ENTRIES runs a ReadIndex
+    round, also in version 0.4.0, whose backup precedes an upgrade. Raises ErrorReply, ProtocolFault, OSError.
+    """
+    match client.call("IRONKV", "ENTRIES", 0):  # no log has an entry 0, so none is sent
+        case [bytes(), int(is_confirmed), *_]:
+            return bool(is_confirmed)
+    raise ProtocolFault("not a reply to IRONKV ENTRIES")
+
+
 def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> tuple[Manifest, Sharding | None]:
     """Let a node take a snapshot, and write it as a backup. Raises ErrorReply, ProtocolFault, OSError."""
     report("waiting for the snapshot", None)
