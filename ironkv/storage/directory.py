@@ -24,6 +24,7 @@ import os
 import secrets
 import shlex
 import stat
+import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -210,11 +211,15 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
     """Write a new file that atomically replaces `file`.
 
     The new file is written beside it, fsynced and renamed. After a crash or an error, the old file is
-    unchanged, or there is none.
+    unchanged, or there is none. Only the owner can read the new file.
+
+    The temporary name is one that no other file has, such as `users.acl.k3x9_a1f.new`. With a fixed name, two
+    processes would write into one file, and an operator's own `users.acl.new` would be lost.
     """
-    beside = file.with_name(file.name + ".new")
+    handle, name = tempfile.mkstemp(".new", f"{file.name}.", file.parent)
+    beside = Path(name)
     try:
-        with beside.open("wb") as out:
+        with open(handle, "wb") as out:
             yield out
             out.flush()
             flush(out.fileno())

@@ -60,6 +60,12 @@ def must_be_empty(nodes: dict[str, Path]) -> None:
             raise FileExistsError(f"{path} is not empty. {remedy}")
 
 
+def _must_lack_parts(path: Path) -> None:
+    """Raise FileExistsError if a directory has any data of a node."""
+    if taken := [part for part in PARTS if os.path.lexists(path / part)]:
+        raise FileExistsError(f"{path} already holds data of a node: {', '.join(taken)}")
+
+
 def founders(nodes: dict[str, Path], *, joinable: bool = False) -> Configuration:
     """Return the members of the new cluster. A single node gets none, unless others are to join it."""
     return Configuration(frozenset(nodes)) if len(nodes) > 1 or joinable else ALONE
@@ -129,8 +135,7 @@ def build(
     shared = [path for path in nodes.values() if os.path.realpath(path) == home]
     must_be_empty({name: path for name, path in nodes.items() if path not in shared})
     for path in shared:
-        if taken := [part for part in PARTS if os.path.lexists(path / part)]:
-            raise FileExistsError(f"{path} already holds data of a node: {', '.join(taken)}")
+        _must_lack_parts(path)
     with scratch_in(nodes) as scratch:
         snapshots = scratch / "snapshots"
         manifest = write_snapshot(snapshots, machine, term, report)
@@ -158,6 +163,9 @@ def lay_out(
         for path in nodes.values():
             path.mkdir(parents=True, exist_ok=True)
             held += locked(path, make=True)
+            # Another run or a node may have filled the directory while this run made its snapshot. The
+            # cleanup below would delete that data.
+            _must_lack_parts(path)
             begun.append(path)
             (path / "snapshots").mkdir()  # from here on the directory is not empty
         for path in begun:

@@ -10,9 +10,10 @@ from __future__ import annotations
 import argparse
 import contextlib
 import shutil
+import tempfile
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -102,14 +103,14 @@ def _make(options: argparse.Namespace) -> int:
     with contextlib.ExitStack() as stack:
         folder = None
         if shards != [ONLY_SHARD]:
-            folder = stack.enter_context(_new_folder(options.file, force=options.force))
+            folder = stack.enter_context(_new_folder(options.file, shards, force=options.force))
         report = stack.enter_context(output.progress(options.quiet))
         for attempt in range(1, ATTEMPTS + 1):
             if folder is None:
                 paths = [options.file]
             else:
                 report(f"backing up {counted(len(shards), 'shard')}: attempt {attempt}", None)
-                paths = [folder / f"{shard.name}{backups.SUFFIX}" for shard in shards]
+                paths = [folder / _file_name(shard) for shard in shards]
             destinations = [Destination(path, force=options.force) for path in paths]
             files = _fetch_all(access, shards, destinations, keys, report, only_leaders=options.leader)
             if not (flaw := flaw_of(files)):
@@ -135,31 +136,57 @@ def _shards_of(access: Access) -> list[ShardInfo]:
     return [shard for shard in status.shards if shard.members]
 
 
+def _file_name(shard: ShardInfo) -> str:
+    return f"{shard.name}{backups.SUFFIX}"
+
+
 @contextlib.contextmanager
-def _new_folder(path: Path | None, *, force: bool) -> Iterator[Path]:
-    """Provide an empty folder, which takes the place of `path` once it is complete and on disk."""
+def _new_folder(path: Path | None, shards: Sequence[ShardInfo], *, force: bool) -> Iterator[Path]:
+    """Provide an empty folder, which takes the place of `path` once it is complete and on disk.
+
+    Both the new and the replaced folder pass through a temporary one, whose name belongs to this run alone.
+    """
     if path is None:
         raise WrongUsage("the backup of a sharded cluster is a folder with a file for each shard: name one")
     path = path.resolve()
     must_exist(path.parent)
-    if path.exists() and not force:
-        raise Refused(f"{path} already exists (--force replaces it)")
-    new, old = (path.with_name(f"{path.name}.{ending}") for ending in ("new", "old"))
-    for each in filter(Path.exists, (path, new, old)):
-        if not (each.is_dir() and all(backups.SUFFIX in file.suffixes for file in each.iterdir())):
-            raise Refused(f"{each} is not the backup of a sharded cluster: remove it, or choose another name")
-    shutil.rmtree(new, ignore_errors=True)
-    new.mkdir()
+    _check_replaceable(path, [*map(_file_name, shards)], force=force)
+    temporary = Path(tempfile.mkdtemp(".new", f"{path.name}.", path.parent))
+    new = temporary / "new"
+    old = temporary / "old"
     try:
+        new.mkdir()
         yield new
+        _check_replaceable(path, [file.name for file in new.iterdir()], force=force)  # hours may have passed
         if path.exists():
-            shutil.rmtree(old, ignore_errors=True)
             path.rename(old)
         new.rename(path)
         sync_directory(path.parent)
         shutil.rmtree(old, ignore_errors=True)
     finally:
         shutil.rmtree(new, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            temporary.rmdir()  # fails if the old backup is still in it, and is the only one
+
+
+def _check_replaceable(folder: Path, names: Collection[str], *, force: bool) -> None:
+    """Raise Refused if a backup with files of these names must not take the place of a folder.
+
+    Even --force deletes no file without a successor. Its name or header cannot show that a file is part of an
+    earlier backup: `monday.backup` may be a shard or a whole cluster, and may be encrypted.
+    """
+    if not folder.exists():
+        return
+    if not folder.is_dir():
+        raise Refused(f"{folder} is not the backup of a sharded cluster: remove it, or choose another name")
+    for file in sorted(folder.iterdir()):
+        if file.name not in names or not file.is_file():
+            raise Refused(
+                f"{folder} holds {file.name}, which is not the file of one of the cluster's shards: move "
+                "that away, or name a new folder"
+            )
+    if not force:
+        raise Refused(f"{folder} already exists (--force replaces it)")
 
 
 def _fetch_all(
