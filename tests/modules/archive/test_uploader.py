@@ -282,6 +282,21 @@ def test_old_objects_are_deleted_but_every_kept_point_stays(
 
 
 @pytest.mark.system
+def test_run_by_hand_deletes_old_points_only_if_told_to(
+    url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(maintenance, "DAY_MS", 0)  # every point is old
+    words = "archive", url, "-p", node.port, "--once", "--snapshot-every", 0.001
+    for _ in range(3):
+        client.call("INCR", "a")
+        assert ironkv(*words).status == 0
+        wait_until_after(client, catalog_of(url).ranges[-1].end.time_ms + 2)
+    assert len(catalog_of(url).snapshots) == 3
+    assert ironkv(*words, "--keep-days", 7).status == 0
+    assert len(catalog_of(url).snapshots) == 1
+
+
+@pytest.mark.system
 def test_objects_before_a_damaged_snapshot_are_kept(
     url: str, node: Server, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 
 EPILOG = """\
 examples:
-  ironkv archive s3://backups/shop -p 7000 --recipient age1...
+  ironkv archive s3://backups/shop -p 7000 --keep-days 7 --recipient age1...
   ironkv archive list s3://backups/shop
   ironkv archive verify s3://backups/shop --identity key.txt
 
@@ -88,7 +88,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     running.add_argument(
         "--keep-days", type=arguments.integer(0, 36_500), default=defaults.keep_days, metavar="DAYS",
-        help="keep every point of so many days; 0: for ever (default: %(default)s)",
+        help="delete what the points of so many days do not need (default: 0, which deletes none)",
     )  # fmt: skip
     running.add_argument(
         "--snapshot-every", type=arguments.seconds, default=defaults.snapshot_every_s, metavar="SECONDS",
@@ -146,6 +146,8 @@ def run(options: argparse.Namespace) -> int:
 
     uploaders = uploaders_from(seeds)
     log_format.begin("info", "json" if options.json else "text")
+    if not policy.keep_days:
+        log.info("this uploader deletes no old points: --keep-days limits the archive's size")
     if options.once:
         with closing(uploaders):
             uploaders.run_once()

@@ -45,8 +45,12 @@ class RetentionPolicy:
     """How often an archive gets a snapshot, and how long it keeps its objects."""
 
     snapshot_every_s: float = 86_400.0
-    keep_days: int = 7
-    """Days for which every point can be restored; 0: for ever."""
+    keep_days: int = 0
+    """Days for which every point can be restored; 0: for ever.
+
+    Every uploader of an archive deletes by its own number, so the smallest one wins. With any other default,
+    one run by hand would delete the points that the regular uploader is told to keep.
+    """
 
 
 class Proof(NamedTuple):
