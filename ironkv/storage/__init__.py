@@ -13,5 +13,6 @@ Reading order
     journal_writer        the thread that writes; `async_write` spares it the small writes
     high_water            how a journal that is older than it should be is noticed
     skips                 what `ironkv skip` has removed from the log
+    archive_marks         what the log keeps for archives
     disk_space, integrity_check   the reserve on the disk, and the search for damage
 """

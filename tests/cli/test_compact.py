@@ -9,12 +9,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace import slot_codec
+from ironkv.storage import archive_marks
 from tests.cli.conftest import Builder, fill
 from tests.profiles import chosen
 from tests.small_disk import small_disk
@@ -56,6 +58,27 @@ def test_compaction_folds_the_log_and_frees_disk_space(
         assert [entry.index for entry in node.entries()] == [applied + 1], "what may be committed stays"
         assert (node.journal.term_now, node.journal.voted_for) == (1, "n1")
     assert main(["verify", str(path)]) == 0
+
+
+@pytest.mark.parametrize(("needed", "first"), [(-1, 36), (27, 36), (28, 29), (31, 31), (35, 35), (99, 36)])
+def test_entries_that_an_archive_needs_are_kept(
+    builder: Builder, monkeypatch: pytest.MonkeyPatch, needed: int, first: int
+) -> None:
+    monkeypatch.setattr(compact, "BATCH_BYTES", 100)
+    fill(builder)
+    builder.write("SET unsure x", commit=False)
+    path = builder.stop()
+    marks = {"s3://b/p": archive_marks.Mark(needed, needed), "s3://b/ahead": archive_marks.Mark(99, 99)}
+    (path / archive_marks.FILE).write_bytes(msgspec.json.encode(marks))
+    expected = state(path)
+    with OfflineNode(path) as node:
+        assert (node.journal.first_index, node.committed) == (29, 35)
+        entries = [*node.entries(first)]
+    assert main(["compact", str(path), "-q"]) == 0
+    assert state(path) == expected
+    with OfflineNode(path) as node:
+        assert [*node.entries()] == entries
+    assert main(["verify", str(path), "-q"]) == 0
 
 
 STEPS = ("clear", "snapshots", "journal", "verify", "swap snapshots", "swap journal", "tidy")

@@ -22,20 +22,21 @@ from ironkv.cli.offline.create import verify_parts, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, line, size
 from ironkv.errors import IronKVError
-from ironkv.raft.messages import Entry, Persist, WriteId
+from ironkv.raft.messages import Persist, WriteId
 from ironkv.state.keyspace import slot_codec
+from ironkv.storage.archive_marks import needed_entries, read_marks
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.journal import Journal
 
 TEMPORARY: Final = "compact.new"
 DATA: Final = "data.mdb"
-BATCH: Final = 32
-"""Journal entries in one transaction, divided by 32."""
+BATCH_BYTES: Final = 4 << 20
+"""Bytes of entries that are copied in one transaction."""
 
 EPILOG = """\
-The state as of the last entry known to be committed becomes a snapshot. Entries after it stay in the journal.
-The node must be stopped. The disk needs space for the new files beside the old ones. The directory is not
-changed until the new files are complete."""
+The state as of the last entry known to be committed becomes a snapshot. Entries after it stay in the journal,
+and so do those that an archive still needs. The node must be stopped. The disk needs space for the new files
+beside the old ones. The directory is not changed until the new files are complete."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -54,7 +55,8 @@ def run(options: argparse.Namespace) -> int:
     with OfflineNode(path) as node, output.progress(options.quiet) as report:
         before = sum(_sizes(path).values())
         free = _free(node)
-        kept = max(0, node.last - node.committed)
+        backlog = _backlog(node)
+        kept = node.last - node.committed + backlog
         digest = ""
         if not options.dry_run and node.committed:
             digest = compact(node, report)
@@ -71,6 +73,8 @@ def run(options: argparse.Namespace) -> int:
     else:
         line(f"{path}: {size(before)} before, {size(after)} after")
         line(f"compacted up to entry {compacted:,}, kept {kept:,} entries; state {digest}")
+    if backlog and not options.json:
+        line(f"an archive still needs {backlog:,} of these entries: compact again once it has them")
     return 0
 
 
@@ -82,6 +86,18 @@ def _sizes(path: Path) -> dict[str, int]:
 def _free(node: OfflineNode) -> int:
     snapshots = node.snapshots.view()["bytes_free"] if node.snapshots is not None else 0
     return int(node.journal.view()["bytes_free"]) + snapshots
+
+
+def _backlog(node: OfflineNode) -> int:
+    """Return how many of the committed entries the journal must keep for archives."""
+    journal = node.journal
+    index = node.committed
+    needed = needed_entries(read_marks(node.path), journal.first_index)
+    if not needed or not journal.first_index <= index <= journal.last_index:
+        return 0
+    if journal.term(index) != _term(node, index):  # a received snapshot has made these entries obsolete
+        return 0
+    return max(0, index + 1 - max(needed[0], journal.first_index))
 
 
 def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lambda name: None) -> str:
@@ -108,9 +124,10 @@ def _compacted(node: OfflineNode, temporary: Path, report: Report, step: Callabl
     ahead = node.journal.last_index < machine.applied
     write_snapshot(temporary / "snapshots", machine, term, report, received=ahead)
     step("journal")
-    _write_journal(temporary / "journal", node, machine.applied)
+    backlog = _backlog(node)
+    _write_journal(temporary / "journal", node, machine.applied - backlog)
     step("verify")
-    verify_parts(temporary, machine.applied, digest, report)
+    verify_parts(temporary, machine.applied, digest, report, backlog)
     for part in ("snapshots", "journal"):
         step(f"swap {part}")
         (node.path / part).mkdir(exist_ok=True)
@@ -130,6 +147,7 @@ def _term(node: OfflineNode, index: int) -> int:
 
 
 def _write_journal(path: Path, node: OfflineNode, index: int) -> None:
+    """Write a journal with the node's entries after `index`."""
     path.mkdir(parents=True)
     journal = Journal(path)
     try:
@@ -137,20 +155,11 @@ def _write_journal(path: Path, node: OfflineNode, index: int) -> None:
         journal.hard = hard
         journal.continue_after(*node.journal.position)
         journal.reset(index, _term(node, index), recovering=hard is None or hard.recovering)
-        batch: list[Entry] = []
-
-        def put() -> None:
-            if batch and hard is not None:
-                mark = WriteId(1, hard.term, batch[-1].index)
-                journal.write(
-                    Persist(mark, hard.term, hard.voted_for, hard.commit, tuple(batch), hard.recovering)
-                )
-                batch.clear()
-
-        for entry in node.entries(index + 1):
-            batch.append(entry)
-            if len(batch) >= 32 * BATCH:
-                put()
-        put()
+        while hard is not None and index < node.journal.last_index:
+            batch = tuple(node.journal.entries(index + 1, node.journal.last_index, BATCH_BYTES))
+            index = batch[-1].index
+            mark = WriteId(1, hard.term, index)
+            commit = min(node.committed, index)
+            journal.write(Persist(mark, hard.term, hard.voted_for, commit, batch, hard.recovering))
     finally:
         journal.close()

@@ -265,8 +265,11 @@ def write_snapshot(
         snapshots.close()
 
 
-def verify_parts(path: Path, index: int, digest: bytes, report: Report) -> None:
-    """Open the new snapshot and journal in `path`, and compare them with the expected state. Raises Fault."""
+def verify_parts(path: Path, index: int, digest: bytes, report: Report, backlog: int = 0) -> None:
+    """Open the new snapshot and journal in `path`, and compare them with the expected state. Raises Fault.
+
+    `backlog` is the number of entries up to `index` that the journal must hold.
+    """
     snapshots = SnapshotStore(path / "snapshots", readonly=True)
     journal = Journal(path / "journal", readonly=True)
     try:
@@ -278,7 +281,7 @@ def verify_parts(path: Path, index: int, digest: bytes, report: Report) -> None:
             report(f"verifying {path}", done)
         if slot_codec.digest_of_keyspace(keyspace) != digest:
             raise Fault(f"{path}: the new snapshot holds another state; nothing was changed")
-        if journal.first_index != index + 1:
+        if journal.first_index != index + 1 - backlog:
             raise Fault(f"{path}: the new journal begins at entry {journal.first_index}; nothing was changed")
         for _ in journal.replay():
             pass

@@ -13,11 +13,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ironkv.modules.archive.node.marks import load_by_name
 from ironkv.replication import messages
 from ironkv.replication.group import Group
 from ironkv.replication.lineage import Lineage
 from ironkv.storage.archive_evidence import FILE, Evidence
+from ironkv.storage.archive_marks import load_by_name
 from ironkv.storage.directory import replacing
 
 log = logging.getLogger(__name__)

@@ -16,8 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -26,40 +25,19 @@ from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication import messages
 from ironkv.replication.group import Group
 from ironkv.state.machine import entry_codec
+from ironkv.storage.archive_marks import FILE, NOTHING, Mark, needed_entries, read_marks
 from ironkv.storage.directory import replacing
 from ironkv.storage.snapshots.transfer import LATEST
 
 log = logging.getLogger(__name__)
 
-FILE: Final = "archives"
 MARKS_MAX: Final = 8
 SAVE_EVERY_S: Final = 5.0
 SILENT_S: Final = 60.0
 """Seconds without a report after which an archive counts as not written."""
-NOTHING: Final = -1
-"""Value of `Mark.needed` for an archive that has only ever failed. The journal keeps no entry for it."""
 READ_BYTES: Final = 1 << 20
 READ_ENTRIES: Final = 4_096
 """Maximum bytes and entries of one read, which then takes a few milliseconds."""
-
-T = TypeVar("T")
-
-
-class Mark(msgspec.Struct):
-    """Progress of one archive."""
-
-    uploaded: int
-    """Newest entry that the archive can restore; 0 before its first snapshot."""
-    needed: int
-    """Oldest entry that the uploader may still read. It is above `uploaded` after a gap in the archive."""
-    since_ms: int = 0
-    """Timestamp of the first batch after `uploaded`; 0 if none is known."""
-    gap_ms: int = 0
-    """Time at which the archive last began anew after a gap; 0 if it never did."""
-    loss_ms: int = 0
-    """Time at which an uploader last found objects to be lost; 0 if none did."""
-    failure: str = ""
-    """Reason why the uploader fails; empty from its next report of progress on."""
 
 
 class ArchiveStatus(NamedTuple):
@@ -77,17 +55,6 @@ class ArchiveStatus(NamedTuple):
     """Whether `archive.url` names it."""
 
 
-def load_by_name(file: Path, shape: type[dict[str, T]], consequence: str) -> dict[str, T]:
-    """Return what a JSON file has for each archive. An unreadable file is logged with its consequence."""
-    try:
-        return msgspec.json.decode(file.read_bytes(), type=shape)
-    except FileNotFoundError:
-        return {}
-    except (OSError, msgspec.MsgspecError) as error:
-        log.warning("%s cannot be read, so %s: %s", file, consequence, error)
-        return {}
-
-
 class ArchiveMarks:
     """Marks of this node, by the names of their archives."""
 
@@ -100,7 +67,7 @@ class ArchiveMarks:
         self._own_failure = ""
         self._is_own_failure_lasting = False
         self._file = group.persistence.directory.path / FILE
-        self.marks = load_by_name(self._file, dict[str, Mark], "no archive is known until it reports")
+        self.marks = read_marks(self._file.parent)
         self._saved = msgspec.json.encode(self.marks)
         group.persistence.limit_trimming(self._may_trim_to)
         group.channel.on((messages.ARCHIVED,), lambda peer, message: self._set(*message[1:]))
@@ -224,7 +191,7 @@ class ArchiveMarks:
         """Return the last entry that the journal may drop. If the disk is full, archives get a gap."""
         journal = self._group.persistence.journal
         disk = self._group.persistence.disk
-        needed = sorted(mark.needed for mark in self.marks.values() if mark.needed >= journal.first_index - 1)
+        needed = needed_entries(self.marks, journal.first_index)
         kept = needed if disk.lacking is None and disk.keeps_for_followers else []
         # The journal's size is now exactly the archive's backlog.
         if kept and kept[0] <= journal.first_index and not journal.trimming:
