@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import shutil
 import subprocess
@@ -129,6 +130,21 @@ def test_full_disk_leaves_the_directory_unchanged(builder: Builder, tmp_path: Pa
             assert not (node / compact.TEMPORARY).exists()
     assert ended[0] != 0
     assert ended[-1] == 0
+
+
+def test_root_does_not_change_the_directory_of_another_user(
+    builder: Builder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(builder)
+    path = builder.stop()
+    if os.geteuid() == 0:
+        os.chown(path / "identity", 65534, -1)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    before = {each: each.stat().st_ino for each in path.rglob("*")}
+    assert main(["compact", str(path), "--dry-run"]) == 0
+    assert main(["compact", str(path)]) == 77
+    assert main(["skip", str(path), "--index", "99", "--term", "1", "--checksum", "00000000"]) == 77
+    assert {each: each.stat().st_ino for each in path.rglob("*")} == before
 
 
 def test_directory_in_use_and_missing_directories_are_refused(builder: Builder, tmp_path: Path) -> None:

@@ -105,6 +105,7 @@ def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lam
 
     Tests pass `step`, which is called with the name of each step before it begins.
     """
+    node.must_be_owner()
     temporary = node.path / TEMPORARY
     step("clear")
     shutil.rmtree(temporary, ignore_errors=True)

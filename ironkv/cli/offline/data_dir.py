@@ -10,6 +10,7 @@ have been acknowledged. The tools mark them as unsure.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Self
@@ -136,6 +137,20 @@ class OfflineNode:
         """Raise Refused if the node has lost its data, and has not fetched all of it again."""
         if self.journal.hard is not None and self.journal.hard.recovering:
             raise Refused(f"{self.path} is recovering and lacks entries: use another node's directory")
+
+    def must_be_owner(self) -> None:
+        """Raise Refused if root is about to change the directory of another user's node.
+
+        The node could not open the new files, which only their owner may read. Any other user is stopped by
+        the permissions of the old files.
+        """
+        owner = (self.path / "identity").stat().st_uid
+        if os.geteuid() == 0 and owner != 0:
+            raise Refused(
+                f"{self.path} belongs to the user with id {owner}, whose node could not open files of root: "
+                f"run this command with `sudo -u '#{owner}'`",
+                exit_status.NO_PERMISSION,
+            )
 
     def _joins(self, manifest: Manifest) -> bool:
         """Return True if the journal continues the snapshot without a gap."""

@@ -291,6 +291,7 @@ def _skip(options: argparse.Namespace) -> int:
     name = options.directory
     skip = Skip(options.index, options.term, options.checksum, options.item)
     with OfflineNode(name) as node:
+        node.must_be_owner()
         repaired = _repaired(node, skip, options)
     if repaired is None:
         return 0
