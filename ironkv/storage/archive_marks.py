@@ -57,7 +57,7 @@ def read_marks(directory: Path) -> dict[str, Mark]:
 def needed_entries(marks: Mapping[str, Mark], first_index: int) -> list[int]:
     """Return the oldest entry that each archive needs of a journal that begins at `first_index`, in order.
 
-    An archive is left out if the journal no longer continues it, because keeping more would not close its gap.
+    An archive is left out if the journal no longer continues it, because no entry would close its gap.
     """
     needed = (mark.needed for mark in marks.values() if mark.needed != NOTHING)
     return sorted(index for index in needed if index >= first_index - 1)

@@ -89,7 +89,8 @@ def test_backup_under_load_is_restored_into_a_new_cluster(tmp_path: Path) -> Non
 
 def test_leader_without_a_majority_is_not_backed_up_as_current(tmp_path: Path) -> None:
     """Until its election timeout, such a node claims to lead, although it may have a successor."""
-    with Cluster(2, parent=tmp_path, settings=CALM) as cluster:
+    without_lease = {"raft": {**CALM["raft"], "reads": "read_index"}}
+    with Cluster(2, parent=tmp_path, settings=without_lease) as cluster:
         leader = cluster.wait_for_leader()
         cluster.write("SET", "a", 1)
         words = ["backup", str(tmp_path / "b"), "--port", str(leader.port)]

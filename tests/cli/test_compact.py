@@ -61,6 +61,7 @@ def test_compaction_folds_the_log_and_frees_disk_space(
     assert main(["verify", str(path)]) == 0
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("needed", "first"), [(-1, 36), (27, 36), (28, 29), (31, 31), (35, 35), (99, 36)])
 def test_entries_that_an_archive_needs_are_kept(
     builder: Builder, monkeypatch: pytest.MonkeyPatch, needed: int, first: int
@@ -132,6 +133,7 @@ def test_full_disk_leaves_the_directory_unchanged(builder: Builder, tmp_path: Pa
     assert ended[-1] == 0
 
 
+@pytest.mark.system
 def test_root_does_not_change_the_directory_of_another_user(
     builder: Builder, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,6 +11,8 @@ from ironkv.modules.archive.store.backup_file import Header, Writer
 from tests.cli.conftest import STAMP_MS, Builder
 from tests.modules.archive.helpers import Ran, ironkv
 
+pytestmark = pytest.mark.system  # the tools check a directory in a child process
+
 MEMBERS = ("n1", "n2", "n3")
 
 

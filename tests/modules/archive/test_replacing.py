@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from ironkv.raft.configuration import ALONE
 from ironkv.state.machine.state_machine import StateMachine
 from tests.cli.conftest import Builder
 
-SHARDS = [ONLY_SHARD._replace(name="one")]
+SHARDS = [replace(ONLY_SHARD, name="one")]
 
 
 def put(file: Path, text: str) -> None:

@@ -88,7 +88,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     running.add_argument(
         "--keep-days", type=arguments.integer(0, 36_500), default=defaults.keep_days, metavar="DAYS",
-        help="delete what the points of so many days do not need (default: 0, which deletes none)",
+        help="keep every point of so many days, and delete older ones; 0: delete none (default: 0)",
     )  # fmt: skip
     running.add_argument(
         "--snapshot-every", type=arguments.seconds, default=defaults.snapshot_every_s, metavar="SECONDS",

@@ -152,7 +152,7 @@ def with_journal(
         print(
             f"{program}: warning: the restore ends with {end}, and {node.path} does not know what the "
             f"cluster has committed after entry {journal.commit}. Acknowledged writes may be missing if "
-            "another node's last entry has a higher term, or the same term and a higher index (`ironkv dump`)",
+            "another node's last entry has a higher term, or else a higher index: see `ironkv dump`",
             file=sys.stderr,
         )
     entries = partial(node.entries, manifest.index + 1, end.entry)
