@@ -17,6 +17,7 @@ Admission judges a write by the request alone, and never by the values of the ke
     SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
     SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
                        refused, or made to wait for an eviction.
+    MULTI ... EXEC     gets a trial if one of its writes needs one, or if it has very many writes.
     EVAL ...           runs on a draft, and the log gets only the effects of the script.
 
 The request loop, the loop's shortcut and EXEC all ask `Admission`. A script's `redis.call` runs on a draft
@@ -44,6 +45,7 @@ from ironkv.errors import (
 from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.replication.proposals import ENTRY_COMMANDS
 from ironkv.server.cooldown import Cooldown
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
@@ -416,9 +418,11 @@ class Admission:
         """
         cost = FREE
         needs_trial = False
+        writes = 0
         reads = []
         for command, args, index in commands:
             if command.route is WRITE:
+                writes += 1
                 cost += cost_of_request(command, args)
                 needs_trial = needs_trial or command.needs_trial(args)
                 for surcharge in self.surcharges:
@@ -427,16 +431,18 @@ class Admission:
                 reads.append((command, args, index))
         # The bound of a surcharge may be far too high, so exceeding the limit proves nothing yet. The request
         # is refused only if the arguments alone exceed the limit. Otherwise a trial shows the cost.
-        if (
-            cost.work > self.limits.write_ns
-        ):  # a surcharge's bound may be far too high: a draft shows the cost
+        if cost.work > self.limits.write_ns:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
         reading = self._cost_of_reads(reads) if reads else FREE
         if reading.scratch > HELD_FREE and not self.machine_holds(reading):
             return MACHINE_IS_FULL
         if not self._has_room(cost):
             return None
-        work = cost.work + min(reading.work, ENTRY_WORK_NS) + needs_trial * self._trial_ns
+        needs_trial = needs_trial or self.limits.must_measure(writes)
+        # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
+        # than a pipeline does.
+        work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)
+        work += min(reading.work, ENTRY_WORK_NS) + needs_trial * self._trial_ns
         return Cost(work, cost.memory, cost.scratch, needs_trial)
 
     def _cost_of_reads(self, reads: Commands) -> Cost:

@@ -14,12 +14,12 @@ A client may change both its connection and its key, and then nothing tells its 
 So after a second failure within one cooldown, all new tried writes and scripts wait. The cooldown ends once
 the leader has been free for as long as all its failures took.
 
-Plain writes and reads never wait for a cooldown.
+Plain writes and reads never wait for a cooldown, unless their transaction is tried for its length.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ironkv.errors import CommandError
@@ -72,14 +72,14 @@ class Cooldown:
         self._until_ms = max(self._until_ms, began_ms) + 2 * wasted_ms
         if not self.failures:
             self._scheduler.call_later(wasted_ms / 1000, self._end)
-        self.failures.append(FailedTrial(client, [*_tried_commands(request)]))
+        self.failures.append(FailedTrial(client, self._tried_commands(request)))
 
     def holds(self, client: Client, commands: Iterable[tuple[Command, Args]]) -> bool:
         """Suspend a client until the cooldown ends, if its request must wait. Return whether it must.
 
         Call this only while there are `failures`.
         """
-        tried = [(row, args) for row, args in commands if row.route is WRITE and row.needs_trial(args)]
+        tried = self._tried_among(commands)
         if not tried:
             return False
         first = self.failures[0]
@@ -99,9 +99,20 @@ class Cooldown:
         for position, (owner, item, _) in zip(positions, batch.owned(), strict=True):
             request = item.original if isinstance(item, NeedsState) and item.commands() else item
             if isinstance(request, list | Transaction):
-                tried = [*_tried_commands(request)]
+                tried = self._tried_commands(request)
                 if tried and (owner.origin in clients or tried in requests):
                     batch.replace(position, RefusedWrite(request, NOT_TRIED))
+
+    def _tried_among(self, commands: Iterable[tuple[Command, Args]]) -> list[tuple[Command, Args]]:
+        """Return the commands of one request for which it needs a trial."""
+        writes = [(row, args) for row, args in commands if row.route is WRITE]
+        if self._limits.must_measure(len(writes)):
+            return writes
+        return [(row, args) for row, args in writes if row.needs_trial(args)]
+
+    def _tried_commands(self, request: Args | Transaction) -> list[Args]:
+        commands = ((find(args), args) for args in commands_of(request) if not isinstance(args, int))
+        return [args for _, args in self._tried_among(commands)]
 
     def _end(self) -> None:
         left_ms = self._until_ms - self._scheduler.steady_ms()
@@ -114,9 +125,3 @@ class Cooldown:
         for client in waiting:
             if client.waits_for is self:
                 client.resume()
-
-
-def _tried_commands(request: Args | Transaction) -> Iterator[Args]:
-    for args in commands_of(request):
-        if not isinstance(args, int) and (row := find(args)).route is WRITE and row.needs_trial(args):
-            yield args

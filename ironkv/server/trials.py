@@ -4,6 +4,7 @@ The cost of most commands depends on the data, and no estimate of it has held ag
 estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md). So only `+plain` writes are
 logged unseen. A batch with any other write waits until the whole log is applied. Its writes then run on a
 draft, in order and by the same code as on the replicas, and a `WriteMeter` measures those that are not plain.
+A transaction of very many plain writes is tried, too (`Limits.must_measure`).
 
 The trial of a batch stops at the first request that does not simply pass. The batch ends there:
 
@@ -29,9 +30,9 @@ from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server import admission
 from ironkv.server.admission import Admission, Shortage
 from ironkv.server.budget import Budget
-from ironkv.state.commands.costs.meter import HELD_FREE, TooCostly
+from ironkv.state.commands.costs.meter import HELD_FREE
 from ironkv.state.commands.costs.model import Cost
-from ironkv.state.commands.costs.write_meter import DELETING_NS, LacksMemory, Refused, WriteMeter
+from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter
 from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.table import NEVER, TABLE, Args, Command, Handler, find
@@ -146,8 +147,6 @@ class Trials:
         """Replies of the running trial so far, one for each request that has passed."""
         self._full_at_ns = 0
         """Time of the stopwatch from which the running trial has been long enough for one entry."""
-        self._late_from_s: float | None = None
-        """Processor time at which a transaction was first seen to go on beyond that."""
         group.proposals.use_trials(self)
 
     def _handler_for(self, name: bytes, handler: Handler) -> Handler:
@@ -237,7 +236,6 @@ class Trials:
         self._replies = applier.replies
         began_ns = clock.stopwatch_ns()
         self._full_at_ns = began_ns + admission.ENTRY_WORK_NS
-        self._late_from_s = None
         draft.repeats_choices = True
         try:
             applier.apply([database, *writes])
@@ -287,8 +285,9 @@ class Trials:
             if command.needs_trial(args):
                 return meter.run(command, db, args, now_ms)
             if clock.stopwatch_ns() >= self._full_at_ns:
-                self._check_late_transaction()
-            reply = command.handler(db, args, now_ms)
+                reply = meter.run_plain(command, db, args, now_ms)
+            else:
+                reply = command.handler(db, args, now_ms)
         except LimitExceeded as error:
             raise Refused(error) from None
         except CommandError:
@@ -296,16 +295,6 @@ class Trials:
         if meter.stored:
             meter.release(command, db, args)
         return reply
-
-    def _check_late_transaction(self) -> None:
-        """Raise Refused if the plain writes of a transaction go on for longer than any request may."""
-        now_s = clock.cpu_s()
-        if self._late_from_s is None:
-            self._late_from_s = now_s
-        work_ns = int(1e9 * (now_s - self._late_from_s))
-        if work_ns > (limit_ns := max(self._meter.limits.write_ns, DELETING_NS)):
-            self._meter.work = work_ns
-            raise Refused(TooCostly("write", work_ns, limit_ns))
 
     def _begin_request(self) -> None:
         """Raise `_EntryIsFull` if the earlier requests of the trial are enough for one entry."""

@@ -190,6 +190,17 @@ def huge_pop(client: Attacker) -> None:
 
 
 @attack
+def writes_that_cycle_over_packed_values(client: Attacker) -> None:
+    """Let 120,000 plain SMOVEs each unpack two sets: in a transaction, in a script or in a pipeline."""
+    names = keys(1_200)
+    client.prepare(*(["SADD", name, *range(10**18, 10**18 + 128)] for name in names))
+    moves: list[Request] = [["SMOVE", names[at], names[at + 1], 1] for at in range(0, 1_200, 2)] * 200
+    script = "for i = 0, 119999 do redis.call('smove', KEYS[2 * i % 1200 + 1], KEYS[2 * i % 1200 + 2], 1) end"
+    call: Request = ["EVAL", script, len(names), *names]
+    client.send(*client.chance.choice([transaction(*moves), [call], moves]))
+
+
+@attack
 def hdel_among_deadlines(client: Attacker) -> None:
     """Delete 50,000 fields in one transaction, the last first, within the second in which they expire."""
     fields = [f"f{number:07}" for number in range(100_000)]
@@ -385,6 +396,12 @@ def endless_script_that_has_written(client: Attacker) -> None:
 
 
 @attack
+def script_of_tiny_writes(client: Attacker) -> None:
+    """Write one counter two million times, which takes 50 MB in the log and 400 MB once it is decoded."""
+    client.send(["EVAL", "for i = 1, 2e6 do redis.call('incr', KEYS[1]) end", 1, KEY])
+
+
+@attack
 def script_that_invents_keys(client: Attacker) -> None:
     """Read 200 MB of names in the script of a caching client, which a node would have to track."""
     script = "local long = KEYS[1] .. ('k'):rep(1e5) for i = 1, 2000 do redis.call('exists', long .. i) end"
@@ -470,6 +487,18 @@ def many_changes_of_aliases(client: Attacker) -> None:
         prefixes = [f"{name}:{number}:" for number in range(1_024)]
         client.prepare(["FT.CREATE", name, "PREFIX", len(prefixes), *prefixes, "SCHEMA", "t", "TAG"])
     client.send(*transaction(*[["FT.ALIASUPDATE", INDEX, key(0)]] * 3_000))
+
+
+@attack_without_shards
+def many_drops_from_a_large_catalog(client: Attacker) -> None:
+    """Drop 2,500 indexes in one transaction, while 300 others have 1,024 stop words each."""
+    schema = ("SCHEMA", "t", "TAG")
+    words = ["".join(letters) for letters in product("abcd", repeat=5)]
+    client.prepare(*(create_index(*schema, name=name) for name in keys(2_500)))
+    client.prepare(
+        *(create_index("STOPWORDS", 1_024, *words, *schema, name=key(-1 - at)) for at in range(300))
+    )
+    client.send(*transaction(*(["FT.DROPINDEX", name] for name in keys(2_500))))
 
 
 @attack_without_shards

@@ -56,6 +56,7 @@ JSON: Final = ("tests/modules/json",)
 BLOOM_FILTERS: Final = ("tests/modules/bloom/test_filters.py",)
 BLOOM_IN_A_CLUSTER: Final = ("tests/modules/bloom/test_in_a_cluster.py",)
 ROWS: Final = ("tests/rows/test_rows.py",)
+MANY_WRITES: Final = ("tests/server/test_many_plain_writes.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
@@ -2281,6 +2282,41 @@ PLANTS: Final = (
         "if wasted_ns < min(WASTED_MIN_NS, self._limits.write_ns):",
         "if True:",
         ("tests/server/test_trials.py",),
+    ),
+    Plant(
+        "a transaction of very many plain writes gets no trial",
+        "server/admission.py",
+        "needs_trial or self.limits.must_measure(writes)",
+        "needs_trial",
+        MANY_WRITES,
+    ),
+    Plant(
+        "the plain writes of a long script are only estimated",
+        "state/commands/scripting/redis_call.py",
+        "elif context.is_in_thread:",
+        "elif False:",
+        MANY_WRITES,
+    ),
+    Plant(
+        "a draft does not pack the values that the leader holds as structures",
+        "state/keyspace/draft.py",
+        "        self.keyspace.pack_later(self.index, key)\n",
+        "",
+        MANY_WRITES,
+    ),
+    Plant(
+        "a measured draft keeps as many values unpacked as a replica",
+        "state/commands/costs/write_meter.py",
+        "len(draft.unpacked) > UNPACKED_MEASURED",
+        "False",
+        MANY_WRITES,
+    ),
+    Plant(
+        "the decoded effects of a script need no memory",
+        "state/commands/scripting/redis_call.py",
+        "2 * self.size + self.decoded_bytes",
+        "2 * self.size",
+        MANY_WRITES,
     ),
     Plant(
         "a client evades the cooldown with new connections and new keys",

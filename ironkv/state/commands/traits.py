@@ -52,7 +52,8 @@ class Traits:
     """WRITE: the cost follows from the request alone, so the write is logged without a trial.
 
     For example, INCR is plain. SUNIONSTORE is not, because a short request may name huge sets. The time to
-    free removed data does not count, so DEL is plain, too.
+    free removed data does not count, so DEL is plain, too. The stored values may add a constant
+    (`costs.meter.PLAIN_WRITE_NS`), so a request with very many plain writes is measured after all.
 
     A wrong claim lets one request stop all nodes. So leave the trait out unless the command is very common.
     `costs.plain_forms` names the options that need a trial after all.

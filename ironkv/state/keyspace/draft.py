@@ -143,6 +143,9 @@ class DraftDatabase(Database):
 
     def own(self, slot: int, key: bytes, value: Value) -> Value:
         """Fork a structure before its first change."""
+        # Another replica may hold the value packed, and will then pack it again. Without this note, a trial
+        # would not see that work for any value that the leader happens to hold as a structure.
+        self.keyspace.pack_later(self.index, key)
         forked = self.keyspace.forked
         if id(value) in forked:
             return value
@@ -172,7 +175,9 @@ class DraftDatabase(Database):
             super().pack(key)
             if self.values[slot].get(key) is not value:
                 self.keyspace.forked.pop(id(value), None)
-                self._owned.pop(key, None)
+            self._owned.pop(
+                key, None
+            )  # so that the next write reaches `own`, also if the value was too large
 
     def log_as(self, command: list[bytes]) -> None:
         self.keyspace.logged_form = command

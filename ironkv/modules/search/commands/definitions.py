@@ -119,7 +119,9 @@ def remove_index(db: Database, dropped: IndexDefinition) -> None:
     catalog = catalog_of(db)
     definitions = {name: each for name, each in catalog.definitions.items() if each is not dropped}
     aliases = {alias: name for alias, name in catalog.aliases.items() if name != dropped.name}
-    _store(db, definitions, aliases)
+    # The catalog only shrinks. `_store` would encode all of it to learn its size, which takes milliseconds.
+    db.keyspace.tables.replace(INDEXES, IndexCatalog(definitions, aliases))
+    db.keyspace.counters.changes += 1
 
 
 # -- aliases

@@ -25,16 +25,7 @@ from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.scripting.redis_call import EFFECTS_BYTES, Context, carry_out_write
-from ironkv.state.commands.table import (
-    TABLE,
-    WRITE,
-    Args,
-    command,
-    find,
-    leader_handler_of,
-    prefixes_of,
-    tried_when,
-)
+from ironkv.state.commands.table import TABLE, WRITE, Args, command, find, leader_handler_of, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables import users
 from ironkv.state.tables.registry import Tables
@@ -77,7 +68,7 @@ def _dropped_index(db: Database, name: bytes) -> IndexDefinition:
 # -- on every replica
 
 
-@command("FT.DROPINDEX", -2, WRITE, f"{_DROP} +plain", check=partial(_check_option, b"DD"))
+@command("FT.DROPINDEX", -2, WRITE, _DROP, check=partial(_check_option, b"DD"))
 def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD].
 
@@ -92,9 +83,6 @@ def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
             if document_at(indexed, dropped.on, key) is not None:
                 delete(indexed, key)
     return OK
-
-
-tried_when("FT.DROPINDEX", minimum=3)(lambda args: True)  # the old DD searches all keys, so it is not plain
 
 
 # -- on the leader

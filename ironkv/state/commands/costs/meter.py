@@ -29,6 +29,11 @@ LOCAL_NS: Final = 100_000_000
 """Work that a LOCAL command may always take, so that no limit refuses the CONFIG SET that raises it."""
 HELD_FREE: Final = 8 << 20
 """Bytes that the replies of a transaction may always hold."""
+PLAIN_WRITE_NS: Final = 250_000
+"""Most work that a plain write may take beyond its estimate, whatever is stored (`tests/rows/test_plain.py`).
+
+SMOVE, for example, may unpack two values, for which two others must be packed.
+"""
 
 
 class Limits(Struct):
@@ -39,6 +44,10 @@ class Limits(Struct):
     reply_bytes: int = UNKNOWN
     of_writes: WriteLimits | None = field(default_factory=WriteLimits)
     """Value of `Keyspace.limits` while a write runs on a draft."""
+
+    def must_measure(self, writes: int) -> bool:
+        """Return whether a request with so many writes needs a trial even if all of them are plain."""
+        return writes > 1 and writes * PLAIN_WRITE_NS > self.write_ns
 
 
 class TooCostly(CommandError):

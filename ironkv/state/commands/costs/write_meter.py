@@ -12,7 +12,9 @@ thread of a long script (`must_end_in_thread`). Unlike a read, such a handler ma
 because no step of it changes the keyspace below its draft (D1 in `state.keyspace.draft`). The draft is then
 discarded.
 
-A plain write is not measured here. Its cost follows from its request (`add_requests`).
+The cost of a plain write follows from its request (`add_requests`), except for some microseconds that depend
+on the stored values. A million times that is minutes. So once a request has run for long, its plain writes
+are measured, too (`run_plain`). Each of them is short, and need not be interrupted.
 """
 
 from __future__ import annotations
@@ -33,9 +35,9 @@ from ironkv.state.commands.costs.model import BYTE_NS, FREE, WORD_BYTES, Cost
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import WRITE, Args, Command, Handler
 from ironkv.state.keyspace.draft import Draft
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import slot_of
-from ironkv.state.types.packing import IMMUTABLE, PackedValue
+from ironkv.state.types.packing import IMMUTABLE, UNPACKED_MEASURED, PackedValue
 from ironkv.state.types.values import Value
 from ironkv.system import clock
 
@@ -43,6 +45,8 @@ POLL_S: Final = 0.001
 """Seconds of processor time from one reading of the process's size to the next."""
 DELETING_NS: Final = 10_000_000_000
 """Work that the arguments of plain deletes may always take, so that no setting refuses a DEL."""
+LONG_WORK_NS: Final = 10_000_000
+"""Work of a request from which its draft keeps only `UNPACKED_MEASURED` values unpacked."""
 
 _SPLIT: Final = "split it, or raise the setting"
 _IN_STEPS: Final = (
@@ -109,9 +113,11 @@ class WriteMeter(Struct):
     promised: int = 0
     """Bytes for which the leader has made room."""
     work: int = 0
-    """Nanoseconds of the present request: measured for tried writes, estimated for arguments and records."""
+    """Nanoseconds of the present request: measured for its writes, and estimated for their records."""
+    estimated: int = 0
+    """Nanoseconds that follow from its arguments. They overlap with `work`, so each has the whole limit."""
     deleting: int = 0
-    """Estimated nanoseconds of its plain deletes, which have the limit `DELETING_NS`."""
+    """The same for its deletes, which have the limit `DELETING_NS`."""
     earlier_work: int = 0
     """Nanoseconds of the earlier requests on the draft."""
     requests: int = 1
@@ -130,21 +136,23 @@ class WriteMeter(Struct):
     held_bytes: int = 0
     """Long strings in the replies of a transaction by identity, and their bytes."""
     process_growth: int = 0
-    """Bytes that the process has grown by since the first tried write, as of the last reading."""
+    """Bytes that the process has grown by since the first measured write, as of the last reading."""
     take_interruption: Callable[[], None] | None = None
     """Called after each write if another thread may end it. Raises an `Interrupted` that is on its way."""
     _first_size: int | None = None
     _polls_at_s: float = 0.0
-    _command: Command | None = None
-    """The tried write that is running or has run last."""
+    _is_tried_delete: bool = False
+    """Whether the write that is running, or has run last, is a delete that is not plain."""
     _began_s: float = 0.0
-    """Processor time of its thread when that write began."""
+    """Processor time of its thread when that write began, or when plain writes were last counted."""
+    _plain_s: float = 0.0
+    """Seconds of the stopwatch in plain writes that `work` does not include yet."""
     _watched_s: float = 0.0
     """Seconds for which `must_end_in_thread` has seen that write running."""
     _end: BaseException | None = None
     """Reason for `Interrupted`."""
 
-    # -- tried writes
+    # -- measured writes
 
     def begin_request(self) -> None:
         """Begin the next request on the same draft. It has the whole limit of time for itself."""
@@ -162,13 +170,14 @@ class WriteMeter(Struct):
 
         Raises the handler's CommandError. After Refused or LacksMemory, the draft must be discarded.
         """
-        self._command = command
+        self._is_tried_delete = command.deletes
         self._watched_s = 0.0
         self._began_s = clock.cpu_s()
         if self._first_size is None:
             self._first_size = self.room.process_bytes()
             self._polls_at_s = self._began_s + POLL_S
         draft = db.keyspace
+        self._pack_early(draft)
         draft.limits = self.limits.of_writes
         try:
             try:
@@ -185,6 +194,37 @@ class WriteMeter(Struct):
         finally:
             draft.limits = None
             self._count_time()
+
+    def run_plain(self, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
+        """Run a plain write of a long request, and count its time. Raises its CommandError, and Refused."""
+        began_s = clock.stopwatch_s()
+        try:
+            self._pack_early(db.keyspace)
+            return command.handler(db, args, now_ms)
+        finally:
+            self._plain_s += clock.stopwatch_s() - began_s
+            if self._plain_s >= POLL_S:
+                self._count_plain_writes()
+
+    def _count_plain_writes(self) -> None:
+        """Add `_plain_s` to the work. Raises Refused.
+
+        Reading the processor time can take as long as a plain write, so these are timed by the stopwatch. The
+        stopwatch also runs while the thread waits. So no more counts than the thread has used meanwhile.
+        """
+        now_s = clock.cpu_s()
+        if self._first_size is None:
+            self._first_size = self.room.process_bytes()
+        self._is_tried_delete = False
+        self._began_s = max(self._began_s, now_s - self._plain_s)
+        self._plain_s = 0.0
+        self._count_time()
+        self._began_s = now_s
+
+    def _pack_early(self, draft: Keyspace) -> None:
+        """Pack what earlier writes have unpacked, while the clock runs. The replicas spend that time, too."""
+        if self.work > LONG_WORK_NS and len(draft.unpacked) > UNPACKED_MEASURED:
+            draft.pack_oldest()
 
     def _run_interruptibly(
         self, command: Command, handler: Handler, db: Database, args: Args, now_ms: int
@@ -222,10 +262,8 @@ class WriteMeter(Struct):
 
     def _overrun(self, running_s: float) -> ReplyError | None:
         """Return the error if the request exceeds a limit, with a write that has run for so long so far."""
-        command = self._command
-        assert command is not None
         assert self._first_size is not None
-        remedy = _IN_STEPS if command.deletes else _SPLIT
+        remedy = _IN_STEPS if self._is_tried_delete else _SPLIT
         if self.work + 1e9 * running_s > self.limits.write_ns:
             return CommandError(
                 f"ERR this write was ended after the {self.limits.write_ns // 1_000_000} ms that "
@@ -234,7 +272,7 @@ class WriteMeter(Struct):
         growth = self.process_growth = self.room.process_bytes() - self._first_size
         # A full machine must still take small pops and trims.
         if growth > HELD_FREE and not self.room.fits(Cost(0, 0, growth)):
-            return NoRoom(f"{MACHINE_IS_FULL}: {remedy}") if command.deletes else MACHINE_IS_FULL
+            return NoRoom(f"{MACHINE_IS_FULL}: {remedy}") if self._is_tried_delete else MACHINE_IS_FULL
         return None
 
     def check_running(self) -> None:
@@ -347,7 +385,10 @@ class WriteMeter(Struct):
                     memory += command.key_bytes + WORD_BYTES
         if self.deleting > (limit_ns := max(self.limits.write_ns, DELETING_NS)):
             raise Refused(TooCostly("write", self.deleting, limit_ns))
-        self.add(Cost(work + BYTE_NS * size, memory + size, size))
+        self.estimated += work + BYTE_NS * size
+        if self.estimated > self.limits.write_ns:
+            raise Refused(TooCostly("write", self.estimated, self.limits.write_ns))
+        self.add(Cost(0, memory + size, size))
 
     def hold(self, reply: Reply) -> None:
         """Add a reply, whose strings stay in memory until the transaction ends. Raises LacksMemory."""

@@ -54,6 +54,12 @@ COMMAND_BYTES: Final = 16
 """Bytes that each command of the effects counts in addition, for its memory while the script runs."""
 WORD_BYTES: Final = 2
 """Bytes that the log needs for an empty argument."""
+DECODED_COMMAND_BYTES: Final = 100
+DECODED_WORD_BYTES: Final = 56
+"""Memory of a command and of an argument beyond their text, while a node holds the decoded entry.
+
+For example, INCR k takes 10 bytes in the log, and about 200 once it is decoded.
+"""
 
 LONG_READ_NS: Final = 10_000_000
 """Estimated work of a read above which it begins where a signal can end it (`ScriptEnv.limited_read`)."""
@@ -205,6 +211,8 @@ class Context(Struct):
     """Number of the first effects that `check_size` has seen."""
     size: int = 0
     """Estimated bytes of the `measured` effects in the log, and of `messages`."""
+    decoded_bytes: int = 0
+    """Further bytes that every node needs to decode the `measured` effects."""
     database: int = -1
     """Index of the database of the last effect."""
     logs_messages: bool = False
@@ -256,12 +264,15 @@ class Context(Struct):
         self.measured = len(self.effects)
         commands = [item for item in new if type(item) is list]
         self.size += sum(map(length_hint, chain.from_iterable(commands)))  # a number has no length
-        self.size += WORD_BYTES * sum(map(len, commands))
+        words = sum(map(len, commands))
+        self.size += WORD_BYTES * words
+        self.decoded_bytes += DECODED_COMMAND_BYTES * len(commands) + DECODED_WORD_BYTES * words
         self._check_size(self.size)
         if self.meter is not None:
             self.meter.add_requests([(find(each), each) for each in commands if each[0] in TABLE])
-            if self.size > HELD_FREE:  # deletes count, too: without memory, the encoder crashes
-                self.meter.add(Cost(0, 0, 2 * self.size))
+            # Deletes count, too: without memory, the encoder crashes, and so does a node that decodes.
+            if self.size + self.decoded_bytes > HELD_FREE:
+                self.meter.add(Cost(0, 0, 2 * self.size + self.decoded_bytes))
 
     def add_surcharge(self, costs: Iterable[Cost]) -> None:
         """Charge what the effects will cost beyond the draft. Raises Refused or LacksMemory."""
@@ -579,9 +590,12 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     handler = command.handler
     before = draft.counters.changes
     meter = context.meter
-    if meter is not None and len(args) >= command.tried_from and command.needs_trial(args):
-        handler = partial(meter.run, command)
-        meter = None
+    if meter is not None:
+        if len(args) >= command.tried_from and command.needs_trial(args):
+            handler = partial(meter.run, command)
+            meter = None
+        elif context.is_in_thread:  # on the event loop, the whole script has only some milliseconds
+            handler = partial(meter.run_plain, command)
     context.has_written = True
     draft.applying = True
     draft.logged_form = None
