@@ -18,6 +18,7 @@ Admission judges a write by the request alone, and never by the values of the ke
     SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
                        refused, or made to wait for an eviction.
     MULTI ... EXEC     gets a trial if one of its writes needs one, or if it has very many writes.
+    EXPIRE k 60        is charged like SET. It works above `maxmemory`, but only within the margin.
     EVAL ...           runs on a draft, and the log gets only the effects of the script.
 
 The request loop, the loop's shortcut and EXEC all ask `Admission`. A script's `redis.call` runs on a draft
@@ -71,8 +72,6 @@ RESERVED_MIN: Final = 8 << 20
 A run that lacks memory begins again after the eviction. Without a reserve, a script that writes a thousand
 keys could begin again for each key.
 """
-LARGE_BYTES: Final = 1 << 20
-"""Size above which a request needs free memory even if the command adds no data (`holds_copies`)."""
 EFFECTS_MAX: Final = 16 << 20
 """Default limit for the bytes of effects that the leader logs by itself (`Admission.submit`)."""
 
@@ -320,11 +319,8 @@ class Admission:
         verdict = self.estimate([(command, requests[0], index)])
         return Undecided.LACKS_ROOM if verdict is None else verdict
 
-    def _refusal_of_arguments(self, command: Command, requests: list[Args]) -> Invalid | NoRoom | None:
-        """Return the verdict if an argument is wrong, or too large for the machine. Otherwise return None."""
-        is_large = not command.adds_data and sum(map(len, requests[0])) > LARGE_BYTES
-        if is_large and not self.holds_copies([(command, requests[0])]):
-            return MACHINE_IS_FULL
+    def _refusal_of_arguments(self, command: Command, requests: list[Args]) -> Invalid | None:
+        """Return the verdict if an argument is wrong. Otherwise return None."""
         if command.is_checked:
             unchecked_size = command.unchecked_size
             for args in requests:
@@ -343,7 +339,7 @@ class Admission:
         longest = len(words) if count == 1 else max(map(len, requests))
         work = command.word_ns * len(words) if longest >= command.estimated_from else 0
         memory = 0
-        if command.adds_data:
+        if command.takes_memory:
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
         needs_trial = longest >= command.tried_from and any(map(command.needs_trial, requests))
         if needs_trial:
@@ -365,20 +361,6 @@ class Admission:
         assert owner.batch is not None
         self.entry_ended(owner.batch, command, args)
         self._proposals.close_batch()
-
-    def holds_copies(self, requests: Sequence[tuple[Command, Args]]) -> bool:
-        """Return whether the machine has room to log writes that add no data.
-
-        For example, EXPIRE with a key name of 100 MB adds nothing to the data, and so is charged no memory.
-        But each node still copies the request into an entry, into messages and into the journal. Deletes are
-        exempt, because they must work on a full node.
-        """
-        size = sum(
-            sum(map(len, args))
-            for command, args in requests
-            if command.route is WRITE and not (command.adds_data or command.deletes)
-        )
-        return size <= LARGE_BYTES or self.machine_holds(Cost(0, 0, cost_of_size(size).scratch))
 
     def refusal_for_room(self, command: Command) -> NotAvailable | None:
         """Return the error for a command while the disk or the memory is full, or None."""

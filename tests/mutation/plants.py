@@ -2221,6 +2221,13 @@ PLANTS: Final = (
         LAZY_FREE,
     ),
     Plant(
+        "a write without denyoom takes no memory",
+        "state/commands/table.py",
+        " or (names_keys and not (self.deletes or self.never_grows))",
+        "",
+        ("tests/rows/test_growth.py",),
+    ),
+    Plant(
         "writes in flight need no memory",
         "server/admission.py",
         "charged = sum(batch.memory for batch in self._proposals.unresolved())",

@@ -60,9 +60,9 @@ NO_EXCESS: Final = Excess(0.0, "nothing", [])
 def estimate(row: Command, db: Database, args: Args) -> Cost:
     """Return what admission assumes for a request.
 
-    A short request that adds no data is not charged. Its size bounds its cost at the same rates.
+    A short read, or a write that takes no memory, is not charged. Its size bounds its cost at the same rates.
     """
-    if row.adds_data:
+    if row.route is WRITE and row.takes_memory:
         return cost_of_request(row, args)
     is_estimated = row.route is not WRITE and row.has_estimate(args)
     cost = cost_of_state(row, Sizes(db, RUN_MAX_NS), args) if is_estimated else FREE

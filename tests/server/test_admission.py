@@ -92,6 +92,27 @@ def test_transaction_or_script_without_room_changes_nothing(leader: VirtualNode,
     assert ask(client, "DBSIZE") == [0]
 
 
+@pytest.mark.parametrize("write", ["EXPIRE a 100", "RENAME a b", "GETEX a EX 100", "SMOVE s t 1"])
+def test_write_that_redis_never_refuses_works_until_the_margin_ends(
+    leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch, write: str
+) -> None:
+    client = leader.client()
+    ask(client, "MSET a 1 c 1", "SADD s 1 2", "JSON.SET j $ 1")
+    ask(client, f"SETRANGE large {LIMIT + MB} x")
+    leader.cluster.advance(1_100)
+    assert ask(client, "SET a 2")[0].startswith("-OOM")
+    assert "OOM" not in str(ask(client, "EXPIRE c 100", write, "RENAME b a", "SMOVE t s 1", "PERSIST a"))
+    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    leader.cluster.advance(1_100)
+    script = ["EVAL", "return redis.call(unpack(ARGV))", "0", *write.split()]
+    replies = [*ask(client, *[write] * 5), *ask(client, script), ask(client, "MULTI", write, "EXEC")[-1]]
+    assert ["OOM" in str(reply) for reply in replies] == [True] * 7
+    assert ask(client, "TTL a", "EXISTS b t") == [-1, 0]
+    assert ask(client, "MULTI", "ACL SETUSER guest off", "SWAPDB 1 2", "EXEC")[-1] == [b"OK"] * 2
+    assert ask(client, "PERSIST c", "JSON.DEL j", "SREM s 2", "DEL large") == [1] * 4
+    assert "OOM" not in str(ask(client, write))
+
+
 def test_writes_wait_for_an_eviction(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
     client = leader.client()
     ask(client, "CONFIG SET maxmemory-policy allkeys-lru")

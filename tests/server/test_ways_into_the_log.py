@@ -133,25 +133,24 @@ def test_effects_need_room_unless_their_submitter_says_otherwise(leader: Virtual
     assert submit(receiver, effects_of(1), huge, need=Need.NOTHING) is None
 
 
-def test_large_requests_without_data_need_room_for_their_copies_unless_they_delete(
+def test_large_requests_without_data_need_room_for_their_copies(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 5 << 20)
     client = leader.client()
-    name = "x" * (2 << 20)
+    name = "x" * (4 << 20)
     client.ask("CONFIG SET maxmemory 0")
     session = client.ask("IRONKV SESSION-OPEN")[0].decode()
     before = leader.core.last_index
     for requests in (
         [f"EXPIRE {name} 1"],
-        [f"ACL SETUSER {name}"],
         ["MULTI", f"PERSIST {name}", "EXEC"],
         [f"IRONKV SESSION-RUN {session} {leader.core.term} 0 1 1", f"PUBLISH news {name}"],
     ):
         assert str(MACHINE_IS_FULL) in client.ask(*requests)[-1]
     entries = leader.core.log.slice(before, leader.core.last_index, 1 << 30)
     assert max(len(entry.data) for entry in entries) < 1_000
-    assert client.ask(f"DEL {name}") == [0]
+    assert client.ask(f"DEL {name[: 2 << 20]}") == [0]
 
 
 def test_eviction_of_long_names_is_divided(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -227,8 +227,8 @@ class NodeMemory(Feature):
 def _check_copies(size: int) -> None:
     """Raise NoRoom if the machine cannot hold `size` bytes for the copies of an entry.
 
-    Admission does not ask this for writes that add no data, such as a DEL of a huge name. Once the entry is
-    in the log, a lack of memory would stop the node.
+    Admission does not ask this for writes that take no memory, such as a DEL of a huge name. Once the entry
+    is in the log, a lack of memory would stop the node.
     """
     if size > machine_memory.available_bytes(process_memory.unused):
         raise NoRoom(str(MACHINE_IS_FULL))  # the traceback of a shared error would keep the entry alive

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyError
+from ironkv.errors import OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.scripts.scripts import Scripts, runs_at_follower
 from ironkv.features.tracking.tracked_client import TrackedClient
@@ -23,7 +23,6 @@ from ironkv.replication.batch import Decision, ReplyReceiver
 from ironkv.replication.events import Event
 from ironkv.replication.item_keys import may_touch
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
-from ironkv.server.admission import LARGE_BYTES
 from ironkv.server.client import Client, Encoded
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
@@ -265,8 +264,6 @@ class Transactions(Feature):
             return False
         if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):
             return self._abort(client, refusal)
-        if queue.bytes > LARGE_BYTES and not self._admission.holds_copies(queue.commands):
-            return self._abort(client, MACHINE_IS_FULL)
         self._submit(client, queue)
         return True
 

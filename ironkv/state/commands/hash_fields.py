@@ -236,7 +236,7 @@ def parse_hpersist(args: Args) -> Args:
     "HPERSIST",
     -5,
     Route.WRITE,
-    "write fast @hash +heavy +counts_changes +plain",
+    "write fast @hash +never_grows +heavy +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hpersist,

@@ -152,6 +152,8 @@ SHORT_REQUEST: Final = 16
 """Number of arguments up to which an estimate may be replaced by a constant."""
 LONG_REQUEST: Final = 256
 """Number of arguments from which every request is estimated, also if its row has no `cost`."""
+DEADLINE_BUCKET_BYTES: Final = 250
+"""Further memory of a deadline if no other key expires in the same second (`state.expiry`)."""
 
 
 class Command(Traits):
@@ -192,6 +194,7 @@ class Command(Traits):
         "secrets_from",
         "shard_refusal",
         "subcommands",
+        "takes_memory",
         "timed",
         "tried_from",
         "tried_when",
@@ -245,7 +248,8 @@ class Command(Traits):
         """ACL categories, without `@`."""
         self.counterparts = counterparts.split()
         """Commands of Redis with the same effect, in lower case. A rule that denies one denies this, too."""
-        self.blocks = "blocking" in self.flags and bool(keys[0] or find_keys)
+        names_keys = bool(keys[0] or find_keys)
+        self.blocks = "blocking" in self.flags and names_keys
         """Whether the command may wait for one of its keys."""
         self.is_simple = route in (READ, WRITE) and not (
             self.blocks or self.audited or "noscript" in self.flags
@@ -302,8 +306,7 @@ class Command(Traits):
         self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
         """Number of arguments from which a request has an estimate (`costs.model.cost_of_state`).
 
-        The estimate of a write counts only its arguments. One that adds data is charged with its size in any
-        case.
+        The estimate of a write counts only its arguments. Its memory is charged in any case.
         """
         self.tried_from = NEVER if self.plain else 0
         """WRITE: number of arguments from which a request may need a trial (`server.trials`)."""
@@ -311,11 +314,18 @@ class Command(Traits):
         """Returns whether such a request needs the trial. None if all do."""
         self.allocates: Allocation | None = None
         """WRITE: returns the memory that a trial would notice too late or never (`costs.allocations`)."""
+        self.takes_memory = self.adds_data or (names_keys and not (self.deletes or self.never_grows))
+        """WRITE: whether a request is charged for memory, and so is refused at the end of the margin.
+
+        Redis never refuses some of these writes. But RENAME, for example, can give each key a name of a
+        megabyte. Writes without keys are exempt, because operators need them on a full node, such as SHARDS
+        MOVE. They change only tables, which stay small (`tables.size_limits`).
+        """
         self.key_bytes = next(
             (each.key_bytes for each in VALUE_TYPES.values() if each.category in self.acl_categories),
-            ValueType.key_bytes,
+            ValueType.key_bytes if self.adds_data else DEADLINE_BUCKET_BYTES,
         )
-        """WRITE: memory in bytes of a key that it creates, without the arguments."""
+        """WRITE: memory in bytes of a key or a deadline that it creates, without the arguments."""
         self.noop_check: NoopCheck | None = None
         """WRITE: finds no-op writes (`server.writes`)."""
         self.noop_args_min = NEVER

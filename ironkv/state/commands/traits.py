@@ -41,10 +41,15 @@ class Traits:
     Other writes are timed only as a whole batch. No limit depends on this trait.
     """
     adds_data: bool = False
-    """The command may enlarge the data, so a full disk or memory refuses it. Examples: SET, EVAL.
+    """The command is refused above `maxmemory` and on a full disk. Examples: SET, EVAL.
 
     Redis's flag `denyoom` implies this trait. Scripts have the trait because their writes are not known in
-    advance.
+    advance. Writes without it may enlarge the data, too (`Command.takes_memory`).
+    """
+    never_grows: bool = False
+    """WRITE: no request enlarges the state, so none is charged for memory. Examples: PERSIST, JSON.DEL.
+
+    A row with `deletes` does not need this trait.
     """
     deletes: bool = False
     """WRITE: the command only frees data, so it works above `maxmemory` and on a full disk. Example: DEL."""

@@ -93,16 +93,17 @@ def test_copies_of_a_stream_are_charged_with_the_records_in_flight(
     assert "OOM" in str(ask(client, *rule, *writes, ends_entry, "COPY feed copy")[-1])
 
 
-def test_a_node_without_any_room_deletes_keys_and_serves_groups(client: Client, records: RecordGauge) -> None:
+def test_a_node_without_any_room_deletes_keys_and_takes_acknowledgments(
+    client: Client, records: RecordGauge
+) -> None:
     ask(client, "CHANGEFEED CREATE kfeed PREFIX other MAXLEN 1", "XGROUP CREATE kfeed g 0")
     ask(client, RULE, "XGROUP CREATE kstream g 0 MKSTREAM", "XADD kstream * a b", "SET k1 v", "SET k2 v")
     assert ask(client, *["EXPIRE k 1000"] * WRITES)[-1].startswith("-OOM")
     records._used += MB  # beyond the margin
     client.node.server.writes.admission.forget()
     for line in ["XGROUP SETID kstream g 0", "XCLAIM kstream g new 0 1-0"]:
-        assert "OOM" in str(ask(client, line)), f"{line} gives a record"
-    of_groups = ["XACK kstream g 1-0", "XGROUP SETID kfeed g $", "XREADGROUP GROUP g c STREAMS kfeed >"]
-    for line in ["DEL k1", "EXPIRE k2 0", "JSON.DEL kjson", *of_groups, "DEL k"]:
+        assert "OOM" in str(ask(client, line)), line
+    for line in ["DEL k1", "UNLINK k2", "JSON.DEL kjson", "XACK kstream g 1-0", "XACK kfeed g 1-0", "DEL k"]:
         assert "OOM" not in str(ask(client, line)), line
     assert ask(client, "EXISTS k k1 k2 kjson") == [0]
     assert ask(client, "CHANGEFEED DROP kfeed") == [1], "the name of a rule's stream may match a rule"

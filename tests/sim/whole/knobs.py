@@ -59,7 +59,6 @@ CONSTANTS: Final[Table] = {
     "state.commands.costs.write_meter.LONG_WORK_NS": (-1,),
     "state.commands.costs.meter.PLAIN_WRITE_NS": (10_000 * MS,),
     "features.scripts.runner.WATCH_S": (0.001,),
-    "server.admission.LARGE_BYTES": (0, 20),
     "server.admission.CREDIT_MAX": (0, 2_000),
     "state.commands.table.SHORT_REQUEST": (0, 4),
     "state.commands.costs.meter.HELD_FREE": (0,),

@@ -124,7 +124,7 @@ def _parse_arrpop(args: Args) -> tuple[JsonPath, int]:
     return optional_path(args[:3]), integer(args[3]) if len(args) == 4 else -1
 
 
-@json_write("JSON.ARRPOP", -2, _parse_arrpop)
+@json_write("JSON.ARRPOP", -2, _parse_arrpop, "+never_grows")
 def json_arrpop(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove an element, by default the last, and return its text: JSON.ARRPOP key [path [index]]."""
     path, index = _parse_arrpop(args)
@@ -143,7 +143,7 @@ def _parse_arrtrim(args: Args) -> tuple[JsonPath, int, int]:
     return compile_path(args[2]), integer(args[3]), integer(args[4])
 
 
-@json_write("JSON.ARRTRIM", 5, _parse_arrtrim)
+@json_write("JSON.ARRTRIM", 5, _parse_arrtrim, "+never_grows")
 def json_arrtrim(db: Database, args: Args, now_ms: int) -> Reply:
     """Keep only the elements in a range that includes both ends: JSON.ARRTRIM key path start stop."""
     path, start, stop = _parse_arrtrim(args)

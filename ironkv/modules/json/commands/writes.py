@@ -182,8 +182,8 @@ def json_merge(db: Database, args: Args, now_ms: int) -> Reply:
 # -- JSON.DEL, JSON.CLEAR
 
 
-@json_write("JSON.FORGET", -2, optional_path)
-@json_write("JSON.DEL", -2, optional_path)
+@json_write("JSON.FORGET", -2, optional_path, "+never_grows")
+@json_write("JSON.DEL", -2, optional_path, "+never_grows")
 def json_del(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete the values at a path, and return their number: JSON.DEL key [path].
 
@@ -204,7 +204,7 @@ def json_del(db: Database, args: Args, now_ms: int) -> Reply:
     return len(locations)
 
 
-@json_write("JSON.CLEAR", -2, optional_path)
+@json_write("JSON.CLEAR", -2, optional_path, "+never_grows")
 def json_clear(db: Database, args: Args, now_ms: int) -> Reply:
     """Empty arrays and objects, set numbers to 0, and return how many changed: JSON.CLEAR key [path]."""
     path = optional_path(args)

@@ -117,7 +117,7 @@ def _long_number(db: Database, args: Args) -> Cost:
 
 @allocation_of("XREADGROUP")
 def _pending_entries(db: Database, args: Args) -> Cost:
-    """Count the entries that become pending. A new consumer is free, so a full node still serves groups."""
+    """Count the entries that become pending. The charge for the request covers a new consumer."""
     request = parse_read(args)
     if request.noack:
         return FREE

@@ -111,7 +111,7 @@ def words_of(value: Value) -> Iterable[bytes]:
 
 def cost_of_request(command: Command, args: Args) -> Cost:
     """Return the cost that follows from the arguments of a write."""
-    if not command.adds_data:
+    if not command.takes_memory:
         return Cost(command.word_ns * len(args))
     size = sum(map(len, args))
     words = len(args)

@@ -377,7 +377,7 @@ class WriteMeter(Struct):
                 self.deleting += command.word_ns * len(args)
                 continue
             work += command.word_ns * len(args)
-            if command.adds_data:
+            if command.takes_memory:
                 size += sum(map(length_hint, args))  # the effects of a script also hold numbers
                 memory += WORD_BYTES * (len(args) - 2)
                 if args[1] not in keys:

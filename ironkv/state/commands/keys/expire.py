@@ -155,7 +155,7 @@ def pexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     "PERSIST",
     2,
     Route.WRITE,
-    "write fast @keyspace +counts_changes +plain",
+    "write fast @keyspace +never_grows +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW update",
 )
