@@ -19,6 +19,7 @@ sorted one by one. The division does not affect the order, so replicas need not 
 from __future__ import annotations
 
 from binascii import crc_hqx
+from collections import defaultdict
 from heapq import heapify, heappop, heappush
 from typing import Final
 
@@ -33,6 +34,8 @@ CROWD = 4_096
 """Maximum keys of a bucket that is not divided into parts."""
 FEW: Final = 64
 """Numbers of dropped parts that the heap may always hold."""
+KEY_BYTES_MAX: Final = 256
+"""Bytes of a part's table for each key above which the part is copied. A growing set takes at most 216."""
 
 
 def part_of(key: bytes) -> int:
@@ -53,16 +56,13 @@ class ExpiryIndex:
         self.parts: dict[bytes, set[bytes]] = {}
         """Keys by the `hash_key` of `bucket << PART_BITS | part`. Only a crowded bucket has parts above 0.
 
-        There are none if no key has a deadline. Hot code tests this first, because the deadlines of the key's
-        slot are rarely in the processor's caches.
+        No part is empty, so there are none if no key has a deadline. Hot code tests this first, because the
+        deadlines of the key's slot are rarely in the processor's caches.
         """
         self._order: list[int] = []
-        """Heap of the numbers in `parts`, and of some dropped parts (see `_drop`).
-
-        The part of a crowded bucket may be empty.
-        """
-        self._crowded: set[bytes] = set()
-        """The `hash_key` of part 0 of each bucket that is divided into parts."""
+        """Heap of the numbers in `parts`, and of some dropped parts (see `_drop`)."""
+        self._crowded: dict[bytes, int] = {}
+        """Number of parts of each bucket that is divided, by the `hash_key` of its part 0."""
         self._opened: int | None = None
         """Number of the part with the keys in `_queue`.
 
@@ -79,8 +79,7 @@ class ExpiryIndex:
             name = hash_key(number)
         part = self.parts.get(name)
         if part is None:
-            self.parts[name] = {key}
-            self._put_in_order(number)
+            self._add_part(number, {key})
             return
         part.add(key)
         if len(part) > CROWD and not is_crowded:
@@ -90,12 +89,19 @@ class ExpiryIndex:
         """Remove the key, which is in the bucket of `deadline_ms`."""
         number = deadline_ms >> BUCKET_BITS << PART_BITS
         name = hash_key(number)
-        is_crowded = name in self._crowded
-        part = self.parts.get(hash_key(number | part_of(key)) if is_crowded else name)
-        if part is not None:
-            part.discard(key)
-            if not part and not is_crowded:  # the parts of a crowded bucket stay until it is closed
-                self._drop(number)
+        if name in self._crowded:
+            number |= part_of(key)
+            name = hash_key(number)
+        part = self.parts.get(name)
+        if part is None:
+            return
+        part.discard(key)
+        if not part:
+            self._drop(number)
+        elif part.__sizeof__() > KEY_BYTES_MAX * len(part):
+            # A set keeps its table when it loses keys. If clients renew thousands of deadlines a second, each
+            # bucket would keep 128 kB for the few keys that stay, until its time comes.
+            self.parts[name] = {*part}
 
     def due_from_ms(self) -> int | None:
         """Return the time at which the earliest bucket with keys has passed, or None without keys."""
@@ -122,14 +128,17 @@ class ExpiryIndex:
                     part.remove(key)
                     taken.append(key)
             if not part:
-                self._close_first()
+                self._drop(self._order[0])
         return taken
 
-    def _put_in_order(self, number: int) -> None:
-        """Add a new part to the heap.
+    def _add_part(self, number: int, keys: set[bytes]) -> None:
+        """Add a part that does not exist.
 
         The heap is rebuilt when most of its numbers belong to dropped parts.
         """
+        self.parts[hash_key(number)] = keys
+        if self._crowded:
+            self._count_parts(number, 1)
         heappush(self._order, number)
         if len(self._order) > 2 * len(self.parts) + FEW:
             self._order = list(map(number_of, self.parts))
@@ -142,31 +151,34 @@ class ExpiryIndex:
         years.
         """
         del self.parts[hash_key(number)]
+        if self._crowded:
+            self._count_parts(number, -1)
         if self._opened == number:
             self._opened = None
             self._queue = []
 
+    def _count_parts(self, number: int, change: int) -> None:
+        """Count a part that was added or dropped. A bucket is no longer crowded once it has no parts."""
+        bucket = hash_key(number & ~LAST_PART)
+        if bucket in self._crowded:
+            self._crowded[bucket] += change
+            if not self._crowded[bucket]:
+                del self._crowded[bucket]
+
     def _skip_empty(self) -> None:
-        """Remove numbers from the top of the heap until the first one has a part with keys."""
+        """Remove the numbers of dropped parts from the top of the heap."""
         order = self._order
-        parts = self.parts
-        while order and not parts.get(hash_key(order[0])):
-            self._close_first()
+        while order and hash_key(order[0]) not in self.parts:
+            heappop(order)
 
     def _divide(self, first: int) -> None:
-        """Divide a bucket into parts from now on. `first` is the number of its part 0.
-
-        All parts are created, because closing the last one closes the bucket.
-        """
-        self._crowded.add(hash_key(first))
-        keys = self.parts[hash_key(first)]
-        parts = [set[bytes]() for _ in range(LAST_PART + 1)]
-        for number, part in enumerate(parts, first):
-            self.parts[hash_key(number)] = part
-            if number != first:
-                heappush(self._order, number)
-        for key in keys:
-            parts[part_of(key)].add(key)
+        """Divide a bucket into parts from now on. `first` is the number of its part 0."""
+        parts: defaultdict[int, set[bytes]] = defaultdict(set)
+        for key in self.parts.pop(hash_key(first)):
+            parts[first | part_of(key)].add(key)
+        self._crowded[hash_key(first)] = 0
+        for number, keys in parts.items():
+            self._add_part(number, keys)
 
     def _open_first(self, part: set[bytes]) -> list[bytes]:
         """Return the sorted queue of the earliest part."""
@@ -176,12 +188,3 @@ class ExpiryIndex:
             self._opened = number
             self._queue = sorted(part, key=None if in_parts else _part_and_key, reverse=True)
         return self._queue
-
-    def _close_first(self) -> None:
-        number = heappop(self._order)
-        self.parts.pop(hash_key(number), None)
-        self._opened = None
-        self._queue = []
-        if number & LAST_PART == LAST_PART:
-            # The parts before it are closed already, so the bucket is empty.
-            self._crowded.discard(hash_key(number - LAST_PART))

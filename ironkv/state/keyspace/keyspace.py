@@ -27,7 +27,7 @@ from ironkv.state.slots import SLOTS
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.views import NO_EXPIRY_MS, SlotOwnership, Upstream
-from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX
+from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX, UNPACKED_NAME_MAX
 from ironkv.state.types.values import Value
 from ironkv.state.types.write_limits import WriteLimits
 
@@ -304,7 +304,12 @@ class Keyspace:
     def pack_later(self, index: int, key: bytes) -> None:
         """Note that a key of database `index` has become a structure, which `pack_oldest` may pack again."""
         self.unpacked[index, key] = None
-        if len(self.unpacked) > UNPACKED_MAX:
+        if len(key) > UNPACKED_NAME_MAX:
+            # A name stays here after its key is deleted. Without a timer, as in a replay, a thousand names of
+            # a megabyte would add up.
+            self.unpacked.move_to_end((index, key), last=False)
+            self.packing_due = True
+        elif len(self.unpacked) > UNPACKED_MAX:
             self.packing_due = True
 
     def pack_oldest(self) -> None:

@@ -43,6 +43,8 @@ UNPACKED_MEASURED: Final = 400
 Replicas differ in which keys they keep unpacked, and in which order. With less than half as many, the draft
 packs a value before any replica does. So no order of the keys is quick on the draft and slow on a replica.
 """
+UNPACKED_NAME_MAX: Final = 4096
+"""Maximum bytes in the name of a key that stays unpacked."""
 PACKED_AT_ONCE: Final = 64
 """Keys that are packed in one step, which takes less than a millisecond."""
 COPIES_MAX: Final = 256

@@ -161,6 +161,7 @@ CONSTANTS: Final[Table] = {
     "state.types.packing.BYTES_MAX": (4, 30),
     "state.types.packing.UNPACKED_MAX": (0, 0, 2),
     "state.types.packing.UNPACKED_MEASURED": (0, 1),
+    "state.types.packing.UNPACKED_NAME_MAX": (2,),
     "state.types.packing.PACKED_AT_ONCE": (0, 1),
     "modules.json.state.document.CHUNK_BYTES": (7, 100),
     "modules.json.commands.estimates.SMALL_BYTES": (0,),

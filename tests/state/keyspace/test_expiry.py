@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from sys import getsizeof
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -189,3 +191,18 @@ def test_a_dropped_part_can_return_while_its_bucket_is_taken() -> None:
     expiry_index.add(ONE_PART[3], 500)
     expiry_index.add(ONE_PART[2], 500)
     assert expiry_index.due(5_000, 10) == ONE_PART[2:4]
+
+
+@pytest.mark.parametrize("count", [4_000, 5_000], ids=["whole", "crowded"])
+@pytest.mark.parametrize("staying", [0, 1])
+def test_renewed_deadlines_leave_no_memory_behind(count: int, staying: int) -> None:
+    expiry_index = ExpiryIndex()
+    keys = [b"%d" % number for number in range(count)]
+    for bucket in range(3):
+        for key in keys:
+            expiry_index.add(key, bucket << BUCKET_BITS)
+        for key in keys[staying:]:
+            expiry_index.discard(key, bucket << BUCKET_BITS)
+        del keys[:staying]
+    assert sum(map(getsizeof, expiry_index.parts.values())) <= 3 * staying * expiry.KEY_BYTES_MAX
+    assert len(expiry_index._crowded) <= 3 * staying

@@ -233,3 +233,10 @@ def test_memory_usage_is_what_a_key_takes(command: str, maximum: int) -> None:
     usage = local.do(f"MEMORY USAGE {{a}}{keys[0]}")
     assert usage < maximum
     assert 0.7 < usage / each < 1.4
+
+
+def test_long_names_of_deleted_keys_are_not_kept() -> None:
+    name = "n" * (keyspace_module.UNPACKED_NAME_MAX + 1)
+    others = [f"SADD s{number} 1" for number in range(200)]
+    keyspace = applied(*others, f"RPUSH {name} 1", f"DEL {name}").keyspace
+    assert (0, name.encode()) not in keyspace.unpacked

@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.modules.search.commands.flags import OF_SEARCH
 from ironkv.modules.search.commands.schema import (
     ELEMENT_BYTES,
@@ -54,6 +54,8 @@ DOCUMENT_BYTES: Final = 250
 """Memory of a document in an index, without its fields."""
 FIELD_BYTES: Final = 50
 """Memory of one field of a document, without its text or vector."""
+PREFIXES_MAX: Final = 50_000
+"""Maximum prefixes of all indexes together. Each takes 220 bytes in `CoveredKeys`, which no trial builds."""
 
 _WRITE: Final = f"write {OF_SEARCH} +uses_index"
 
@@ -96,7 +98,14 @@ def ft_create(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError("Cannot create index on db != 0")
     if catalog.get(definition.name) is not None:
         raise CommandError("Index already exists")
-    _store(db, catalog.definitions | {definition.name: definition}, catalog.aliases)
+    definitions = catalog.definitions | {definition.name: definition}
+    if db.keyspace.limits is not None:  # an old log may have more
+        prefixes = sum(len(each.prefixes) for each in definitions.values())
+        if prefixes > PREFIXES_MAX:
+            raise LimitExceeded(
+                f"ERR indexes would have {prefixes} prefixes, above the limit of {PREFIXES_MAX}: drop some"
+            )
+    _store(db, definitions, catalog.aliases)
     return OK
 
 

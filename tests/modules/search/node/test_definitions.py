@@ -119,6 +119,12 @@ def test_definitions_have_a_total_size(client: Client, monkeypatch: pytest.Monke
     assert client.ask("FT.DROPINDEX i") == [b"OK"]
 
 
+def test_indexes_have_a_total_of_prefixes(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(definitions, "PREFIXES_MAX", 3)
+    assert "4 prefixes, above the limit of 3" in client.ask("FT.CREATE x PREFIX 3 a b c SCHEMA a TAG")[0]
+    assert client.ask("FT.CREATE x PREFIX 2 a b SCHEMA a TAG") == [b"OK"]
+
+
 def test_info_has_the_positions_that_libraries_read(client: Client) -> None:
     assert client.call(*EVERY_OPTION) == b"OK"
     client.ask("HSET a:1 title Bücher", "HSET a:2 place nowhere")
