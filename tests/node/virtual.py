@@ -647,7 +647,8 @@ class Client:
             self.transport.close()
 
     def vanish(self) -> None:
-        self.connection.connection_lost(None)
+        """Lose the connection as TCP keepalive does when the client's machine is gone."""
+        self.connection.connection_lost(TimeoutError())
 
     def take(self) -> list[Any]:
         """Return the replies since the last call."""

@@ -111,6 +111,17 @@ def test_unsent_replies_of_a_disconnected_client_are_freed(client: Client) -> No
     assert client.node.client().ask("STRLEN big") == [1 << 20]
 
 
+def test_unsent_replies_are_freed_after_a_reset(client: Client) -> None:
+    set_big(client)
+    client.transport.stuck = True
+    client.send(*["GET big"] * 20, "SET last 1")
+    client.connection.connection_lost(ConnectionResetError())
+    client.node.cluster.advance(200)
+    assert client.connection.lost
+    assert client.connection.out == []
+    assert client.node.client().ask("GET last") == [b"1"]
+
+
 def test_unread_small_replies_pause_reading_from_the_client(client: Client) -> None:
     assert client.ask("SET a 1") == [b"OK"]
     client.transport.stuck = True
