@@ -161,7 +161,9 @@ class Recovery:
         """
         configured = self._persistence.configured
         index, active = self._persistence.members[-1]
-        changed = index > 1  # entry 1 names the founders, as the settings do
+        # Entry 1 names the founders, as the settings do. So does a restored directory that has not run yet.
+        is_as_restored = index == self._journal.last_index and not active.addresses
+        changed = index > 1 and not is_as_restored
         if configured.voters == active.voters or (changed and configured.voters):
             return
         if self._directory.first.addresses and configured.voters:

@@ -66,24 +66,25 @@ def _must_lack_parts(path: Path) -> None:
         raise FileExistsError(f"{path} already holds data of a node: {', '.join(taken)}")
 
 
-def founders(nodes: dict[str, Path], *, joinable: bool = False) -> Configuration:
-    """Return the members of the new cluster. A single node gets none, unless others are to join it."""
-    return Configuration(frozenset(nodes)) if len(nodes) > 1 or joinable else ALONE
+def founders(
+    nodes: dict[str, Path], ownership: SlotOwnership | None = None, *, joinable: bool = False
+) -> Configuration:
+    """Return the members and the id of the new cluster. A single node gets none, unless it is `joinable`.
+
+    The id is the name of the shard's history, or else a new one. Without an id from the start, the new nodes
+    could elect a node of the same cluster name that is left over from the source or from an earlier restore,
+    and its data would replace theirs. A digest of the state would not do as the id, because two restores of
+    one point differ after their first writes.
+    """
+    if len(nodes) == 1 and not joinable:
+        return ALONE
+    history_id = 0 if ownership is None else ownership.history_id
+    return Configuration(frozenset(nodes), cluster_id=history_id or new_history_id())
 
 
 def new_history_id() -> int:
-    """Return a random name for the history of a shard."""
+    """Return a random name for the history of a cluster or a shard."""
     return 1 + secrets.randbits(62)
-
-
-def of_history(members: Configuration, ownership: SlotOwnership | None) -> Configuration:
-    """Return the members with the name of the shard's history as their cluster id, if it has one.
-
-    A shard keeps its name and often its addresses. Without an id from the start, its new nodes could elect an
-    old one that has survived, whose log continues their backup.
-    """
-    history_id = 0 if ownership is None else ownership.history_id
-    return replace(members, cluster_id=history_id) if history_id and members.voters else members
 
 
 def origins_after(source: Ancestry, manifest: Manifest) -> tuple[Origin, ...]:

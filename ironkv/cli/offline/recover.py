@@ -8,11 +8,10 @@ from typing import Final, Protocol
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline.create import build, must_be_empty, of_history
+from ironkv.cli.offline.create import build, founders, must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import as_json, line
 from ironkv.modules.registry import provided
-from ironkv.raft.configuration import Configuration
 from ironkv.state.keyspace.keyspace import Keyspace
 
 EPILOG = """\
@@ -111,7 +110,7 @@ def run(options: argparse.Namespace) -> int:
             raise Refused("not confirmed, so nothing was created (--yes skips the question)")
         for step in _STEPS:
             step.begin_history(machine.keyspace, options)
-        alone = of_history(Configuration(frozenset({name})), machine.keyspace.slot_ownership)
+        alone = founders({name: into}, machine.keyspace.slot_ownership, joinable=True)
         with output.progress(options.quiet) as report:
             manifest = build(
                 machine, node.last_term, {name: into}, options.cluster, report, alone, source=node.ancestry()

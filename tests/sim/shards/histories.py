@@ -13,7 +13,7 @@ from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from ironkv.cli.offline.create import build, founders, of_history
+from ironkv.cli.offline.create import build, founders
 from ironkv.modules.shards.cli.one_shard import enter_history
 from ironkv.modules.shards.state.shard_map import ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
@@ -194,7 +194,7 @@ class Histories:
         state.keyspace.observers = Observers()  # those of the stopped process must not run
         enter_history(state.keyspace, reply)
         paths = {machine.id: cluster.path / machine.name for machine in shard.machines}
-        members = of_history(founders(paths, joinable=True), state.keyspace.tables.sharding)
+        members = founders(paths, state.keyspace.tables.sharding, joinable=True)
         for machine in shard.machines:
             machine.lose_disk()
             build(state, term, {machine.id: paths[machine.id]}, shard.name, lambda *_: None, members)

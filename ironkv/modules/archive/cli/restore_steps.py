@@ -20,7 +20,6 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import (
     founders,
     lay_out,
-    of_history,
     origins_after,
     remove_parts,
     scratch_in,
@@ -273,7 +272,7 @@ def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShar
                 manifest = _make_snapshot(shard.make_state or shard.source, snapshots, report)
                 sharding = _sharding_in(snapshots, manifest)
                 shard.check(sharding)
-                members = of_history(founders(shard.nodes, joinable=shard.joinable), sharding)
+                members = founders(shard.nodes, sharding, joinable=shard.joinable)
                 origins = origins_after(shard.source.ancestry(), manifest)
                 lay_out(shard.nodes, shard.name, members, snapshots, manifest, report, origins)
             for path in shard.nodes.values():
