@@ -3,6 +3,6 @@
 A node takes part in elections only after it has recovered its state. When it stops, it first hands over
 leadership and answers what is in flight.
 
-Read `node`, `features` (the core's features and gates), `module_part`, `ports`, `graceful_stop` and `join`.
-`busy_signal` and `stall_watch` act while the event loop is blocked.
+Read `node`, `features` (the core's features and gates), `module_part`, `ports`, `graceful_stop`, `join`
+and `address_check`. `busy_signal` and `stall_watch` act while the event loop is blocked.
 """

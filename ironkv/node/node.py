@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.modules.registry import provided
+from ironkv.node.address_check import AddressCheck
 from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features
 from ironkv.node.graceful_stop import hand_over, wait_until
@@ -128,6 +129,8 @@ class Node:
         log.info("%s listens on %s, recovering its state", self.settings.node.id, self._ports.addresses)
         sd_notify("STATUS=Recovering its state")
         if not await recover(self.group, self._stopping.is_set, lambda text: sd_notify(f"STATUS={text}")):
+            return
+        if cluster.enabled and not await AddressCheck(self.group).wait(self._stopping.is_set):
             return
         self.group.start()
         self.group.persistence.writer.attach_loop(asyncio.get_running_loop())

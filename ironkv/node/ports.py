@@ -73,7 +73,7 @@ class NodePorts:
         self.http: HttpPort | None = None
         self._renewing: set[asyncio.Task[None]] = set()
         section = self._settings.tls
-        names = (self._settings.node.id, server.group.address_book.own_host) if section.cluster else ()
+        names = (self._settings.node.id, server.group.address_book.own.host) if section.cluster else ()
         self.certificates = Certificates(lambda: section.files, self._install, names=names)
         server.live_settings.on_change(self._on_setting, *CERTIFICATES)
         server.info.setdefault("host", []).append(self._report)

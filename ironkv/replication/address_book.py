@@ -34,7 +34,8 @@ class AddressBook:
         self._given.setdefault(
             self._me, Address(settings.server.host, settings.server.port, settings.cluster.port)
         )
-        self.own_host = self._given[self._me].host
+        self.own = self._given[self._me]
+        """Address of this node according to its settings."""
         self._announced = {
             node.id: (node.announce_host or node.host, node.announce_port or node.port)
             for node in nodes

@@ -129,7 +129,7 @@ class Group:
             allow_insecure=settings.cluster.allow_insecure,
             feature_level=feature_level.LEVEL,
         )
-        self.links.hosts[settings.node.id] = self.address_book.own_host
+        self.links.hosts[settings.node.id] = self.address_book.own.host
         self.channel = Channel(self.links, self.wake, settings.node.id)
         self._no_leader_warning = NoLeaderWarning(
             lambda peer: self.links.online(peer), self.timeout_ms / 1000

@@ -5,6 +5,7 @@ DIR/identity   JSON: format, node, cluster, members, birth, and addresses if the
                cluster; written once, before anything else
 DIR/journal/   LMDB environment of the log
 DIR/journal.mark  number of the journal's last write (`storage.high_water`)
+DIR/address    where the node last ran (`node.address_check`); optional
 DIR/archives   JSON: how far each archive is uploaded (`storage.archive_marks`); optional
 DIR/archive-evidence  JSON: the proof that each archive holds this log (`storage.archive_evidence`); optional
 DIR/origins    JSON: the points from which the cluster was restored (`storage.origins`); optional

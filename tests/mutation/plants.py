@@ -3280,6 +3280,20 @@ PLANTS: Final = (
         ("tests/system/test_cgroups.py",),
     ),
     Plant(
+        "a restored cluster begins without an id",
+        "cli/offline/create.py",
+        "history_id or new_history_id()",
+        "history_id",
+        ("tests/replication/test_restored_directories.py",),
+    ),
+    Plant(
+        "the copy of a shard dials the addresses in its map",
+        "node/address_check.py",
+        "bool(logged) or is_shard",
+        "bool(logged)",
+        ("tests/node/test_address_check.py",),
+    ),
+    Plant(
         "a resolved future keeps its callbacks, and so its client",
         "state/commands/reply_future.py",
         "        self.interrupt = None\n",

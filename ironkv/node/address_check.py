@@ -1,0 +1,95 @@
+"""Address check: a node that starts at another address than before waits until its cluster calls it there.
+
+DIR/address   text: host and cluster port of this node at its last start
+
+Such a node was either moved, or runs on a copy of the disk, as in a staging system. A copy has the id, the
+incarnation and the cluster id of the original, so no other node can tell the two apart. If it dialled the
+addresses in its log or in its map of shards, the original's nodes would take it for their peer, and it would
+redirect its own clients to them.
+
+Only the operator knows which of the two it is, and says so with `ironkv members add`. The members then call
+a node that was moved, but nobody calls a copy (docs/decisions/0071-copies.md).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.raft.configuration import Address
+from ironkv.replication.group import Group
+from ironkv.storage.directory import replacing
+from ironkv.system.systemd import sd_notify
+
+log = logging.getLogger(__name__)
+
+FILE: Final = "address"
+POLL_S: Final = 0.05
+
+
+class AddressCheck:
+    """Comparison of this node's address with that of its last start. The state must be recovered."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._file = group.persistence.directory.path / FILE
+        self._address = _text(group.address_book.own)
+        try:
+            self._previous = self._file.read_text(errors="replace").strip()
+        except FileNotFoundError:  # the directory is new, or is of version 0.4.0
+            self._previous = ""
+
+    @property
+    def may_be_copy(self) -> bool:
+        """Whether the address has changed without the cluster's knowledge, and the data has addresses."""
+        if self._previous in ("", self._address):
+            return False
+        group = self._group
+        _, members = group.persistence.members[-1]
+        logged = dict(members.addresses or group.persistence.directory.first.addresses)
+        own = logged.get(group.settings.node.id)
+        if own is not None and _text(own) == self._address:
+            return False
+        # The setting counts too, because the entry that has made the shard may not be applied yet.
+        is_shard = group.keyspace.slot_ownership is not None or group.settings.cluster.sharded
+        # Any other node dials only the addresses in its settings, which the operator has chosen.
+        return bool(logged) or is_shard
+
+    async def wait(self, is_stopping: Callable[[], bool]) -> bool:
+        """Wait until the node may dial and serve. Return False if it is stopped meanwhile."""
+        if self.may_be_copy:
+            self._warn()
+            # An empty node calls too, if its settings name this one. But it names no cluster.
+            while not self._group.peer_events.cluster_exists:
+                if is_stopping():
+                    return False
+                await asyncio.sleep(POLL_S)
+        self.record()
+        return True
+
+    def _warn(self) -> None:
+        sd_notify("STATUS=Waiting for a member to call its new address")
+        node = self._group.settings.node.id
+        own = self._group.address_book.own
+        log.warning(
+            "%s last ran at %s, and waits until a member calls it at %s. If it was moved, run `ironkv "
+            "members add %s %s %d %d` at another member. If it is a copy, it would disturb the original: "
+            "make a cluster of its own from it. See docs/guides/members.md#change-the-address-of-a-node",
+            node, self._previous, self._address, node, *own,
+        )  # fmt: skip
+
+    def record(self) -> None:
+        """Write the address for the next start. A failure is only logged, so a full disk stops no start."""
+        if self._previous == self._address:
+            return
+        try:
+            with replacing(self._file) as out:
+                out.write(self._address.encode() + b"\n")
+        except OSError as error:
+            log.warning("%s cannot be written: %s", self._file, error)
+
+
+def _text(address: Address) -> str:
+    return f"{address.host}:{address.cluster_port}"
