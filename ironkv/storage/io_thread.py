@@ -14,6 +14,9 @@ class IoThread:
 
     LMDB's write transactions belong to the thread that began them. So one such thread does all writes of one
     environment.
+
+    A node makes these threads when it starts. If a new thread gets no memory for its first frame,
+    `Thread.start` never returns, so starting one on demand could stop the event loop of a full node for good.
     """
 
     def __init__(self, name: str) -> None:

@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import ctypes
 import re
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from ironkv.features.admin.host_info import THP
 from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.storage.io_thread import IoThread
 
 HUGE: Final = 2 << 20
 """Size of a huge page in bytes."""
@@ -49,22 +49,29 @@ class HugePages:
     def __init__(self) -> None:
         self._resident = 0
         """Resident bytes when the memory was last moved."""
-        self._is_new = True
-        self._thread: threading.Thread | None = None
+        self._thread: IoThread | None = None
+        self._is_moving = False
 
     def check(self) -> None:
-        """Move the memory in a thread of its own if it has grown by an eighth."""
-        if self._is_new:  # a node that has just started has more urgent work
-            self._is_new = False
+        """Move the memory in a thread of its own if it has grown by an eighth.
+
+        The first call only starts that thread, because a node that has just started has more urgent work.
+        """
+        if self._thread is None:
+            self._thread = IoThread("huge pages")
             return
-        if self._thread is not None and self._thread.is_alive():
+        if self._is_moving:
             return
         resident = process_memory.resident_bytes()
         self._resident = min(self._resident, resident)
         if resident - self._resident > max(GROWTH_MIN, self._resident // 8) and is_allowed():
             self._resident = resident
-            self._thread = threading.Thread(target=move_to_huge_pages, name="huge pages", daemon=True)
-            self._thread.start()
+            self._is_moving = True
+            self._thread.do(move_to_huge_pages, self._moved)
+
+    def _moved(self, error: BaseException | None) -> None:
+        """Allow the next move. After an error, such as MemoryError, the pages just stay small."""
+        self._is_moving = False
 
 
 def is_allowed() -> bool:

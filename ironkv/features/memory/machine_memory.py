@@ -32,8 +32,12 @@ def available_bytes(unused: int) -> int:
 
 
 def free_for_query() -> int:
-    """Return the bytes that a query, or any other read, may still take from the machine."""
-    return available_bytes(process_memory.unused) + int(QUERY_RESERVE_SHARE * RESERVE)
+    """Return the bytes that a query, or any other read, may still take from the machine.
+
+    Unused bytes count less than for writes, so that a quarter of the reserve always stays free. The log's
+    entries and frames are large objects, which do not fit into the gaps between small ones.
+    """
+    return available_bytes(min(process_memory.unused, RESERVE // 4)) + int(QUERY_RESERVE_SHARE * RESERVE)
 
 
 def below_limits() -> int:

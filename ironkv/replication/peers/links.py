@@ -289,7 +289,11 @@ class Links:
             await asyncio.sleep(wait)
 
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
-        """Send each message to its `to`. Messages for unreachable peers are dropped."""
+        """Send each message to its `to`. Messages for unreachable peers are dropped.
+
+        So are those for whose frame the memory is lacking. Raft sends them again, and a leader that is nearly
+        full must not stop because a follower needs megabytes of entries at once.
+        """
         by_peer: dict[str, list[Message]] = {}
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)
@@ -300,7 +304,10 @@ class Links:
             if link is not None and link.can_send():
                 content = wire.plain(outgoing)
                 if content != packed:  # followers usually get the same messages, so reuse the frame
-                    frame = wire.raft_messages(content, clock.wall_ms(), cluster_ms, self.cluster_id)
+                    try:
+                        frame = wire.raft_messages(content, clock.wall_ms(), cluster_ms, self.cluster_id)
+                    except MemoryError:
+                        continue
                     packed = content
                 link.transport.write(frame)
 

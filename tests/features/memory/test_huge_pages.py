@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import mmap
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -52,18 +53,25 @@ def test_unused_and_foreign_memory_stays() -> None:
 
 def test_memory_is_moved_when_it_has_grown(monkeypatch: pytest.MonkeyPatch) -> None:
     moved: list[int] = []
-    sizes = iter([100, 100, 110, 100 + 16, 40, 40 + 17, 40 + 18])
-    resident = [0]
+    sizes = iter([100, 110, 100 + 16, 40, 40 + 17, 40 + 18])
+    resident = [100 << 20]
     monkeypatch.setattr(huge_pages.process_memory, "resident_bytes", lambda: resident[0])
     monkeypatch.setattr(huge_pages, "is_allowed", lambda: True)
     monkeypatch.setattr(huge_pages, "move_to_huge_pages", lambda: moved.append(resident[0] >> 20))
     pages = HugePages()
+    pages.check()
+    thread = pages._thread
+    assert thread is not None
+    assert moved == [], "not at the start of the node"
+    monkeypatch.delattr(threading.Thread, "start")  # on a full node, it might never return
     for megabytes in sizes:
         resident[0] = megabytes << 20
         pages.check()
-        if pages._thread is not None:  # `threading.enumerate` omits a thread shortly before it has ended
-            pages._thread.join()
-    assert moved == [100, 40 + 17], "not at the start of the node, nor for a small growth"
+        is_idle = threading.Event()
+        thread.do(is_idle.set, lambda error: None)
+        is_idle.wait()
+    thread.close()
+    assert moved == [100, 40 + 17], "not for a small growth"
     assert GROWTH_MIN == 16 << 20
 
 

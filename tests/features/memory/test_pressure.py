@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -126,3 +127,13 @@ def test_a_packer_that_has_lacked_memory_keeps_nothing(monkeypatch: pytest.Monke
     with pytest.raises(MemoryError):
         packer.pack(b"first")
     assert packer.pack(b"second") == pack(b"second")
+
+
+@pytest.mark.parametrize("unused", [0, 10 << 20, 200 << 20])
+def test_reads_and_snapshots_leave_room_for_the_entries_of_the_log(
+    monkeypatch: pytest.MonkeyPatch, unused: int
+) -> None:
+    free = 100 << 20
+    monkeypatch.setattr(machine_memory, "below_limits", lambda: free - machine_memory.RESERVE)
+    monkeypatch.setattr(machine_memory, "process_memory", SimpleNamespace(unused=unused))
+    assert free - machine_memory.free_for_query() >= machine_memory.RESERVE // 4

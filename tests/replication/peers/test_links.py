@@ -112,6 +112,24 @@ def test_messages_go_both_ways() -> None:
 
 
 @pytest.mark.system
+def test_messages_are_dropped_if_their_frame_gets_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    def lack(*arguments: object) -> bytes:
+        raise MemoryError
+
+    async def test() -> None:
+        async with ends("a", "b") as (a, b):
+            await until(lambda: a.ups and b.ups, "both are connected")
+            with monkeypatch.context() as patch:
+                patch.setattr(wire, "raft_messages", lack)
+                a.say("b", 1)
+            a.say("b", 2)
+            await until(lambda: b.mail, "mail comes")
+            assert [message.term for _, message in b.mail] == [2]
+
+    run(test)
+
+
+@pytest.mark.system
 def test_a_restarted_peer_is_reconnected() -> None:
     async def test() -> None:
         async with ends("a", "b") as (a, b):
