@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,8 +11,9 @@ from ironkv.admin.client.connection import info
 from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.commands.follow import EffectKind
-from ironkv.modules.migration.node import read_gate
+from ironkv.modules.migration.node import importer, read_gate
 from ironkv.modules.migration.node.source import Received, SourceLink
+from ironkv.state.tables.feature_level import OLDEST
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 FOLLOW = "IRONKV FOLLOW a 1 SENTINELS orders 5 s1:1,s2:1,s3:1"
@@ -142,6 +144,21 @@ def test_frozen_source_is_lost_although_the_link_stays_open(cluster: Cluster) ->
     assert cluster.leader().client().ask("IRONKV FOLLOW NO ONE") == [b"OK"]
     assert reads(cluster) == b"1"
     assert not any(node.server.clients.gates for node in cluster.nodes.values())
+
+
+def test_reads_are_refused_while_the_migration_waits_for_an_upgrade(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SourceLink, "run", lambda link: None)
+    cluster = make_cluster()
+    cluster.levels["node3"] = OLDEST
+    cluster.boot().elect("node1")
+    with monkeypatch.context() as old_leader:
+        old_leader.setattr(importer, "feature_level", SimpleNamespace(LEVEL=OLDEST))
+        follow(cluster)
+    cluster.elect("node2")
+    assert reads(cluster.advance(11_000)) == LOST
+    assert "upgrade node3" in status(cluster.leader())["migration_trouble"]
 
 
 def test_stopped_migration_answers_no_reads(cluster: Cluster) -> None:

@@ -186,13 +186,14 @@ class RedisImporter(Feature, ReplyReceiver):
         # predecessor's entries.
         if group.driver.applied_term != group.driver.core.term:
             return
+        # This comes before any reason not to connect, because the keys grow old whatever the reason is.
+        self._log_contact(state, now - self._contact_s, is_in_contact=is_in_contact)
         if self.keyspace.feature_level < feature_level.LEVEL:
             # A member of an older version may not know a command of the stream, or apply it differently.
             self._trouble = ""
             if older := ", ".join(self.keyspace.outdated_members):
                 self._trouble = f"all members must have this version first: upgrade {older}"
             return
-        self._log_contact(state, now - self._contact_s, is_in_contact=is_in_contact)
         try:
             is_primary = self._follow_sentinels(state, now)
             # The link continues from the offset in the state, so no part of the previous link may be in
