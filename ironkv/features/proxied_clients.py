@@ -102,7 +102,7 @@ class ProxiedClients(Feature):
         if b"NOTICES" not in options:
             client.close_after_replies()  # the client's requests follow in the same pipeline
             raise CommandError("ERR this node needs a proxy of version 0.4.0 or later: upgrade the proxy")
-        if client.state(Attached) or client.state(Subscriptions) or by_id.get(client.id) is not client:
+        if client.state(Attached) or client.state(Subscriptions) or not client.is_listed:
             raise CommandError("ERR this connection cannot be attached")
         digest = hashlib.sha256(args[2]).digest()
         id_ = FIRST_ID + int.from_bytes(digest[:8]) % FIRST_ID

@@ -187,6 +187,14 @@ class Client(RequestSender):
         return ""
 
     @property
+    def is_listed(self) -> bool:
+        """Whether the client is in `Clients.by_id`, where CLIENT KILL and changes of users find it.
+
+        The id alone does not tell: IRONKV ATTACH passes it on to a new connection while the old one closes.
+        """
+        return self.clients.by_id.get(self.id) is self
+
+    @property
     def is_proxied(self) -> bool:
         """Whether a proxy or another node stands behind this connection, and looks for the leader itself."""
         return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())
@@ -256,7 +264,7 @@ class Client(RequestSender):
         self.clients.was_reset(self)
 
     def forget(self) -> None:
-        """End all states and drop all requests, because the client is gone."""
+        """End all states and drop all requests, because the client is gone. It may be called repeatedly."""
         self._queue.clear()
         if (future := self.future) is not None:
             future.cancel()
@@ -265,7 +273,8 @@ class Client(RequestSender):
             self._tell_observers(OutcomeUnknown(UNKNOWN))
         for kind in [*self._states]:
             self.leave(kind)
-        self.clients.by_id.pop(self.id, None)
+        if self.is_listed:
+            del self.clients.by_id[self.id]
         self.clients.held.pop(self, None)
         self.clients.all.pop(self, None)
 

@@ -116,6 +116,18 @@ def test_a_large_watch_has_no_position(leader: VirtualNode) -> None:
     assert replies[-1] == b"OK"
 
 
+@pytest.mark.parametrize("revocation", ["ACL DELUSER ann", "CLIENT KILL USER ann"])
+def test_a_revocation_finds_the_connection_that_took_over_an_id(leader: VirtualNode, revocation: str) -> None:
+    earlier = leader.client()
+    later = leader.client()
+    login = ["AUTH ann secret", "IRONKV ATTACH token NOTICES"]
+    assert earlier.ask(*login) == later.ask(*login)
+    assert earlier.transport.aborted
+    earlier.connection.connection_lost(None)  # the event loop reports this a turn after the abort
+    assert leader.client().ask(revocation) == [1]
+    assert later.transport.closed or later.transport.aborted
+
+
 def test_queued_commands_do_not_evade_a_rate_limit(leader: VirtualNode) -> None:
     leader.client().ask("CONFIG SET limits.rate_limit_user_commands 10")
     transaction = ["AUTH ann secret", "MULTI", *["GET a"] * 50]

@@ -2759,6 +2759,13 @@ PLANTS: Final = (
         ("tests/features/acl/test_stale_logins.py",),
     ),
     Plant(
+        "the end of a connection removes the successor that has its id",
+        "server/client.py",
+        "self.clients.by_id.get(self.id) is self",
+        "self.id in self.clients.by_id",
+        ("tests/features/test_connection_restore.py",),
+    ),
+    Plant(
         "V3: a forwarded client gets the rights of a new user with its name",
         "features/acl/authorization.py",
         "elif client.origin_node and user is not None and _lacks_user(client):",

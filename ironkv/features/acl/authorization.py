@@ -239,10 +239,9 @@ class Authorizer(Feature, Observer):
     def _users_changed(self) -> None:
         """Apply changed users to all clients, after a log entry or a snapshot."""
         self.stale_logins.on_change()
-        clients = self.server.clients
-        for client in [*clients.all]:
+        for client in [*self.server.clients.all]:
             user = self.accounts.user(client.user)
-            if client.id in clients.by_id and (user is None or not _may_listen(client, user)):
+            if client.is_listed and (user is None or not _may_listen(client, user)):
                 self._disconnect(client)
             elif client.origin_node and user is not None and _lacks_user(client):
                 self.user_replaced(client)

@@ -269,7 +269,7 @@ class Blocking(Feature, Observer):
         """
         self.leave(waiter)
         client = waiter.client
-        is_local = self.settings.forwards and client.id in self.server.clients.by_id
+        is_local = self.settings.forwards and client.is_listed
         is_refused = is_local and type(reply) is NotAvailable and not client.in_session
         if (is_refused or reply is _SENT_BACK) and not waiter.future.done:
             waiter.future.cancel()

@@ -169,7 +169,7 @@ class FormerLeader:
         may yet be committed. If the first SET were forwarded, k could end as 1.
         """
         client = owner.origin
-        if not isinstance(client, Client) or self._clients.get(client.id) is not client:
+        if not isinstance(client, Client) or not client.is_listed:
             return None
         # The proxy or the follower that has sent these requests retries them itself.
         if client.in_session or client.is_proxied:
