@@ -19,6 +19,8 @@ from typing import Final, NamedTuple
 
 from ironkv.admin.client.connection import Argument, ErrorReply
 from ironkv.state.rdb import payload
+from ironkv.state.rdb.formats import listpack, numbers
+from ironkv.state.rdb.formats.writer import length, string
 from ironkv.state.slots import slot_of
 from ironkv.state.types.stream_blocks import Block, Entries, id_of
 from ironkv.state.types.streams import Stream
@@ -271,6 +273,15 @@ def snapshot_of_a_full_slot(client: Attacker) -> None:
     """Cause a snapshot while one slot holds 33 million tiny elements of lists."""
     client.prepare(*in_steps(["RPUSH", KEY], 500_000, lambda number: [1]))
     client.send(*(["COPY", KEY, name] for name in keys(65)))
+    force_snapshot(client)
+
+
+@attack
+def restored_small_numbers(client: Attacker) -> None:
+    """Restore lists of ten million numbers below 100, which take 540 MB once a snapshot is loaded."""
+    node = length(2) + string(listpack.write([b"77"] * 4_000))
+    dumped = payload._with_footer(bytes([numbers.LIST_QUICKLIST_2]) + length(50) + 50 * node, numbers.VERSION)
+    client.send(*(["RESTORE", name, 0, dumped] for name in keys_in(range(16_384), 48)))
     force_snapshot(client)
 
 

@@ -25,6 +25,9 @@ from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import WRITE, Args, Command, every
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import GroupDigest, decode_slot, encode_detached
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.formats import listpack, numbers
+from ironkv.state.rdb.formats.writer import length, string
 from ironkv.state.slots import slot_of
 from ironkv.state.types.value_types import VALUE_TYPES, type_of
 from ironkv.state.types.values import Value, unshared
@@ -137,6 +140,24 @@ def test_snapshot_digest_and_load_need_a_multiple_of_the_memory() -> None:
         assert peak <= PEAK_FACTOR * memory + BUFFER_BYTES, request
         types |= {type_of(value).name for value in values.values()}
     assert types == set(VALUE_TYPES)
+
+
+def listpack_of(items: list[bytes]) -> bytes:
+    return string(listpack.write(items))
+
+
+@pytest.mark.parametrize("word", [b"77", b"-77", b"7777", b"77777777", b"text"])
+@pytest.mark.parametrize("kind", ["list", "hash"])
+def test_restored_value_shares_no_strings(kind: str, word: bytes) -> None:
+    """Redis dumps listpacks, which have an encoding for each of these words. Only these types repeat one."""
+    if kind == "list":
+        content = bytes([numbers.LIST_QUICKLIST_2]) + length(1) + length(2) + listpack_of([word] * 1_000)
+    else:
+        pairs = [each for field in range(1_000) for each in (b"f%d" % field, word)]
+        content = bytes([numbers.HASH_LISTPACK]) + listpack_of(pairs)
+    values = {b"k": payload.load(payload._with_footer(content, numbers.VERSION))}
+    _, loaded = reloaded(values, Keyspace())
+    assert memory_of(loaded) <= 1.1 * memory_of(values)
 
 
 @pytest.mark.speed

@@ -26,12 +26,14 @@ _INTEGER_MAX: Final = 20
 _TRAILER_LIMITS: Final = (128, 16_383, 2_097_151, 268_435_455)
 """Sizes from which a trailer has one more byte. The last three are one below a power of two, as in Redis."""
 
-_SMALL: Final = [b"%d" % number for number in range(128)]
 _INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 
 
 def read(blob: bytes) -> list[bytes]:
-    """Return the elements, with integers in decimal. Raises Corrupt."""
+    """Return the elements, with integers in decimal. Raises Corrupt.
+
+    Each element is a new object, even a small number. `values.unshared` says why.
+    """
     last = len(blob) - 1
     if last < _HEAD.size or blob[last] != _END or _HEAD.unpack_from(blob)[0] != len(blob):
         raise Corrupt("the size of a listpack does not match its header")
@@ -68,7 +70,7 @@ def _element(blob: bytes, at: int) -> tuple[bytes, int]:
     """
     first = blob[at]
     if first < 0x80:  # an unsigned integer of 7 bits
-        return _SMALL[first], at + 1
+        return b"%d" % first, at + 1
     if first < 0xC0:  # a string with a length of 6 bits
         end = at + 1 + (first & 0x3F)
         return blob[at + 1 : end], end
