@@ -5,10 +5,11 @@ polls all nodes all the time, and not just after an error. A leader that is froz
 its connections stay open and silent, and only the other nodes can tell that it has been replaced.
 
 The tracker starts with the addresses on the command line, the *seeds*, and learns the members from their
-answers. But these are the addresses by which the members know each other. From the proxy's machine, one of
-them may lead to a different server, as 127.0.0.1 does. So an answer from a member's address counts only if it
-has that member's id and the id of the cluster. Otherwise the proxy could write to a stranger's database.
-A restore puts a cluster with another id at the same addresses. The proxy follows it only through the seeds.
+answers. Any of these addresses may lead to a different server: 127.0.0.1 does from another machine, and the
+machine of a removed member may run a trial restore. So the tracker serves one cluster, which it chooses when
+it starts, and an answer counts only if it has that cluster's id. Otherwise the proxy could write to a
+stranger's database. Another cluster is followed only if it has taken the known one's place, as after a
+restore in place.
 
 With shards, each shard has a tracker. The seeds serve the first shard. The other trackers get their addresses
 from the map, and accept only nodes that name their shard.
@@ -16,6 +17,7 @@ from the map, and accept only nodes that name their shard.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -23,12 +25,19 @@ from typing import Final, NamedTuple
 from ironkv.proxy.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
 from ironkv.proxy.replies import decode, text_of
 
+log = logging.getLogger(__name__)
+
 POLL_EVERY_S: Final = 0.1
 """Seconds between two polls while the leader is known. Without a leader, each tick polls."""
 SILENT_S: Final = 2.0
 """Seconds without an answer after which the connection to a node is replaced."""
 REDIAL_S: Final = 0.2
 """Minimum seconds between two attempts to connect to a node."""
+CHOICE_WAIT_S: Final = 0.5
+"""Seconds for which the first choice of the cluster waits for silent seeds, which may name another one."""
+
+_STARTING: Final = "has not loaded or joined its cluster yet"
+_OTHER_CLUSTER: Final = "belongs to another cluster, which the proxy serves only after a restart"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -74,6 +83,11 @@ class _PollAnswer(NamedTuple):
     """Recent terms that ended with a leadership transfer."""
     map_report: MapReport
 
+    @property
+    def names_cluster(self) -> bool:
+        """Whether `cluster` is final. A standalone node keeps the id 0."""
+        return bool(self.cluster) or (self.leader == self.node and len(self.members) <= 1)
+
 
 def _parse(wire: bytes) -> _PollAnswer | None:
     """Return the answer in a reply; None if the reply is an error, or comes from another kind of server."""
@@ -106,8 +120,10 @@ class _PolledNode(LinkOwner):
         """Number of the last poll that has got a valid answer; 0 if none ever has."""
         self.problem = ""
         """Why the last poll has failed; empty if it has not."""
-        self._cluster = 0
-        """Id of the cluster that must answer at this address; 0 if that is not known."""
+        self.named_cluster: int | None = None
+        """Id of the cluster that answers here now, whether or not it is the tracker's."""
+        self.place_of = ""
+        """Id of the node of the tracker's cluster that has last answered here; empty if none has."""
         self._link: NodeLink | None = None
         self._awaits_answer = False
         self._polled_at = -REDIAL_S
@@ -116,11 +132,6 @@ class _PolledNode(LinkOwner):
     def is_seed(self) -> bool:
         """Whether the address is a seed without an id, behind which any node may answer."""
         return not self.address.node
-
-    def expect_cluster(self, cluster: int) -> None:
-        """Accept only answers from this cluster, unless its id is 0."""
-        if cluster:
-            self._cluster = cluster
 
     def poll(self, number: int, session: bytes, report: bytes, map_label: bytes) -> None:
         """Send a poll, unless the previous one is still open or it is too early to connect again."""
@@ -147,46 +158,41 @@ class _PolledNode(LinkOwner):
             self.problem = text_of(wire)
             self._tracker.note_alive(self.address)
             return
-        if self._is_stranger(answer):
-            self.answer = None
-            if self._may_be_starting(answer):
-                self.problem = "has not loaded or joined its cluster yet"
-            else:
-                self.problem = f"this is not the cluster's {self.address.node}"
-        elif not (answer.map_report.is_first or self._tracker.shard_key):
-            self._tracker.on_map_report(answer.map_report)  # the map leads to the first shard
-            self.answer = None
-            self.problem = "this is not the first shard"
-        else:
+        self.answer = None
+        self.named_cluster = None
+        self.problem = self._objection(answer)
+        if not self.problem:
             self._tracker.on_map_report(answer.map_report)
             self.answer = answer
             self.answered_poll = number
-            self.problem = ""
+            self.place_of = answer.node
         self._tracker.choose_leader(self)
 
-    def _is_stranger(self, answer: _PollAnswer) -> bool:
-        """Return whether a member's address has led to another server than that member."""
-        if self.is_seed:
-            return False
-        if self._tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint
-            return answer.node != self.address.node or answer.map_report.shard != self._tracker.shard_key
-        if answer.node != self.address.node:
-            return True
-        if self._cluster in (0, answer.cluster):
-            return False
-        return not self._tracker.accepts_other_cluster(self.address, self._cluster)
-
-    def _may_be_starting(self, answer: _PollAnswer) -> bool:
-        """Return whether an answer has the member's id, and names no cluster or shard instead of another one.
-
-        A node that restarts learns both from its snapshot or its log. Until then its answers do not count,
-        but the operator must not be sent looking for a stranger.
-        """
-        if answer.node != self.address.node or answer.leader:
-            return False
-        if self._tracker.shard_key:
-            return not answer.map_report.shard
-        return not answer.cluster
+    def _objection(self, answer: _PollAnswer) -> str:
+        """Return why an answer does not count, or "" if it does. The tracker learns what it can from it."""
+        tracker = self._tracker
+        stranger = f"this is not the cluster's {self.address.node}"
+        if not self.is_seed and answer.node != self.address.node:
+            return stranger
+        if tracker.shard_key:  # a restored shard has another cluster id, but the same fingerprint
+            if answer.map_report.shard == tracker.shard_key:
+                return ""
+            # A node that restarts learns its shard from its snapshot or its log.
+            return stranger if answer.map_report.shard or answer.leader else _STARTING
+        if not answer.map_report.is_first:
+            tracker.leave_cluster(answer.cluster)
+            tracker.on_map_report(answer.map_report)  # the map leads to the first shard
+            return "this is not the first shard"
+        if answer.names_cluster:
+            self.named_cluster = answer.cluster
+        tracker.choose_cluster(answer)
+        if self.named_cluster is None:
+            return _STARTING
+        if tracker.cluster is None:
+            return f"belongs to the cluster {answer.cluster:016x}, and all nodes must belong to the same one"
+        if answer.cluster != tracker.cluster:
+            return _OTHER_CLUSTER
+        return ""
 
     def describe(self) -> str:
         """Return why this node is not the proxy's leader, for the log."""
@@ -209,6 +215,7 @@ class _PolledNode(LinkOwner):
             self._link.abort()
         self._link = None
         self.answer = None
+        self.named_cluster = None
         self._awaits_answer = False
 
 
@@ -230,6 +237,8 @@ class LeaderTracker:
         self.on_map_report = on_map_report
         self.now = 0.0
         """Time of the last tick."""
+        self.cluster: int | None = None
+        """Id of the cluster that the tracker serves; None until it is chosen, and with a `shard_key`."""
         self.leader: KnownLeader | None = None
         self.heard_at = 0.0
         """Time at which any leader last replied."""
@@ -245,6 +254,7 @@ class LeaderTracker:
         self._requested_poll = 0
         """Number that `request_poll` last returned."""
         self._polled_at = -POLL_EVERY_S
+        self._first_polled_at = 0.0
 
     # -- what the proxy asks
 
@@ -281,7 +291,7 @@ class LeaderTracker:
         self.heard_at = now
 
     def suggest(self, members: Iterable[NodeAddress]) -> None:
-        """Begin to poll the members that the map lists."""
+        """Begin to poll the members that the map or a node lists."""
         for address in members:
             if address.host and address.port and address not in self._polled:
                 self._polled[address] = _PolledNode(self, address)
@@ -301,6 +311,8 @@ class LeaderTracker:
         is_sure = self.leader is not None and self.confirmed_poll >= self._requested_poll
         if is_sure and now - self._polled_at < POLL_EVERY_S:
             return
+        if not self._last_poll:
+            self._first_polled_at = now
         self._last_poll += 1
         self._polled_at = now
         report = describe()
@@ -313,14 +325,41 @@ class LeaderTracker:
 
     # -- what the polled nodes report
 
-    def accepts_other_cluster(self, address: NodeAddress, known_cluster: int) -> bool:
-        """Return whether another cluster may take the place of the known one at a member's address.
+    def choose_cluster(self, answer: _PollAnswer) -> None:
+        """Decide which cluster to serve, after an answer that may be the first one, or a stranger's."""
+        if self.cluster is None:
+            self._add_members(answer)  # the seeds may all be loading
+            self.cluster = self._only_cluster()
+        elif answer.names_cluster and answer.cluster != self.cluster and self._is_replaced_by(answer.cluster):
+            if self.cluster:  # else a standalone node has become a cluster
+                log.warning("the cluster %016x has taken the place of %016x", answer.cluster, self.cluster)
+            self.leave_cluster(self.cluster)
+            self.cluster = answer.cluster
 
-        With `--dir`, the seeds have ids, and so equal the members' addresses. No other seed would lead to a
-        cluster that was restored there. While the known cluster answers, the other one is a stranger.
+    def leave_cluster(self, cluster: int) -> None:
+        """Forget the choice of this cluster, if it was chosen. A new shard seems at first to be a cluster."""
+        if cluster == self.cluster:
+            self.cluster = None
+            for polled in self._polled.values():
+                polled.answer = None
+                polled.place_of = ""
+
+    def _only_cluster(self) -> int | None:
+        """Return the cluster that the seeds name, or else their members; None unless there is just one."""
+        seeds = [self._polled[address] for address in self._seeds]
+        is_any_silent = any(seed.named_cluster is None and not seed.problem for seed in seeds)
+        if is_any_silent and self.now - self._first_polled_at < CHOICE_WAIT_S:
+            return None
+        named = _named_clusters(seeds) or _named_clusters(self._polled.values())
+        return named.pop() if len(named) == 1 else None
+
+    def _is_replaced_by(self, cluster: int) -> bool:
+        """Return whether the known cluster is silent, and this one answers for a majority of its members.
+
+        Silence alone would not do: all nodes may be restarting while a stranger answers at one seed.
         """
-        is_alive = any(answer.cluster == known_cluster for _, answer in self._answers())
-        return address in self._seeds and not is_alive
+        places = {each.place_of for each in self._polled.values() if each.named_cluster == cluster} - {""}
+        return not self._answers() and 2 * len(places) > len(self._member_ids)
 
     def note_alive(self, address: NodeAddress) -> None:
         """Record that a node has replied with an error. If it is the leader, the leader is not silent."""
@@ -378,8 +417,8 @@ class LeaderTracker:
         if len(answer.members) <= 1:
             # A standalone node has no cluster id by which the proxy could tell it from a stranger.
             return
-        for address in answer.members:
-            if address.host and address.port:
-                if address not in self._polled:
-                    self._polled[address] = _PolledNode(self, address)
-                self._polled[address].expect_cluster(answer.cluster)
+        self.suggest(answer.members)
+
+
+def _named_clusters(nodes: Iterable[_PolledNode]) -> set[int]:
+    return {polled.named_cluster for polled in nodes if polled.named_cluster is not None}

@@ -1203,8 +1203,15 @@ PLANTS: Final = (
     Plant(
         "the proxy follows another cluster while the known one answers",
         "proxy/leader_tracker.py",
-        "return address in self._seeds and not is_alive",
-        "return address in self._seeds",
+        "return not self._answers() and 2 * len(places)",
+        "return 2 * len(places)",
+        ("tests/proxy/test_leader.py",),
+    ),
+    Plant(
+        "the proxy follows a stranger at one seed while its cluster is down",
+        "proxy/leader_tracker.py",
+        "2 * len(places) > len(self._member_ids)",
+        "bool(places)",
         ("tests/proxy/test_leader.py",),
     ),
     Plant(

@@ -15,6 +15,7 @@ from tests.proxy.virtual import VirtualProxy
 
 OF_DIRECTORY = tuple(NodeAddress("10.0.0.1", 7000 + number, f"node{number + 1}") for number in range(3))
 """The nodes as `--dir` names them: with their ids."""
+OF_COMMAND_LINE = tuple(NodeAddress(each.host, each.port) for each in OF_DIRECTORY)
 
 
 def test_a_load_balancer_only_names_the_members(cluster: Cluster) -> None:
@@ -26,8 +27,8 @@ def test_a_load_balancer_only_names_the_members(cluster: Cluster) -> None:
     assert next(nodes).id == "node3", "the balancer has got only one connection"
 
 
-@pytest.mark.parametrize("field", [2, 5], ids=["another node", "another cluster"])
-def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, field: int) -> None:
+@pytest.mark.parametrize(("field", "problem"), [(2, "not the cluster's node3"), (5, "to another cluster")])
+def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, field: int, problem: str) -> None:
     handlers = cluster.nodes["node3"].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
 
@@ -41,21 +42,64 @@ def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, fiel
     tracker = VirtualProxy(cluster).proxy.shards.first.tracker
     assert tracker.leader is not None
     assert tracker.leader.id == "node2"
-    assert "this is not the cluster's node3" in tracker.problems()
+    assert problem in tracker.problems()
 
 
-def test_another_cluster_is_ignored_while_the_known_one_answers(cluster: Cluster) -> None:
-    tracker = VirtualProxy(cluster, nodes=OF_DIRECTORY).proxy.shards.first.tracker
-    handlers = cluster.nodes["node3"].server.loop.handlers
+def answer_as_stranger(cluster: Cluster, name: str, cluster_id: bytes = b"1") -> None:
+    """Let a node answer as the leader of another cluster in a later term. With the id 0 it is standalone."""
+    handlers = cluster.nodes[name].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
-    handlers["IRONKV|LEADER"] = lambda *args: [99, b"node3", *answer(*args)[2:5], b"1", *answer(*args)[6:]]
-    cluster.advance(500)
-    assert tracker.leader is not None
-    assert tracker.leader.id == "node2"
+
+    def as_a_stranger(*args: Any) -> list[object]:
+        _, _, node, address, members, _, *rest = answer(*args)
+        return [99, node, node, address, [] if cluster_id == b"0" else members, cluster_id, *rest]
+
+    handlers["IRONKV|LEADER"] = as_a_stranger
 
 
-def test_a_cluster_that_is_restored_in_place_is_followed(cluster: Cluster) -> None:
-    proxy = VirtualProxy(cluster, nodes=OF_DIRECTORY)
+@pytest.mark.parametrize("seeds", [OF_DIRECTORY, OF_COMMAND_LINE])
+@pytest.mark.parametrize("cluster_id", [b"0", b"1"])
+def test_another_cluster_is_ignored_while_the_known_one_answers(
+    cluster: Cluster, seeds: tuple[NodeAddress, ...], cluster_id: bytes
+) -> None:
+    tracker = VirtualProxy(cluster, nodes=seeds).proxy.shards.first.tracker
+    cluster.advance(200)
+    for name in ("node1", "node3"):
+        answer_as_stranger(cluster, name, cluster_id)
+        cluster.advance(500)
+        assert tracker.leader is not None
+        assert tracker.leader.id == "node2"
+
+
+@pytest.mark.parametrize("seeds", [OF_DIRECTORY, OF_COMMAND_LINE])
+def test_a_stranger_at_one_seed_is_ignored_while_the_cluster_is_down(
+    cluster: Cluster, seeds: tuple[NodeAddress, ...]
+) -> None:
+    proxy = VirtualProxy(cluster, nodes=seeds)
+    tracker = proxy.proxy.shards.first.tracker
+    cluster.advance(200)
+    answer_as_stranger(cluster, "node3")
+    proxy.kill("node1")
+    proxy.kill("node2")
+    cluster.advance(1_000)
+    assert tracker.leader is None
+    assert "7002: belongs to another cluster" in tracker.problems()
+
+
+def test_a_new_proxy_does_not_choose_between_two_clusters(cluster: Cluster) -> None:
+    answer_as_stranger(cluster, "node1")
+    tracker = VirtualProxy(cluster, nodes=OF_COMMAND_LINE).proxy.shards.first.tracker
+    cluster.advance(1_000)
+    assert tracker.leader is None
+    assert "all nodes must belong to the same one" in tracker.problems()
+
+
+@pytest.mark.parametrize("seeds", [OF_DIRECTORY, OF_COMMAND_LINE])
+def test_a_cluster_that_is_restored_in_place_is_followed(
+    cluster: Cluster, seeds: tuple[NodeAddress, ...]
+) -> None:
+    proxy = VirtualProxy(cluster, nodes=seeds)
+    cluster.advance(200)
     before = cluster.leader().links.cluster_id
     assert proxy.client().ask("INCR n") == [1]
     for name in cluster.names:
