@@ -63,7 +63,8 @@ STALE_INCARNATION_S: Final = 10.0
 """Seconds for which a peer's stale incarnation is rejected.
 
 This is longer than a connection of the dead process can remain unread beside that of its successor. It is not
-forever, in case this node met the two in the wrong order.
+forever, in case this node met the two in the wrong order. But it lasts for as long as the successor answers
+at the peer's address. Otherwise a replaced machine that boots again would keep displacing its successor.
 """
 QUEUED_MAX: Final = 64 << 20
 """Maximum bytes waiting for a peer. Beyond that, messages are dropped."""
@@ -401,7 +402,8 @@ class Links:
             self.events.on_incarnation(peer, incarnation)
             return
         now = clock.boot_s()
-        if self._stale_incarnations.get((peer, incarnation), now) > now:
+        stale_until = self._stale_incarnations.get((peer, incarnation))
+        if stale_until is not None and (now < stale_until or peer in self._dialled):
             raise wire.WireError("its data directory has been replaced by another")
         log.warning("%s has connected with another data directory than before", peer)
         self._stale_incarnations[peer, known] = now + STALE_INCARNATION_S

@@ -305,6 +305,9 @@ def test_a_peer_with_a_new_directory_is_reconnected() -> None:
         a.say("b", 5), b.say("a", 6)
         await until(lambda: a.mail and b.mail, "mail goes both ways")
         assert b.reset == []
+        a.links._stale_incarnations["b", 2] -= module.STALE_INCARNATION_S  # that time has passed
+        with pytest.raises(wire.WireError, match="replaced by another"):
+            a.links.met("b", 2)  # the replaced machine has booted again
         await a.links.close()
         await b.links.close()
 
