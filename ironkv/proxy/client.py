@@ -127,7 +127,7 @@ class ProxyClient(ClientPart):
         """Send a single read of an idle client at once, and return True. This is the most common input."""
         if self._client.is_at_rest and len(data) < SINGLE:
             args = self._socket.parser.single(data)
-            if args is not None and args[0] in READS and self._sender.send_read(args, data):
+            if args is not None and args[0] in READS and self._sender.send_read(args):
                 return True
         # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
         # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).

@@ -248,6 +248,11 @@ class ClientSocket(asyncio.Protocol):
         """Whether chunks are waiting to be parsed."""
         return bool(self._input)
 
+    @property
+    def unparsed_bytes(self) -> int:
+        """Received bytes that are not part of a request from `parse` yet."""
+        return self._input_bytes + self.parser.held
+
     def has_input_ended(self) -> bool:
         """Return whether the end of the input has arrived. Unlike `ending`, it need not be read yet."""
         return self.ending or has_hung_up(self._transport)
@@ -256,31 +261,24 @@ class ClientSocket(asyncio.Protocol):
         """Allow or forbid large requests. As in Redis, a client must log in before it may send them."""
         self.parser.trusted = is_trusted
 
-    def parse(self) -> tuple[list[Args], bytes]:
-        """Parse chunks until one completes a request. Return the requests and their original bytes.
+    def parse(self) -> list[Args]:
+        """Parse chunks until one completes a request, and return the requests.
 
-        The bytes are empty unless the requests fill exactly one chunk. After a protocol error,
-        `parser.error` is set, and no further requests are returned.
+        After a protocol error, `parser.error` is set, and no further requests are returned.
         """
         parser = self.parser
         if parser.error is not None:
-            return [], b""
+            return []
         requests = parser.more()
-        wire = b""
         while self._input and not requests and parser.error is None:
             chunk = self._input.popleft()
-            was_idle = parser.idle
             self._input_bytes -= len(chunk)
             requests = parser.feed(chunk)
-            if requests and was_idle and parser.idle and parser.error is None:
-                wire = chunk
-            else:
-                wire = b""
         if self._input_bytes < INPUT_MAX:
             self._input_max = INPUT_MAX
             self._read_on()
         self.proxy.statistics.requests += len(requests)
-        return requests, wire
+        return requests
 
     def _stop_reading(self) -> None:
         self._is_reading = False
@@ -368,7 +366,7 @@ class ClientSocket(asyncio.Protocol):
     def memory(self) -> int:
         """Approximate bytes of the unparsed input and the unsent output."""
         unsent = self._transport.get_write_buffer_size() + sum(map(len, self._pushes))
-        return self._input_bytes + self.parser.held + self.parser.overhead + unsent
+        return self.unparsed_bytes + self.parser.overhead + unsent
 
     def finish(self) -> None:
         """Accept no more requests, and close the connection after the replies to those so far."""

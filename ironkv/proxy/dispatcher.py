@@ -109,7 +109,6 @@ class Dispatcher(ClientPart):
             if recorded and self._sender.waits_for_subscribers():
                 return False
         self._queue.held_at = None
-        self._queue.wire = b""
         self._backends.current.forget_attempts()
         self._client.wave = Wave(self._proxy, self, self._backends, plan, self._queue.stuck_at)
         return True
@@ -204,7 +203,6 @@ class Dispatcher(ClientPart):
         if self._requests and backend.is_refused_for_slot:
             move = self._proxy.shards.table.move_of(self._requests[0], self._state.bound_slot)
         backend.drop_link()
-        self._queue.wire = b""
         self._queue.waiting_choice = None
         if not self._client.id:
             self._client.reject(error)

@@ -2,6 +2,10 @@
 
 The router has chosen the shard, and the backend there is ready. What remains is to decide where the group
 ends, whether the cluster must keep its replies, and whether a request must be changed or withheld.
+
+Every request is encoded again, and no byte of a client reaches a node as it came. The node might divide
+malformed bytes into other requests than the proxy did. If it were left within a SET, for example, it would
+store the proxy's next header as the value, and with it the secret id of the session.
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ class GroupSender(ClientPart):
         super().__init__(client)
         self._responder = responder
 
-    def send_read(self, args: Args, wire: bytes) -> bool:
+    def send_read(self, args: Args) -> bool:
         """Send a command in `READS` of a client at rest. Return False if it has to take the usual way."""
         proxy = self._proxy
         backend = self._backends.ready_at(shard_for_read(args, proxy.shards.table))
@@ -51,13 +55,12 @@ class GroupSender(ClientPart):
         self._requests.append(args)
         self._client.is_at_rest = False
         proxy.statistics.requests += 1
-        backend.send(wire, 1, is_plain=True)
+        backend.send(encode([args]), 1, is_plain=True)
         return True
 
     def send_group(self, plan: GroupPlan) -> bool:
         """Send the next request group if it may go now. Return True if there is more to do at once."""
         if plan.refusal:
-            self._queue.wire = b""
             self._send(encode([self._refuse_through_leader(plan.refusal)]), 1, 0, is_plain=False)
             return False
         candidates: Iterable[Args] = self._requests
@@ -71,8 +74,6 @@ class GroupSender(ClientPart):
                 # End the group before the next read, so that `_withhold_requests` gets to see that read.
                 candidates = islice(candidates, attempts.before_next_read(candidates))
         size, recorded, handling = plan_group(candidates, self._state.transaction)
-        wire = self._queue.wire
-        self._queue.wire = b""
         if recorded and self._proxy.subscribing and self.waits_for_subscribers():
             return False
         self._queue.held_at = None
@@ -81,8 +82,7 @@ class GroupSender(ClientPart):
             return False
         if handling is not PLAIN and Handling.ALONE in handling:
             return self._send_alone(self._requests[0], recorded)
-        if not wire or size < len(self._requests):
-            wire = encode(islice(self._requests, size))
+        wire = encode(islice(self._requests, size))
         self._send(wire, size, recorded, is_plain=handling is PLAIN and self._client.passes_unseen)
         return False
 

@@ -94,7 +94,7 @@ _STRING_HEADERS: Final = [b"\r\n$%d\r\n" % size for size in range(4096)]
 def encode(requests: Iterable[Args]) -> bytes:
     """Return requests in RESP.
 
-    Each request of a wave comes through here, and this loop takes a third of the time of hiredis. But `join`
+    Each request comes through here, and this loop takes a third of the time of hiredis. But `join`
     needs 80 bytes for each part, so a request with many words is left to hiredis.
     """
     parts = []

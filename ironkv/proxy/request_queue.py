@@ -31,15 +31,13 @@ class RequestQueue:
 
     __slots__ = (
         "_bytes", "_socket", "blocked_at", "has_unparsed_subscribe", "held_at", "own_reply", "requests",
-        "stuck_at", "stuck_move", "waiting_choice", "wire",
+        "stuck_at", "stuck_move", "waiting_choice",
     )  # fmt: skip
 
     def __init__(self, socket: ClientSocket) -> None:
         self._socket = socket
         self.requests: deque[Args] = deque()
         """Parsed requests that have no reply yet, including those in flight."""
-        self.wire = b""
-        """All of these requests as the client has sent them, which saves encoding them again; or empty."""
         self._bytes = 0
         """Approximate bytes of the requests that were last parsed."""
         self.stuck_move: tuple[Move, bytes] | None = None
@@ -72,15 +70,15 @@ class RequestQueue:
     def refill(self) -> None:
         """Parse the next chunk of input into the empty queue."""
         socket = self._socket
-        parsed_earlier = socket.parser.held
-        requests, self.wire = socket.parse()
+        unparsed_before = socket.unparsed_bytes
+        requests = socket.parse()
         if not requests:  # only a part of a request has arrived, so its deadline has not begun
             self.stuck_at = None
         if self.has_unparsed_subscribe:
             self.has_unparsed_subscribe = socket.has_input or not socket.parser.idle
         self.requests += requests
         self.stuck_move = None
-        self._bytes = parsed_earlier + len(self.wire)
+        self._bytes = unparsed_before - socket.unparsed_bytes
 
     def remove(self, count: int) -> None:
         """Remove the first `count` requests, which have their replies. The next one starts afresh."""

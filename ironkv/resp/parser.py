@@ -7,8 +7,9 @@ nothing between chunks. Everything that it cannot parse as complete and plain go
 the last boundary on. No request is executed before its chunk is parsed. So a chunk may be parsed twice, but
 never executed twice.
 
-hiredis is more tolerant than Redis in one case. A request sent as a RESP3 set (`~2`) is executed like an
-array.
+hiredis is more tolerant than Redis. It takes a RESP3 set (`~2`) for an array, and a simple or verbatim string
+(`+GET`) for a bulk string. The meaning of such a malformed stream depends on where its chunks end. So a
+component that passes requests on must encode them again, and never send the bytes that it has received.
 
 The format follows processMultibulkBuffer and processInlineBuffer in Redis's networking.c, and
 https://redis.io/docs/latest/develop/reference/protocol-spec/

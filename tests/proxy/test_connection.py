@@ -206,6 +206,15 @@ def test_inline_requests_and_the_ways_to_end(proxy: VirtualProxy, app: Applicati
     assert (ending.take(), ending.is_closed) == ([1], True)
 
 
+def test_a_node_runs_only_what_the_proxy_has_parsed(app: Application) -> None:
+    """Behind a header, a node would take each `~1 +PING` for one request, and then resume within `hidden`."""
+    app.ask("SET other v")  # opens the session
+    hidden = b"PING\r\n" * 6 + b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$150\r\n"
+    app.raw(b"~1\r\n+PING\r\n" * 4 + b"x\r\n*1\r\n$%d\r\n%b\r\n" % (len(hidden), hidden))
+    assert [reply[:20] for reply in app.take()] == ["-ERR unknown command"] * 10
+    assert app.ask("SET other " + "x" * 300, "GET k") == [b"OK", None]
+
+
 def test_some_commands_need_a_node(app: Application) -> None:
     assert "not available through the proxy" in app.ask("REPLCONF ACK 1")[0]
     assert "not available through the proxy" in app.ask("IRONKV SESSION-RUN id 1 0 1 1")[0]
