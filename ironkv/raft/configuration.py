@@ -26,6 +26,7 @@ class ChangeRefused(NotAvailable):
 
     def __init__(self, why: str) -> None:
         super().__init__(f"ERR membership cannot be changed: {why}")
+        self.why = why
 
 
 class ChangeLater(ChangeRefused):

@@ -174,7 +174,26 @@ class Leader:
                 raise ChangeRefused(
                     f"{node} is not in sync with the leader: it can be promoted once it has caught up"
                 )
+        if self._members.current.voters - wanted.voters:
+            self._check_majority(wanted.voters, now)
         self._configure(self._members.current.towards(wanted), now)
+
+    def _check_majority(self, voters: frozenset[str], now: float) -> None:
+        """Raise ChangeLater unless a majority of these voters answers (etcd: strict-reconfig-check).
+
+        A change counts once it is in the log. Without such a majority nothing could be committed, not even a
+        change that undoes it.
+        """
+        silent = sorted(node for node in voters & self.followers.keys() if self._is_silent(node, now))
+        if 2 * len(silent) >= len(voters):
+            raise ChangeLater(
+                f"the remaining voters would have no majority without {', '.join(silent)}, "
+                "which the leader does not reach"
+            )
+
+    def _is_silent(self, peer: str, now: float) -> bool:
+        progress = self.followers[peer]
+        return progress.lost or now - progress.heard > self._config.election_timeout_ms
 
     def _in_sync(self, learner: str, now: float) -> bool:
         """Return whether a learner may become a voter: connected, with nine tenths of the log, as in etcd.
@@ -182,11 +201,7 @@ class Leader:
         An unreachable voter, or one that lacks much of the log, would only make a majority harder to reach.
         """
         progress = self.followers[learner]
-        if (
-            progress.lost
-            or progress.recovering_since
-            or now - progress.heard > self._config.election_timeout_ms
-        ):
+        if progress.recovering_since or self._is_silent(learner, now):
             return False
         return progress.next >= self._log.first_index and 10 * progress.match >= 9 * self._log.commit
 

@@ -34,7 +34,6 @@ TIMEOUT_MS: Final = 30_000.0
 """Timeout of a request in ms. It includes the time that a new voter needs to catch up."""
 CHECK_MS: Final = 5_000.0
 """Time in ms for which a follower checks for the result after a lost reply. It allows for an election."""
-BUSY: Final = "TRYAGAIN nothing was changed: another change is still in progress"
 UNKNOWN: Final = "UNKNOWN the change has begun, and whether it will come to be is not known; see RAFT MEMBERS"
 Wanted = Callable[[Configuration], Configuration]
 
@@ -78,6 +77,8 @@ class _PendingChange:
     """Callback for the result: an error, or "" for success. It is called once."""
     deadline: float
     begun: bool = False
+    obstacle: str = "another change is still in progress"
+    """Why the change has not begun yet."""
     yielded: bool = False
     """Whether this node is to be removed, and therefore has tried to hand over leadership."""
     leader: str = ""
@@ -255,7 +256,7 @@ class Membership:
         if sought and self._is_done(request):
             request.respond("")
         elif now > request.deadline:
-            request.respond(UNKNOWN if request.begun else BUSY)
+            request.respond(UNKNOWN if request.begun else f"TRYAGAIN nothing was changed: {request.obstacle}")
         elif not self._driver.leading:
             if request.yielded and not request.begun:
                 return self._left_to_the_next(request)
@@ -303,8 +304,11 @@ class Membership:
         request.begun = True  # set first, because the next call may call this method again
         try:
             self._driver.change(wanted)
-        except (ChangeLater, Transferring):
+        except Transferring:
             request.begun = False
+        except ChangeLater as later:
+            request.begun = False
+            request.obstacle = later.why
         except NotAvailable as error:
             request.respond(str(error))
             return False
