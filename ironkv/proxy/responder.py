@@ -125,6 +125,7 @@ class Responder(ClientPart):
         """Give the first request its reply, whether that is new, kept, or made by the proxy."""
         args = self._requests[0]
         consequence = Consequence.NOTHING
+        command = None
         if self._state.transaction is not None or not (args[0] in READS or args[0] in WRITES):
             command = command_of(args)
             if command is not None and command.shows_role:
@@ -139,6 +140,10 @@ class Responder(ClientPart):
             # A node that has refused the request closes the link, too. But during a change of leader, that
             # would look like any other failover, and the proxy would send the later requests again.
             self._socket.close()
+        elif command is not None and command.name == "RESET" and not self._state.is_logged_in:
+            # RESET has logged the client in if the default user has lost its password since this link was
+            # restored. The reply does not tell, but the restoring of a new link does.
+            self._backends.current.drop_link()
 
     def _observe(self, command: Command | None, args: Args, wire: bytes) -> Consequence:
         """Update the connection state, and all that depends on it, from a request and its reply."""

@@ -130,7 +130,13 @@ def route(
     if state.transaction is not None and not state.transaction.flaw:
         connection.queued = state.transaction.requests
     if not takes_any_command:  # the next request may be the one that logs in, so take only one
-        return GroupPlan(1, home, _plan_group(islice(requests, 1), connection).refusal)
+        group = _plan_group(islice(requests, 1), connection)
+        needs_other_shards = not group.size or group.shard is not home
+        if needs_other_shards and not (group.refusal or state.is_logged_in):
+            # Do not rely on `home` to refuse it. While a password is being removed, that link alone may be
+            # logged in, and would answer a DBSIZE or a FLUSHALL for its own keys.
+            return GroupPlan(1, home, replies.NOAUTH)
+        return GroupPlan(1, home, group.refusal)
     group = _plan_group(requests, connection)
     if group.size:
         return group

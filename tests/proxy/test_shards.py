@@ -26,6 +26,7 @@ from tests.proxy.virtual import Application
 A = str(slot_of(b"a"))
 B = str(slot_of(b"b"))
 CROSS_SLOT = "-CROSSSLOT Keys in request don't hash to the same slot"
+NOAUTH = "-NOAUTH Authentication required."
 OK = b"OK"
 
 
@@ -502,6 +503,22 @@ def test_client_kill_finds_a_client_that_has_connected_while_the_first_shard_had
 def test_the_password_is_set_once_for_all_shards(stage: Stage) -> None:
     assert stage.ask("CONFIG SET requirepass x", "AUTH x", "GET a", ms=600) == [OK, OK, None]
     assert stage.second.ask("GET a")[0].startswith("-NOAUTH")
+
+
+def test_reset_logs_a_client_in_at_all_shards_once_the_password_is_removed(stage: Stage) -> None:
+    stage.ask("MSET a 1 b 2", "CONFIG SET requirepass x", ms=600)
+    app = stage.proxy.client()
+    assert stage.ask("AUTH x", "RESET", "DBSIZE", "AUTH x", app=app) == [OK, b"RESET", NOAUTH, OK]
+    assert stage.ask("ACL SETUSER default nopass", app=app, ms=600) == [OK]
+    assert stage.ask("RESET", "DBSIZE", "FLUSHALL", app=app) == [b"RESET", 2, OK]
+    assert stage.second.ask("DBSIZE") == [0]
+
+
+@pytest.mark.parametrize("command", ["DBSIZE", "FLUSHALL", "MGET a b", "GET a"])
+def test_one_shard_never_answers_for_others_if_only_its_link_is_logged_in(stage: Stage, command: str) -> None:
+    client: Any = stage.app.connection.owner
+    client._state.log_out()  # as after NOAUTH from a shard that has not learned that the password is gone
+    assert stage.ask(command) == [NOAUTH]
 
 
 def test_scan_misses_no_key_of_a_large_slot_that_moves_and_changes(stage: Stage) -> None:
