@@ -244,7 +244,8 @@ def _release(target: ClusterClient, source: MigrationSource, *, force: bool) -> 
             except OSError as error:
                 failures.append(error)
         if clients:
-            stack.enter_context(migration_steps.without_switch(target, owner, force=force))
+            reached = [client for _, client in clients]
+            stack.enter_context(migration_steps.without_switch(target, owner, reached, force=force))
         for server, client in clients:
             try:
                 release(client)

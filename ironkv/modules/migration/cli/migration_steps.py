@@ -40,9 +40,11 @@ from ironkv.modules.migration.cli.source_fence import (
     CATCH_UP_S,
     NEAR_BYTES,
     SourceFence,
+    check_tag,
     is_fenced,
     offset_of,
     raised,
+    tag_of,
 )
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, read_indexes
 from ironkv.modules.migration.state.migration import format_address, parse_address
@@ -396,18 +398,19 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
         relaying = relays.count(found[0].leader)
         pairs = _pairs(found, _primaries(seeds) if is_sharded else [redis_cluster.only_node(seeds[0])])
         _check_functions(pairs)
+        tag = tag_of(found[0].leader)
         followers: list[_FollowingShard] = []
         for (target, primary), status in zip(pairs, statuses, strict=True):
             client = stack.enter_context(primary.access.connect())
             lock(client, owner)  # first: `_FollowingShard` then finds a migration that another run has ended
             if status["migration_state"] != "none":
-                followers.append(_FollowingShard(target, primary, client, force=force))
+                followers.append(_FollowingShard(target, primary, client, tag, force=force))
             elif not _was_switched(target, client):
                 raise Refused(f"{target.name} does not follow {primary.address}: run `ironkv migrate SOURCE`")
         members = maps(cluster.call("RAFT", "MEMBERS"))
         replicas = source_replicas.replicas_of(sources, members)
         sentinels = None if force else sources[0].sentinels
-        took, warnings = _switch(followers, pairs, replicas, sentinels, force=force)
+        took, warnings = _switch(followers, pairs, replicas, sentinels, tag, force=force)
     weakest = min(followers, key=lambda each: (each.fence.is_durable, each.fence.may_refuse))
     accepting = f"all {len(found)} shards accept" if is_sharded else "this cluster accepts"
     output.line(f"{accepting} writes. No server accepted writes for {took:.2f} s")
@@ -472,14 +475,16 @@ def explain_addresses(source: str, members: Sequence[Mapping[str, Any]]) -> None
 class _FollowingShard:
     """Shard that follows a primary, with a connection to that primary. The constructor raises Refused."""
 
-    def __init__(self, target: TargetShard, primary: SourceNode, source: Client, *, force: bool) -> None:
+    def __init__(
+        self, target: TargetShard, primary: SourceNode, source: Client, tag: int, *, force: bool
+    ) -> None:
         self.target = target
         self._primary = primary
         self._source = source
         self.source_address = _running(target)["migration_source"]
         """Address of the primary as the shard knows it. This tool may reach the primary under another one."""
         self.received_offset()
-        self.fence = SourceFence(source, primary.access)
+        self.fence = SourceFence(source, primary.access, tag)
         self.fence.check(force=force)
 
     def source_offset(self) -> int:
@@ -512,6 +517,7 @@ def _switch(
     pairs: Sequence[tuple[TargetShard, SourceNode]],
     replicas: Sequence[Access],
     sentinels: SentinelSet | None,
+    tag: int,
     *,
     force: bool,
 ) -> tuple[float, list[str]]:
@@ -520,7 +526,7 @@ def _switch(
     Return the seconds in which no server accepted any, and a line for each replica that is not fenced.
     """
     _wait_until_near(followers)
-    with source_replicas.fenced(replicas, force=force) as warnings:
+    with source_replicas.fenced(replicas, tag, force=force) as warnings:
         fences = [each.fence for each in followers]
         attempts = [switch_log.prepare(each.target.leader) for each in followers]
         began = time.monotonic()
@@ -561,8 +567,10 @@ def _wait_until_equal(followers: Sequence[_FollowingShard]) -> None:
 
 
 @contextlib.contextmanager
-def without_switch(cluster: ClusterClient, owner: str, *, force: bool) -> Iterator[None]:
-    """Rule out a switch during the block, in which the source may be released. Raises Refused.
+def without_switch(
+    cluster: ClusterClient, owner: str, sources: Sequence[Client], *, force: bool
+) -> Iterator[None]:
+    """Rule out a switch during the block, in which the servers `sources` may be released. Raises Refused.
 
     With `force`, a switch that has happened is revoked, and a cluster that does not answer is passed over.
     """
@@ -583,6 +591,10 @@ def without_switch(cluster: ClusterClient, owner: str, *, force: bool) -> Iterat
             output.line(f"{doubt}: keep all clients and proxies away from the cluster")
         else:
             switch_log.revoke(attempts, force=force)
+            if not force:  # the log of a rehearsal says nothing about the switch of production
+                tag = tag_of(found[0].leader)
+                for source in sources:
+                    check_tag(source, tag)
         yield
 
 

@@ -36,7 +36,7 @@ from ironkv.modules.migration.cli import index_copy, relays, source_replicas, sw
 from ironkv.modules.migration.cli.import_target import run_batch
 from ironkv.modules.migration.cli.migration_lock import lock, locked_nodes
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource
-from ironkv.modules.migration.cli.source_fence import SourceFence, raised
+from ironkv.modules.migration.cli.source_fence import SourceFence, raised, tag_of
 from ironkv.modules.migration.state.migration import format_address
 from ironkv.modules.migration.state.switch import SCAN_MARK, Standing
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE
@@ -346,7 +346,8 @@ def _attempt(
         relays.refuse(cluster, "--mode scan")
         earlier = switch_log.settle(cluster)  # the switch of an earlier run must not happen amid this copy
         _claim(cluster, f"{access.host}:{access.port}".encode(), earlier.standing)
-        fence = SourceFence(source, access)
+        tag = tag_of(cluster)
+        fence = SourceFence(source, access, tag)
         fence.check(force=force)
         with _publishing(source) as is_certain:
             changes = Changes(events, source, shows_settings=is_certain)
@@ -378,7 +379,7 @@ def _attempt(
                 _check_claim(cluster)
 
             with locked_nodes(cluster, owner):  # again, because nodes may have restarted during the copy
-                with source_replicas.fenced(replicas, force=force) as warnings:
+                with source_replicas.fenced(replicas, tag, force=force) as warnings:
                     copy.catch_up()
                     attempt = switch_log.prepare(cluster)
                     began = time.monotonic()

@@ -1,7 +1,9 @@
 """Fence around the source of a migration: it delays writes during the switch, and refuses them afterwards.
 
 `min-replicas-to-write` is raised so high that the source refuses all writes with NOREPLICAS. CONFIG REWRITE
-makes this survive a restart of the source.
+makes this survive a restart of the source. The value also has a *tag* of the cluster that has raised it,
+because only that cluster's log says whether the fence may fall: 1,481,516,002 is the tag 481,516 and the old
+value 2. The tag is 0 if no single cluster can tell.
 
 A source that hides CONFIG can only be paused, and any of its clients can end that with CLIENT UNPAUSE. The
 tool cannot prevent this. It renews the pause, and sees from INFO whether the source has accepted a write.
@@ -12,16 +14,20 @@ from __future__ import annotations
 
 import contextlib
 import time
+import zlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 
 FENCE: Final = 1_000_000_000
-"""Added to `min-replicas-to-write`, so that the source refuses all writes and the old value is not lost."""
+"""Lowest value of `min-replicas-to-write` that is a fence. The highest value of Redis is 2**31 - 1."""
+_TAG_UNIT: Final = 1_000
+"""The old value is kept below this. No server has as many replicas, so a higher one refuses no more."""
 FOREVER_MS: Final = 10 * 365 * 86_400_000
 PAUSE_MS: Final = 60_000
 CATCH_UP_S: Final = 30.0
@@ -40,13 +46,14 @@ class _WriteCounters(NamedTuple):
 class SourceFence:
     """What a source can do against writes, and the commands for it."""
 
-    def __init__(self, source: Client, access: Access | None = None) -> None:
+    def __init__(self, source: Client, access: Access | None = None, tag: int = 0) -> None:
         """Try the commands with the values that the source has, so that nothing changes.
 
-        With `access`, the fence can be undone after the connection has broken.
+        With `access`, the fence can be undone after the connection has broken. `tag` comes from `tag_of`.
         """
         self.source = source
         self._access = access
+        self._tag = tag
         self.may_pause = False
         self.may_limit = False
         """Whether `min-replicas-to-write` can be raised."""
@@ -140,7 +147,9 @@ class SourceFence:
         """Let the source refuse writes. Raises ErrorReply if it cannot."""
         value = _min_replicas(self.source)
         if value < FENCE:
-            self.source.call("CONFIG", "SET", "min-replicas-to-write", value + FENCE)
+            _set_min_replicas(self.source, FENCE + self._tag * _TAG_UNIT + min(value, _TAG_UNIT - 1))
+        elif _tag_in(value) != self._tag:  # from now on, either of two clusters may have taken over
+            _set_min_replicas(self.source, FENCE + value % _TAG_UNIT)
         if self._may_rewrite:
             self.source.call("CONFIG", "REWRITE")
 
@@ -222,6 +231,32 @@ def is_fenced(source: Client) -> bool:
     return False
 
 
+def tag_of(cluster: ClusterClient) -> int:
+    """Return the tag for the fences of a cluster, from 1 to 999,999. With shards, name the first one."""
+    cluster_id = info(cluster.call("INFO", "migration"))["migration_cluster_id"]
+    return 1 + zlib.crc32(cluster_id.encode()) % (FENCE // _TAG_UNIT - 1)
+
+
+def check_tag(source: Client, tag: int) -> None:
+    """Raise Refused if a source may refuse or delay writes for another cluster than the one with this tag."""
+    if is_fenced(source):
+        if _tag_in(_min_replicas(source)) == tag:
+            return
+        doubt = "another cluster has fenced the source, or version 0.4.0"
+    elif SourceFence(source).may_limit:
+        return
+    else:
+        doubt = "the source can only be paused, and does not show for which cluster"
+    raise Refused(
+        f"this cluster has not taken over, but {doubt}. If no other cluster accepts writes in place of the "
+        "source, add --force"
+    )
+
+
+def _tag_in(value: int) -> int:
+    return (value - FENCE) // _TAG_UNIT
+
+
 def offset_of(source: Client) -> tuple[str, int]:
     """Return the replication id of a source, and the end of its stream."""
     fields = info(source.call("INFO", "replication"))
@@ -233,7 +268,7 @@ def release(source: Client) -> None:
     with contextlib.suppress(ErrorReply):
         value = _min_replicas(source)
         if value >= FENCE:
-            source.call("CONFIG", "SET", "min-replicas-to-write", value - FENCE)
+            _set_min_replicas(source, value % _TAG_UNIT)
             source.call("CONFIG", "REWRITE")
     _unpause(source)
 
@@ -245,3 +280,7 @@ def _unpause(source: Client) -> None:
 
 def _min_replicas(source: Client) -> int:
     return int(mapped(source.call("CONFIG", "GET", "min-replicas-to-write"))["min-replicas-to-write"])
+
+
+def _set_min_replicas(source: Client, value: int) -> None:
+    source.call("CONFIG", "SET", "min-replicas-to-write", value)

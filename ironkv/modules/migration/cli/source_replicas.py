@@ -84,7 +84,7 @@ def _is_ironkv(server: Access) -> bool:
 
 
 @contextlib.contextmanager
-def fenced(replicas: Sequence[Access], *, force: bool) -> Iterator[list[str]]:
+def fenced(replicas: Sequence[Access], tag: int, *, force: bool) -> Iterator[list[str]]:
     """Let the replicas refuse writes once they are promoted. Undo that if the block fails.
 
     Provide one line for each replica that may accept writes all the same. Raises Refused if a replica has
@@ -97,9 +97,10 @@ def fenced(replicas: Sequence[Access], *, force: bool) -> Iterator[list[str]]:
             address = format_address(replica.host, replica.port)
             try:
                 with replica.connect(timeout=REACH_S) as client:
-                    fence = SourceFence(client)
-                    if fence.may_limit and not is_fenced(client):
-                        changed.append(replica)
+                    fence = SourceFence(client, tag=tag)
+                    if fence.may_limit:
+                        if not fence.is_inherited:
+                            changed.append(replica)
                         fence.refuse()
                     # Asked afterwards, because it could be promoted between the question and the fence.
                     role = info(client.call("INFO", "replication")).get("role")

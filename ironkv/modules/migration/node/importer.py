@@ -43,6 +43,7 @@ from ironkv.modules.migration.node.source import Received, SourceLink
 from ironkv.modules.migration.state.migration import MIGRATION, Migration, Phase, SourceSentinels
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import ITEM_MAX, STORAGE_INTERVAL_S
+from ironkv.replication.lineage import Lineage
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Need
 from ironkv.server.client import Client
@@ -109,12 +110,15 @@ def _without_functions(received: Received) -> list[Any]:
 class RedisImporter(Feature, ReplyReceiver):
     """The feature behind IRONKV FOLLOW. It is also the `ReplyReceiver` of the entries that it submits."""
 
-    def __init__(self, server: Server, scripts: Scripts, pubsub: PubSub, leases: RelayLeases) -> None:
+    def __init__(
+        self, server: Server, scripts: Scripts, pubsub: PubSub, leases: RelayLeases, lineage: Lineage
+    ) -> None:
         Feature.__init__(self, server)
         ReplyReceiver.__init__(self)
         self._scripts = scripts
         self._pubsub = pubsub
         self._leases = leases
+        self._lineage = lineage
         self._link: SourceLink | None = None
         self._retry_at = 0.0
         self._trouble = ""
@@ -647,6 +651,7 @@ class RedisImporter(Feature, ReplyReceiver):
 
     @reports("migration")
     def _info(self) -> Fields:
+        yield "migration_cluster_id", self._lineage.cluster_id
         state = MIGRATION.of(self.keyspace)
         if state is None:
             yield "migration_state", "none"

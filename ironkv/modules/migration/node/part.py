@@ -26,7 +26,9 @@ class MigrationPart(ModulePart):
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         self.relay_leases = RelayLeases(server)
-        self.migration = RedisImporter(server, features.scripts, features.pubsub, self.relay_leases)
+        self.migration = RedisImporter(
+            server, features.scripts, features.pubsub, self.relay_leases, features.lineage
+        )
         self.sentinel_connections = SentinelConnections(server)
 
     def stats(self) -> dict[str, Any]:

@@ -13,6 +13,7 @@ import pytest
 
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.cli.failure import Refused
 from ironkv.modules.migration.cli import index_copy, migration_steps, scan_source, source_fence
 from ironkv.testing import Server, wait_for
 from tests.modules.archive.helpers import Ran, ironkv
@@ -287,6 +288,33 @@ def test_switch_with_an_unknown_outcome_keeps_the_fence(
     assert (released.status, source_fence.is_fenced(theirs)) == (int(has_committed), has_committed)
     with pytest.raises(ErrorReply, match="cancelled"):
         ours.call(*commits[0])
+
+
+@pytest.mark.parametrize("has_config", [True, False])
+def test_another_cluster_cannot_release_the_source(
+    ours: Client, theirs: Client, source: SourceServer, tmp_path: Path, has_config: bool
+) -> None:
+    if not has_config:
+        theirs.call("ACL", "SETUSER", "default", "-config")
+    assert switch(ours, theirs, "replica").status == 0
+    with Server(parent=tmp_path) as rehearsal:
+        released = ironkv("migrate", "-p", rehearsal.port, "--release-source", f"127.0.0.1:{source.port}")
+    assert "If no other cluster accepts writes" in released.err
+    theirs.set_timeout(0.1)
+    with pytest.raises(ErrorReply if has_config else TimeoutError):
+        theirs.call("SET", "lost", 1)
+
+
+def test_fence_of_two_clusters_belongs_to_neither(theirs: Client) -> None:
+    theirs.call("CONFIG", "SET", "min-replicas-to-write", 2)
+    source_fence.SourceFence(theirs, tag=999_999).refuse()
+    source_fence.check_tag(theirs, 999_999)
+    source_fence.SourceFence(theirs, tag=1).refuse()
+    for tag in (999_999, 1):
+        with pytest.raises(Refused, match="another cluster"):
+            source_fence.check_tag(theirs, tag)
+    source_fence.release(theirs)
+    assert theirs.call("CONFIG", "GET", "min-replicas-to-write") == [b"min-replicas-to-write", b"2"]
 
 
 def test_abort_lowers_the_fence_that_a_killed_switch_has_left_at_a_replica(
