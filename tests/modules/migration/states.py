@@ -16,6 +16,14 @@ State = dict[tuple[int, bytes], Any]
 """(Database, key) -> type, deadline and value. The function libraries have the database -1."""
 
 
+def empty(node: Client) -> None:
+    """Delete all that a migration has left in a cluster, so that the next test can begin another."""
+    ending = "IRONKV", "FOLLOW", "NO", "ONE"
+    node.call(*ending, "DISCARD")
+    reply: Any = node.call(*ending, "CANCEL")
+    node.pipeline([[*ending, "RELEASE", reply[0]], ["FLUSHALL"], ["FUNCTION", "FLUSH"]])
+
+
 def differences(ours: Client, *models: Client, databases: Iterable[int] = range(16)) -> list[str]:
     """Describe each key or library that `ours` holds as none of the `models` does."""
     horizon_ms = time.time_ns() // 1_000_000 + SOON_MS

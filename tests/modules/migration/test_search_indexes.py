@@ -39,6 +39,7 @@ from tests.modules.migration.redis_with_modules import (
     saved,
 )
 from tests.modules.migration.source_server import running_source
+from tests.modules.migration.states import empty
 from tests.modules.migration.test_failovers import link_of, post, status
 from tests.modules.migration.test_follow import REPLID, TOKEN, Replica
 from tests.node.virtual import Maker
@@ -299,8 +300,7 @@ def shared_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.fixture
 def client(shared_server: Server) -> Iterator[Client]:
     with shared_server.connect() as connected:
-        connected.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
-        connected.call("FLUSHALL")
+        empty(connected)
         yield connected
 
 

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.admin.client.access import Access
+from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, info, maps
 from ironkv.cli import arguments, output
@@ -222,15 +222,29 @@ def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
     fence.explain()
 
 
-def _release(target: ClusterClient, source: MigrationSource, *, force: bool) -> None:
-    """Let the source accept writes again: its primaries and all replicas."""
+def _servers_of(source: MigrationSource) -> list[Access]:
+    """Return the primaries of a source, and all replicas. Raises Unreachable."""
     servers = [
         source.server if "myself" in node.flags else node.access
         for node in redis_cluster.nodes([source.server])
     ]
     if len(servers) == 1:
         servers += source_replicas.replicas_of([source])
+    return servers
+
+
+def _release(target: ClusterClient, source: MigrationSource, *, force: bool) -> None:
+    """Let all servers of the source accept writes again.
+
+    With `force`, the record of the switch is deleted even if the source is gone. The cluster of a rehearsal
+    could otherwise never follow another source.
+    """
     failures: list[OSError] = []
+    try:
+        servers = _servers_of(source)
+    except Unreachable as error:
+        servers = []
+        failures.append(error)
     owner = secrets.token_hex(8)
     with contextlib.ExitStack() as stack:
         clients: list[tuple[Access, Client]] = []
@@ -243,7 +257,7 @@ def _release(target: ClusterClient, source: MigrationSource, *, force: bool) -> 
                 raise
             except OSError as error:
                 failures.append(error)
-        if clients:
+        if clients or force:
             reached = [client for _, client in clients]
             stack.enter_context(migration_steps.without_switch(target, owner, reached, force=force))
         for server, client in clients:

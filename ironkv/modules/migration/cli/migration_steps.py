@@ -135,6 +135,9 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     """Start the migration, and show it until all shards follow. Raises Refused, OSError, ErrorReply."""
     source = named.server
     product = _check_source(cluster, named)
+    with _targets(cluster) as found, contextlib.suppress(switch_log.NoRecord):  # an upgrade may be under way
+        for each in found:
+            switch_log.check_no_switch(each.leader)
     relays.refuse_for_redis_cluster(cluster, source)
     _check_indexes(cluster, source)
     if has_several_shards(cluster):

@@ -38,7 +38,7 @@ from ironkv.modules.migration.cli.migration_lock import lock, locked_nodes
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource
 from ironkv.modules.migration.cli.source_fence import SourceFence, raised, tag_of
 from ironkv.modules.migration.state.migration import format_address
-from ironkv.modules.migration.state.switch import SCAN_MARK, Standing
+from ironkv.modules.migration.state.switch import SCAN_MARK
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload
@@ -344,8 +344,8 @@ def _attempt(
         lock(source, owner)  # a second run would go on copying after the switch, over the clients' writes
         index_copy.check_target(cluster, index_copy.catalog_at(source))
         relays.refuse(cluster, "--mode scan")
-        earlier = switch_log.settle(cluster)  # the switch of an earlier run must not happen amid this copy
-        _claim(cluster, f"{access.host}:{access.port}".encode(), earlier.standing)
+        switch_log.check_no_switch(cluster)  # and that of an earlier run cannot happen amid this copy
+        _claim(cluster, f"{access.host}:{access.port}".encode())
         tag = tag_of(cluster)
         fence = SourceFence(source, access, tag)
         fence.check(force=force)
@@ -404,15 +404,13 @@ def _check_dump(source: Client) -> None:
         ) from None
 
 
-def _claim(cluster: ClusterClient, address: bytes, standing: Standing) -> None:
+def _claim(cluster: ClusterClient, address: bytes) -> None:
     """Mark an empty cluster as the target, or continue. Raises OSError if it is in use."""
     keyspace, mark, indexes = run_batch(
         cluster, 0, [[b"INFO", b"keyspace"], [b"GET", SCAN_MARK], [b"FT._LIST"]]
     )
     has_indexes = isinstance(indexes, list) and bool(indexes)
     if mark != address and (_databases(keyspace) or has_indexes):
-        if standing is Standing.SWITCHED:
-            raise OSError("the cluster is in use: the switch has happened already")
         raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
     if mark != address and _write(cluster, 0, [[b"FUNCTION", b"LIST"]])[0]:
         raise OSError(f"the cluster is in use: {Tables.libraries.blocks_migration}")

@@ -45,6 +45,19 @@ def prepare(leader: ClusterClient) -> Attempt:
     return _next_attempt(leader, "PREPARE")
 
 
+def check_no_switch(leader: ClusterClient) -> None:
+    """Settle the attempts before keys are copied. Raises Refused if one has committed, NoRecord, OSError.
+
+    That a cluster is empty does not show that it is unused: its clients may have drained a queue, and the old
+    source would bring the jobs back. Any source is refused, because the same one can have several names.
+    """
+    if settle(leader).standing is Standing.SWITCHED:
+        raise Refused(
+            "the switch has happened already, so a new copy would undo the cluster's writes. To give these "
+            "up, run --release-source --force with the source of that switch"
+        )
+
+
 def _next_attempt(leader: ClusterClient, step: str) -> Attempt:
     try:
         reply = leader.call(*_END, step)
@@ -123,7 +136,8 @@ def revoke(attempts: Sequence[Attempt], *, force: bool) -> None:
             "the cluster has taken over, and may have writes that the source lacks. To go back without these "
             "writes, stop the cluster's clients, and add --force"
         )
-    for attempt in attempts:  # also during a scan, which keeps the record of an earlier switch
+    for attempt in attempts:
         attempt.leader.call(*_END, "RELEASE", attempt.number)
     if Standing.SWITCHED in standings:
+        output.line("the cluster no longer has a record of the switch")
         output.line("proxies: those with --relay-to refuse their clients. Give these the source's address")

@@ -132,7 +132,10 @@ def test_each_primary_gets_a_shard(
         assert [at_owner(first, *each.split()) for each in ("INCR a", "INCR b", "FCALL one 1 a")] == [1, 2, 1]
 
         # An abort that has reached only the first shard leaves the same traces as a switch, but no keys.
+        assert "has happened already" in migrate(address).err
         for node in cluster.nodes:
+            attempt = at_owner(node.access, "IRONKV", "FOLLOW", "NO", "ONE", "CANCEL")[0]
+            at_owner(node.access, "IRONKV", "FOLLOW", "NO", "ONE", "RELEASE", attempt)
             at_owner(node.access, "FLUSHALL")
         at_owner(first, "FUNCTION", "FLUSH")
         assert migrate(address).status == 0

@@ -18,6 +18,7 @@ from ironkv.modules.migration.cli import index_copy, migration_steps, scan_sourc
 from ironkv.testing import Server, wait_for
 from tests.modules.archive.helpers import Ran, ironkv
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.modules.migration.states import empty
 from tests.modules.shards.cli.test_shard_directories import state_of
 
 pytestmark = pytest.mark.system
@@ -78,7 +79,7 @@ def test_abort_is_refused_during_a_switch_and_reports_a_fence(
         assert ours.call("GET", "a") == b"x"
         assert "another `ironkv migrate`" in aborts[0].err
 
-        ours.call("FLUSHALL")
+        empty(ours)
         assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
         assert "--release-source" in ironkv("migrate", "-p", node.port, "--abort").out
 
@@ -139,8 +140,7 @@ def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.fixture
 def ours(shared_node: Server) -> Iterator[Client]:
     with shared_node.connect() as client:
-        for line in ("IRONKV FOLLOW NO ONE DISCARD", "FLUSHALL", "FUNCTION FLUSH"):
-            client.call(*line.split())
+        empty(client)
         yield client
 
 
@@ -261,6 +261,20 @@ def test_all_steps_know_of_a_completed_switch(ours: Client, theirs: Client, mode
     assert migrate(ours, "--release-source", "--force", address).status == 0
     assert theirs.call("SET", "more", 1) == "OK"
     assert "in-use" in str(ours.call("IRONKV", "FOLLOW", "NO", "ONE", "CANCEL")), "the record is gone"
+
+
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+def test_first_command_does_not_undo_the_switch(
+    ours: Client, theirs: Client, source: SourceServer, mode: str
+) -> None:
+    assert switch(ours, theirs, mode).status == 0
+    ours.call("DEL", "old")
+    again = ["--mode", "scan", "--finish"] if mode == "scan" else []
+    assert "has happened already" in migrate(ours, *again, f"localhost:{source.port}").err
+    assert ours.call("DBSIZE") == 0
+    source.kill()
+    migrate(ours, "--release-source", "--force", f"127.0.0.1:{source.port}")
+    assert "empty" in str(ours.call("IRONKV", "FOLLOW", "NO", "ONE", "CANCEL")), "another source may come"
 
 
 @pytest.mark.parametrize("mode", ["replica", "scan"])
