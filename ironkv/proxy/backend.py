@@ -95,6 +95,9 @@ class BackendOwner(Protocol):
     def on_refused(self, error: bytes, refused_s: float) -> None:
         """Handle a refusal that the backend will retry. The leader has refused for `refused_s` seconds."""
 
+    def guard(self, work: Callable[[], None]) -> None:
+        """Do work, and close the client if that raises an exception (`ProxyCore.guard`)."""
+
     def is_push(self, wire: bytes) -> bool:
         """Return whether `wire` is a message, which must not be taken for the reply to a proxy's request."""
 
@@ -595,7 +598,7 @@ class Backend(LinkOwner):
 
     def _leave(self, link: NodeLink) -> None:
         if self.link is link:
-            self.drop_link()
+            self._owner.guard(self.drop_link)
 
     def on_lost(self, error: Exception | None) -> None:
         leader = self.shard.tracker.leader

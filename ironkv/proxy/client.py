@@ -107,7 +107,7 @@ class ProxyClient(ClientPart):
         self._client.wave = None
         self._subscriptions.clear()
         self._proxy.forget(self, self._client.id)
-        self._requests.clear()
+        self._queue.remove(len(self._requests))
         self._client.is_at_rest = False
 
     # -- what the proxy and other clients ask for

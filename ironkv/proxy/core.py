@@ -154,7 +154,7 @@ class ProxyCore:
         """Close each client once it has the replies to the requests that it has sent so far."""
         self.is_draining = True
         for client in [*self.clients]:
-            client.finish()
+            self.guard(client, client.finish)
 
     def stop(self) -> None:
         """Stop ticking, and close all connections."""
@@ -233,7 +233,7 @@ class ProxyCore:
         if has_leader and self.now >= self._leader_changed_at + IDLE_DELAY_S:
             for client in [*islice(self._idle, IDLE_PER_TICK)]:
                 self._idle.pop(client, None)
-                client.reconnect()
+                self.guard(client, client.reconnect)
 
     def _on_leader_change(self) -> None:
         self.statistics.leader_changes += 1
@@ -250,11 +250,18 @@ class ProxyCore:
         waiting = self._waiting
         self._waiting = {}
         for client in waiting:
-            try:
-                client.on_tick()
-            except Exception:  # the remaining clients are no longer in `_waiting`, and would hang for ever
-                log.exception("internal error: closing %s", client.address)
-                client.close()
+            self.guard(client, client.on_tick)
+
+    def guard(self, client: ServedClient, work: Callable[[], None]) -> None:
+        """Do one client's part of an event that concerns many. An exception closes only that client.
+
+        Nothing repeats such an event. A client that missed a change of leader would wait for the old one.
+        """
+        try:
+            work()
+        except Exception:
+            log.exception("internal error: closing %s", client.address)
+            client.close()
 
     # -- the order of subscriptions and writes
 

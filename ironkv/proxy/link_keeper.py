@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import secrets
+from collections.abc import Callable
 from typing import Final
 
 from ironkv.proxy import replies
@@ -56,6 +57,9 @@ class LinkKeeper(ClientPart):
 
     def close(self, last: bytes = b"") -> None:
         self._socket.close(last)
+
+    def guard(self, work: Callable[[], None]) -> None:
+        self._proxy.guard(self._client.served, work)
 
     # -- restoring the connection state on a new link
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from ironkv.errors import NoRoom
+from ironkv.proxy.client_socket import ClientSocket
+from tests.node.exceptions import Planted
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import FIRST_PORT, Application, VirtualProxy
 
@@ -125,6 +129,30 @@ def test_invalidations_are_redirected_again(proxy: VirtualProxy, app: Applicatio
     assert {each[2] for each in receiver.take()} == {None}
     assert app.ask("SET k v", "SET other v") == [b"OK", b"OK"]
     assert receiver.take() == [[b"message", b"__redis__:invalidate", [b"k"]]]
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_client_that_ends_at_a_change_of_leader_delays_no_other(
+    proxy: VirtualProxy,
+    app: Application,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    is_planted: bool,
+) -> None:
+    receiver = proxy.client()
+    [id_] = receiver.ask("CLIENT ID")
+    assert app.ask(f"CLIENT TRACKING ON REDIRECT {id_}", "BLPOP list 0") == [b"OK"]
+    receiver.ask("QUIT")
+    if is_planted:
+        monkeypatch.setattr(ClientSocket, "give_up", Mock(side_effect=Planted))
+    other = proxy.client()
+    leader = proxy.cluster.leader()
+    proxy.mute(leader.id)  # so its links stay open, and only the new term ends them
+    other.send("INCR n")
+    proxy.cluster.elect("node1")
+    proxy.cluster.advance(3_000)
+    assert (other.take(), app.is_closed) == ([1], True)
+    assert ("internal error" in caplog.text) == is_planted
 
 
 def test_a_changed_password_closes_the_connection(proxy: VirtualProxy, app: Application) -> None:
