@@ -24,7 +24,7 @@ from typing import Final, Protocol, cast
 from ironkv.proxy.core import ProxyCore
 from ironkv.resp.parser import Parser
 from ironkv.state.commands.table import Args
-from ironkv.system.hangup import ClosedTransport, has_hung_up, has_peer_left
+from ironkv.system.hangup import ClosedTransport, has_hung_up, has_peer_left, read_end_last
 from ironkv.system.keepalive import keep_alive
 
 log = logging.getLogger(__name__)
@@ -46,7 +46,8 @@ LINGER_S: Final = 10.0
 
 
 def tune(transport: asyncio.BaseTransport) -> None:
-    """Make a TCP connection send small writes at once, and notice a peer that has vanished."""
+    """Make a TCP connection send small writes at once, notice a vanished peer, and lose no last bytes."""
+    read_end_last(transport)
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family != socket.AF_UNIX:
         with contextlib.suppress(OSError):  # the peer has already left

@@ -16,7 +16,7 @@ from ironkv.server.backpressure import CHUNK_MAX
 from ironkv.server.client import HELD, OUT_SLICE, PENDING_MAX, Client
 from ironkv.server.read_ahead import ReadAhead
 from ironkv.server.server import Server
-from ironkv.system.hangup import ClosedTransport, has_hung_up, has_peer_left
+from ironkv.system.hangup import ClosedTransport, has_hung_up, has_peer_left, read_end_last
 from ironkv.system.keepalive import keep_alive
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
@@ -97,6 +97,7 @@ class Connection(Client, asyncio.Protocol):
         is_tcp = sock.family != socket.AF_UNIX
         self.address = _host_port(transport.get_extra_info("peername")) if is_tcp else self.local_address
         self.transport.set_write_buffer_limits(high=OUT_SLICE)
+        read_end_last(transport)
         clients = self.clients
         settings = self.server.settings
         clients.statistics.connections_received += 1

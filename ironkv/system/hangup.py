@@ -41,6 +41,16 @@ def has_peer_left(error: Exception | None) -> bool:
     return error is None or isinstance(error, ConnectionError)
 
 
+def read_end_last(transport: asyncio.BaseTransport) -> None:
+    """Keep a paused TLS connection from reading its end before the bytes in front of it are delivered.
+
+    `pause_reading` only stops the decryption. The event loop would go on reading up to 256 kB, and discard
+    them when it finds the end of the stream. With these limits, the socket is not read while any byte waits.
+    """
+    if transport.get_extra_info("sslcontext") is not None:
+        transport.set_read_buffer_limits(high=1, low=0)  # type: ignore[attr-defined]
+
+
 class ClosedTransport(asyncio.Transport):
     """Transport that ignores everything, as a closed socket does.
 

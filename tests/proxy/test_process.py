@@ -18,6 +18,7 @@ import redis
 
 from ironkv import exit_status
 from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.modules.shards import client as shards
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
@@ -101,6 +102,30 @@ def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
         assert not get(f"{http}/readyz")
         child.terminate()
         assert "the certificate is not for 127.0.0.1" in child.communicate()[1]
+
+
+@pytest.mark.system
+@pytest.mark.slow
+def test_a_long_pipeline_runs_to_its_end_although_its_tls_client_leaves(tmp_path: Path) -> None:
+    """Back-pressure pauses the node or the proxy while the last bytes and the end of the stream arrive."""
+    authority = Authority(tmp_path / "authority")
+    files = authority.files("127.0.0.1", clients="no")
+    [proxy_port] = free_ports(1)
+    options = "--tls-auth-clients", "no", "--tls-cert-file", files.certificate, "--tls-key-file", files.key
+    context = ssl.create_default_context(cafile=authority.file)
+    with (
+        node(tmp_path, files) as (_, plain, node_port),
+        proxy("--port", 0, "--tls-port", proxy_port, *options, f"127.0.0.1:{plain}"),
+        redis.Redis(port=plain) as reader,
+    ):
+        for port in node_port, proxy_port:
+            raw = socket.create_connection(("127.0.0.1", port), TIMEOUT)
+            with context.wrap_socket(raw, server_hostname="127.0.0.1") as sock:
+                sock.sendall(b"PING\r\n")
+                assert sock.recv(100) == b"+PONG\r\n"
+                sock.sendall(b"CLIENT REPLY OFF\r\n" + encode([b"RPUSH", b"list", bytes(10)]) * 30_000)
+            wait_for(lambda: reader.llen("list") == 30_000, "all writes have run")
+            reader.delete("list")
 
 
 @pytest.mark.nightly
