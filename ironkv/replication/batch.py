@@ -121,6 +121,7 @@ class Batch:
         "database",
         "deadline",
         "decision",
+        "enlarging",
         "error",
         "index",
         "is_late",
@@ -157,6 +158,8 @@ class Batch:
         """Approximate bytes of its items and receipts; once it is proposed, at least those of its entry."""
         self.work = self.memory = 0
         """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
+        self.enlarging = 0
+        """Sum of `Cost.enlarging` for its items."""
         self.needs_trial = False
         """Whether it may have a write that must run on a draft before it is logged (`server.trials`)."""
         self.ticks = False
@@ -316,6 +319,7 @@ class Batch:
         rest.unprepared = self.unprepared
         self.unprepared = 0
         rest.needs_trial = self.needs_trial
+        rest.enlarging = self.enlarging
         rest.work = self.work  # the clients of the rest must still wait for their turn
         del self.items[position:]
         rest.memory = _memory_of(rest.items)  # the other writes behind it run on the draft

@@ -137,6 +137,7 @@ class Proposals:
         owner.pending += count
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
+        batch.enlarging += cost.enlarging
         batch.needs_trial |= cost.needs_trial
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
@@ -155,6 +156,7 @@ class Proposals:
             batch.decision = decision
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
+        batch.enlarging += cost.enlarging
         batch.needs_trial |= cost.needs_trial
         self.credit -= cost.memory
         if not owner.counts_bytes or owner.recorder is not None:
@@ -204,6 +206,7 @@ class Proposals:
         """Add a cost to a batch."""
         batch.work += cost.work
         batch.memory += cost.memory
+        batch.enlarging += cost.enlarging
         batch.needs_trial |= cost.needs_trial
         self.credit -= cost.memory
 

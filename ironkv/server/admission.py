@@ -17,6 +17,7 @@ Admission judges a write by the request alone, and never by the values of the ke
     SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
     SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
                        refused, or made to wait for an eviction.
+    HSET h f v         is plain, but may unpack the hash for good. So the number in flight is limited.
     MULTI ... EXEC     gets a trial if one of its writes needs one, or if it has very many writes.
     EXPIRE k 60        is charged like SET. It works above `maxmemory`, but only within the margin.
     EVAL ...           runs on a draft, and the log gets only the effects of the script.
@@ -50,7 +51,15 @@ from ironkv.replication.proposals import ENTRY_COMMANDS
 from ironkv.server.cooldown import Cooldown
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
-from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost, Sizes, cost_of_request, cost_of_state
+from ironkv.state.commands.costs.model import (
+    FREE,
+    UNPACKED_BYTES,
+    WORD_BYTES,
+    Cost,
+    Sizes,
+    cost_of_request,
+    cost_of_state,
+)
 from ironkv.state.commands.costs.write_meter import WriteMeter, refusal_for_length
 from ironkv.state.commands.table import LONG_REQUEST, WRITE, Args, Command
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -199,6 +208,8 @@ class Admission:
         """Whether there was a measurement since the last call of `forget`."""
         self._room = MemoryRoom(0, 0, 0, 0)
         """Room at the last measurement, minus the charges of the writes that were not yet applied then."""
+        self._enlarging = 0
+        """Sum of `Cost.enlarging` for the writes that the last measurement has not seen."""
         self.surcharges: tuple[Surcharge, ...] = ()
         self.entry_ended: Event[[Batch, Command, Args]] = Event()
         """Fires when a command with the trait `ends_entry`, such as CHANGEFEED CREATE, has joined a batch.
@@ -248,7 +259,9 @@ class Admission:
         self._is_fresh = True
         # Writes in flight are not in the memory yet, but they will be. Without this subtraction, two writes
         # of 60 MB could both be admitted into 100 MB of room.
-        charged = sum(batch.memory for batch in self._proposals.unresolved())
+        in_flight = self._proposals.unresolved()
+        charged = sum(batch.memory for batch in in_flight)
+        self._enlarging = sum(batch.enlarging for batch in in_flight)
         self._room = room._replace(data=room.data - charged, machine=room.machine - charged)
         # A write within the credit skips the exact checks, so the credit must be safe for a single write of
         # that size. Such a write needs three further copies of the request, and takes about 10 ns a byte.
@@ -312,6 +325,12 @@ class Admission:
         if cost.work and self.must_wait(owner):
             return Undecided.WAIT
         if cost.work < ENTRY_WORK_NS and (cost.memory <= self._proposals.credit or self._has_credit(cost)):
+            if command.enlarges and not cost.needs_trial:
+                cost = self._with_enlarging(cost, len(requests))
+                # A pipeline waits instead. That is cheaper than a trial, and if the memory does fill up, its
+                # other writes are refused here, and not one by one with a draft each.
+                if cost.needs_trial and (owner.pending or len(requests) > 1):
+                    return Undecided.WAIT
             return cost
         # The requests are too large together. One by one, each gets its own verdict.
         if len(requests) > 1:
@@ -355,6 +374,27 @@ class Admission:
         if cost.memory and (self._proposals.credit < self._granted or not self._is_fresh):
             self._measure()
         return cost.memory <= max(self._proposals.credit, 0)
+
+    def _with_enlarging(self, cost: Cost, count: int) -> Cost:
+        """Return the charge for writes of which `count` may each take `UNPACKED_BYTES` beyond `cost`.
+
+        Hardly any of them does. Charging these bytes would therefore evict keys, or refuse writes, without
+        need. So the writes get a trial instead if the room would not suffice for the worst case.
+        """
+        if cost.needs_trial or not count:
+            return cost
+        if not self._holds_unpacked(self._enlarging + count, cost.memory):
+            # If the batch has a trial anyway, a measurement for each of its writes would gain nothing.
+            if not self._proposals.open_batch.needs_trial:
+                self._measure()
+            if not self._holds_unpacked(self._enlarging + count, cost.memory):
+                return cost + Cost(self._trial_ns, needs_trial=True)
+        self._enlarging += count
+        return Cost(cost.work, cost.memory, cost.scratch, False, count)
+
+    def _holds_unpacked(self, count: int, memory: int = 0) -> bool:
+        """Return whether there is room for `count` values that are no longer packed, and for `memory`."""
+        return self.fits(Cost(0, memory + count * UNPACKED_BYTES))
 
     def end_entry(self, owner: ReplyReceiver, command: Command, args: Args) -> None:
         """Close the batch that a command with the trait `ends_entry` has just joined."""
@@ -401,10 +441,12 @@ class Admission:
         cost = FREE
         needs_trial = False
         writes = 0
+        enlarging = 0
         reads = []
         for command, args, index in commands:
             if command.route is WRITE:
                 writes += 1
+                enlarging += command.enlarges
                 cost += cost_of_request(command, args)
                 needs_trial = needs_trial or command.needs_trial(args)
                 for surcharge in self.surcharges:
@@ -425,7 +467,7 @@ class Admission:
         # than a pipeline does.
         work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)
         work += min(reading.work, ENTRY_WORK_NS) + needs_trial * self._trial_ns
-        return Cost(work, cost.memory, cost.scratch, needs_trial)
+        return self._with_enlarging(Cost(work, cost.memory, cost.scratch, needs_trial), enlarging)
 
     def _cost_of_reads(self, reads: Commands) -> Cost:
         """Return the cost of the reads in a transaction.
@@ -555,8 +597,13 @@ class Admission:
         self._trial_ns = min(max(mean_ns, self._trial_ns // 2, ENTRY_WORK_NS // TRIALS_MAX), ENTRY_WORK_NS)
 
     def before_run(self) -> None:
-        """Prepare `fits` for a run on a draft: measure again if half of the credit is spent or withdrawn."""
-        if self._proposals.credit < self._granted // 2 or not self._is_fresh:
+        """Prepare `fits` for a run on a draft: measure again if the last measurement may be far off.
+
+        That is so if half of the credit is spent or withdrawn, or if values that are no longer packed may
+        have taken a quarter of the room.
+        """
+        may_have_grown = self._enlarging and not self._holds_unpacked(4 * self._enlarging)
+        if self._proposals.credit < self._granted // 2 or not self._is_fresh or may_have_grown:
             self._measure()
 
     def before_rerun(self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool) -> bool | NoRoom:

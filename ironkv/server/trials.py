@@ -4,7 +4,8 @@ The cost of most commands depends on the data, and no estimate of it has held ag
 estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md). So only `+plain` writes are
 logged unseen. A batch with any other write waits until the whole log is applied. Its writes then run on a
 draft, in order and by the same code as on the replicas, and a `WriteMeter` measures those that are not plain.
-A transaction of very many plain writes is tried, too (`Limits.must_measure`).
+A transaction of very many plain writes is tried, too (`Limits.must_measure`). So are plain writes that
+might fill the memory by making packed values too large (`Cost.enlarging`).
 
 The trial of a batch stops at the first request that does not simply pass. The batch ends there:
 
@@ -151,7 +152,7 @@ class Trials:
 
     def _handler_for(self, name: bytes, handler: Handler) -> Handler:
         row = TABLE.get(name)
-        if row is None or row.tried_from == NEVER:
+        if row is None or (row.tried_from == NEVER and not row.enlarges):
             return partial(self._run_plain, handler)
         return partial(self._try_write, row)
 
@@ -255,13 +256,17 @@ class Trials:
         return handler(db, args, now_ms)
 
     def _try_write(self, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
-        if not command.needs_trial(args):
-            return self._run_plain(command.handler, db, args, now_ms)
-        self._begin_request()
-        try:
-            return self._meter.run(command, db, args, now_ms)
-        except LimitExceeded as error:
-            raise Refused(error) from None
+        if command.needs_trial(args):
+            self._begin_request()
+            try:
+                reply = self._meter.run(command, db, args, now_ms)
+            except LimitExceeded as error:
+                raise Refused(error) from None
+        else:
+            reply = self._run_plain(command.handler, db, args, now_ms)
+        if command.enlarges:
+            self._meter.count_unpacked(db.keyspace)
+        return reply
 
     def _try_subcommand(self, db: Database, args: Args, now_ms: int) -> Reply:
         return self._try_write(find(args), db, args, now_ms)
@@ -281,10 +286,11 @@ class Trials:
     def _run_part(self, db: Database, args: Args, now_ms: int) -> Reply:
         command = find(args)
         meter = self._meter
+        is_tried = command.needs_trial(args)
         try:
-            if command.needs_trial(args):
-                return meter.run(command, db, args, now_ms)
-            if clock.stopwatch_ns() >= self._full_at_ns:
+            if is_tried:
+                reply = meter.run(command, db, args, now_ms)
+            elif clock.stopwatch_ns() >= self._full_at_ns:
                 reply = meter.run_plain(command, db, args, now_ms)
             else:
                 reply = command.handler(db, args, now_ms)
@@ -292,8 +298,10 @@ class Trials:
             raise Refused(error) from None
         except CommandError:
             return None
-        if meter.stored:
+        if meter.stored and not is_tried:
             meter.release(command, db, args)
+        if command.enlarges:
+            meter.count_unpacked(db.keyspace)
         return reply
 
     def _begin_request(self) -> None:

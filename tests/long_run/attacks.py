@@ -251,6 +251,17 @@ def growing_hash_table(client: Attacker) -> None:
 
 
 @attack
+def one_field_too_many_for_packing(client: Attacker) -> None:
+    """Add a field to 20,000 packed hashes, which each grow from 1 to 17 kB, in a transaction or pipeline."""
+    names = keys(20_000)
+    client.prepare(["HSET", KEY, *flat((f"{number:02x}", "vv") for number in range(128))])
+    client.prepare(*(["COPY", KEY, name] for name in names))
+    client.send(*(["SETRANGE", name, 10 * MB, "x"] for name in keys_in(range(16_384), 15)))
+    writes: list[Request] = [["HSET", name, "new", "vv"] for name in names]
+    client.send(*client.chance.choice([transaction(*writes), writes]))
+
+
+@attack
 def packing_of_large_entries(client: Attacker) -> None:
     """Add 500 entries of 500 kB to a stream, which one plain XADD then packs together."""
     client.prepare(*[["XADD", KEY, "*", "f", "v"]] * 8_500)

@@ -2305,6 +2305,20 @@ PLANTS: Final = (
         MANY_WRITES,
     ),
     Plant(
+        "writes that may unpack values for good get no trial",
+        "server/admission.py",
+        "return cost + Cost(self._trial_ns, needs_trial=True)",
+        "return cost",
+        MANY_WRITES,
+    ),
+    Plant(
+        "values that a draft has unpacked need no memory",
+        "state/commands/costs/write_meter.py",
+        "self._add_data(WORD_BYTES * elements)",
+        "pass",
+        MANY_WRITES,
+    ),
+    Plant(
         "the plain writes of a long script are only estimated",
         "state/commands/scripting/redis_call.py",
         "elif context.is_in_thread:",

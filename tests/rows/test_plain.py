@@ -1,4 +1,4 @@
-"""Whatever is stored, a plain write takes at most `PLAIN_WRITE_NS` more than its estimate.
+"""Whatever is stored, a plain write exceeds its estimate by at most `PLAIN_WRITE_NS` and `UNPACKED_BYTES`.
 
 Admission relies on that when it logs thousands of plain writes without a trial. Here every key of a request
 holds the largest value of a type that can be packed.
@@ -19,7 +19,7 @@ import pytest
 from ironkv.errors import CommandError
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.costs.meter import PLAIN_WRITE_NS
-from ironkv.state.commands.costs.model import cost_of_request
+from ironkv.state.commands.costs.model import UNPACKED_BYTES, cost_of_request
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.table import Args, Command, every, find
@@ -30,6 +30,7 @@ from tests.rows import direct
 from tests.rows.data import NOW_MS, Data
 from tests.rows.limits import FACTOR, confirmed, without_collections
 from tests.rows.requests import Requests, shown
+from tests.rows.test_images import memory_of
 
 PLAIN: Final = [row for row in every() if row.plain]
 UNPACKINGS_MAX: Final = 2
@@ -101,6 +102,29 @@ def test_plain_write_unpacks_at_most_two_values(monkeypatch: pytest.MonkeyPatch)
         counts[f"{kind}: {shown(args)}"] = unpack.call_count
     assert {text: count for text, count in counts.items() if count > UNPACKINGS_MAX} == {}
     assert UNPACKINGS_MAX in counts.values()
+
+
+@pytest.mark.slow
+def test_plain_write_adds_no_more_memory_to_packed_values_than_admission_expects() -> None:
+    data = Data(10)
+    keyspace = data.keyspace
+
+    def memory(keys: set[bytes]) -> int:
+        values = {key: keyspace.database(0).values[slot_of(key)].get(key) for key in keys}
+        # The keys share one packed value here, and would not in a node.
+        return sum(memory_of({key: value}) for key, value in values.items())
+
+    beyond_estimate = set()
+    for (row, args), kind in product(plain_requests(data), FILLS):
+        keys = {*keys_of(row, args)}
+        store(keyspace, row, args, kind)
+        allowed = memory(keys) + cost_of_request(row, args).memory
+        apply(keyspace, args)
+        pack(keyspace)
+        assert memory(keys) <= allowed + row.enlarges * UNPACKED_BYTES, f"{kind}: {shown(args)}"
+        if memory(keys) > allowed:
+            beyond_estimate.add(row.name)
+    assert beyond_estimate >= {"HSET", "SADD", "RPUSH", "GEOADD"}
 
 
 @pytest.mark.speed

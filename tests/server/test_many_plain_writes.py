@@ -14,6 +14,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.server import admission
 from ironkv.state.commands.costs import write_meter
 from ironkv.state.commands.costs.meter import Limits
+from ironkv.state.commands.costs.model import UNPACKED_BYTES
 from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.table import TABLE, Args, find
@@ -21,7 +22,13 @@ from ironkv.state.keyspace import database
 from ironkv.state.keyspace import keyspace as keyspace_module
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.types.packing import PACKED_AT_ONCE, UNPACKED_MAX, UNPACKED_MEASURED, PackedValue
+from ironkv.state.types.packing import (
+    ELEMENTS_MAX,
+    PACKED_AT_ONCE,
+    UNPACKED_MAX,
+    UNPACKED_MEASURED,
+    PackedValue,
+)
 from ironkv.system import clock
 from tests.node.virtual import Maker, VirtualNode
 from tests.server.slow_writes import ENDED, make_costly
@@ -102,6 +109,64 @@ def test_effects_need_room_for_their_decoded_form(node: VirtualNode, monkeypatch
     node.server.admission.forget()
     assert ask(node, "script", 200) == 0
     assert "OOM" in ask(node, "script", 1_000)
+
+
+# -- one more element makes a packed value a structure for good
+
+HASHES = 40
+ROOM = 30 * UNPACKED_BYTES
+"""Bytes that the machine has free. They hold all requests, and three quarters of the hashes as structures."""
+
+
+def change_full_hashes(node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str, write: str) -> int:
+    """Send `write` for each of some packed hashes with 128 fields, and return how many it has changed."""
+    monkeypatch.setattr(keyspace_module, "UNPACKED_MAX", 4)
+    client = node.client()
+    client.ask("CONFIG SET limits.max_write_work_ms 0")
+    fields = " ".join(f"f{number} 0" for number in range(ELEMENTS_MAX))
+    client.ask(*(f"HSET {number} {fields}" for number in range(HASHES)))
+    while node.keyspace.unpacked:
+        node.keyspace.pack_oldest()
+
+    def available_bytes(unused: int) -> int:
+        hashes = [value for values in node.keyspace.database(0).values for value in values.values()]
+        return ROOM - UNPACKED_BYTES * sum(len(each) > ELEMENTS_MAX for each in hashes)
+
+    monkeypatch.setattr(machine_memory, "available_bytes", available_bytes)
+    node.server.admission.forget()
+    name, field = write.split()
+    requests = [f"{name} {number} {field} 1" for number in range(HASHES)]
+    if way == "script":
+        text = f"for i = 0, {HASHES - 1} do redis.call('{name}', i, '{field}', 1) end"
+        client.raw(encode([b"EVAL", text.encode(), b"0"]))
+    elif way == "clients":
+        for request in requests:
+            node.client().send(request)
+    else:
+        client.send(*(["MULTI", *requests, "EXEC"] if way == "transaction" else requests))
+    node.cluster.advance(500)
+    return node.client().ask(*(f"HGET {number} {field}" for number in range(HASHES))).count(b"1")
+
+
+@pytest.mark.parametrize("name", ["HSET", "HINCRBYFLOAT"])
+@pytest.mark.parametrize("way", ["transaction", "script", "pipeline", "clients"])
+def test_values_that_outgrow_their_packed_form_need_room(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str, name: str
+) -> None:
+    changed = change_full_hashes(node, monkeypatch, way, f"{name} new")
+    assert changed == 0 if way in ("transaction", "script") else 20 < changed <= 31
+
+
+@pytest.mark.parametrize("way", ["transaction", "script", "pipeline", "clients"])
+def test_values_that_are_packed_again_need_none(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    assert change_full_hashes(node, monkeypatch, way, "HSET f0") == HASHES
+
+
+def test_pipeline_waits_instead_of_a_trial(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    with mock.patch.object(WriteMeter, "count_unpacked", side_effect=AssertionError):
+        assert change_full_hashes(node, monkeypatch, "pipeline", "HSET f0") == HASHES
 
 
 # -- the forms of the values differ between replicas

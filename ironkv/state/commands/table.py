@@ -136,6 +136,10 @@ CATEGORY_LEVELS: Final = {each.category: each.level for each in VALUE_TYPES.valu
 _OF_MODULES: Final = [category for module in MODULES for category in module.acl_categories]
 CATEGORIES: Final = tuple(dict.fromkeys([*_CORE_CATEGORIES, *CATEGORY_LEVELS, *_OF_MODULES]))
 """ACL categories in the order of ACL CAT and COMMAND INFO. Those of Redis's modules come last."""
+_PACKED_CATEGORIES: Final = {
+    "geo",
+    *(each.category for each in VALUE_TYPES.values() if each.packed_encodings),
+}
 
 NO_KEYS: Final = (0, 0, 0)
 ONE_KEY: Final = (1, 1, 1)
@@ -167,6 +171,7 @@ class Command(Traits):
         "check",
         "cost",
         "counterparts",
+        "enlarges",
         "estimated_from",
         "fills",
         "find_keys",
@@ -321,6 +326,8 @@ class Command(Traits):
         megabyte. Writes without keys are exempt, because operators need them on a full node, such as SHARDS
         MOVE. They change only tables, which stay small (`tables.size_limits`).
         """
+        self.enlarges = self.takes_memory and not _PACKED_CATEGORIES.isdisjoint(self.acl_categories)
+        """WRITE: whether it may make a collection too large to be packed (`costs.model.UNPACKED_BYTES`)."""
         self.key_bytes = next(
             (each.key_bytes for each in VALUE_TYPES.values() if each.category in self.acl_categories),
             ValueType.key_bytes if self.adds_data else DEADLINE_BUCKET_BYTES,

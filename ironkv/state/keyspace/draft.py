@@ -156,6 +156,8 @@ class DraftDatabase(Database):
             return value
         if type(value) is PackedValue:
             value = super().own(slot, key, value)  # unpacking makes a copy
+            self.keyspace.packed_lengths[id(value)] = len(value)
+            self.keyspace.unpacked_elements += len(value)
         else:
             value = value.fork()
         stored = value.stored if type(value) is LiveFields else value
@@ -175,6 +177,7 @@ class DraftDatabase(Database):
             super().pack(key)
             if self.values[slot].get(key) is not value:
                 self.keyspace.forked.pop(id(value), None)
+                self.keyspace.unpacked_elements -= self.keyspace.packed_lengths.pop(id(value), 0)
             self._owned.pop(
                 key, None
             )  # so that the next write reaches `own`, also if the value was too large
@@ -195,7 +198,10 @@ class DraftDatabase(Database):
 class Draft(Keyspace):
     """The keyspace as a script sees it, at one fixed time."""
 
-    __slots__ = ("below", "forked", "has_chosen", "met_unlogged_expiry", "records_uses", "repeats_choices")
+    __slots__ = (
+        "below", "forked", "has_chosen", "met_unlogged_expiry", "packed_lengths", "records_uses",
+        "repeats_choices", "unpacked_elements",
+    )  # fmt: skip
 
     def __init__(self, below: Keyspace, stamp_ms: int, entry: int, *, records_uses: bool = True) -> None:
         """Create a draft on top of `below`.
@@ -214,6 +220,10 @@ class Draft(Keyspace):
         self.outdated_members = below.outdated_members
         self.forked: dict[int, Value] = {}
         """Structures that belong to this draft only, by their `id`. A write may change these in place."""
+        self.packed_lengths: dict[int, int] = {}
+        """For those of them that were packed: the number of their elements at that time."""
+        self.unpacked_elements = 0
+        """Elements unpacked, minus elements packed again, since `WriteMeter.count_unpacked` last ran."""
         self.has_chosen = False
         """Whether a write has made a random choice, which the replicas may not repeat."""
         self.repeats_choices = False

@@ -58,6 +58,7 @@ CONSTANTS: Final[Table] = {
     "state.commands.costs.write_meter.POLL_S": (0.0,),
     "state.commands.costs.write_meter.LONG_WORK_NS": (-1,),
     "state.commands.costs.meter.PLAIN_WRITE_NS": (10_000 * MS,),
+    "state.commands.costs.model.UNPACKED_BYTES": (1 << 50,),
     "features.scripts.runner.WATCH_S": (0.001,),
     "server.admission.CREDIT_MAX": (0, 2_000),
     "state.commands.table.SHORT_REQUEST": (0, 4),

@@ -34,6 +34,11 @@ UNPACKING_NS: Final = 300
 """Work for each element of a packed value, to unpack it and to pack it again."""
 STRUCTURE_ELEMENTS: Final = 10
 """Number of elements that cost as much as an empty structure."""
+UNPACKED_BYTES: Final = WORD_BYTES * (ELEMENTS_MAX + STRUCTURE_ELEMENTS)
+"""Most memory that a plain write may take beyond its estimate, if it `enlarges` a packed value.
+
+For example, a packed hash of 128 short fields takes 1 kB. One more field makes it a structure of 17 kB.
+"""
 
 
 class Cost(Struct, frozen=True, gc=False):
@@ -47,11 +52,14 @@ class Cost(Struct, frozen=True, gc=False):
     """Further bytes that it needs while it runs."""
     needs_trial: bool = False
     """Whether the rest of the cost is known only once the leader has run it on a draft (`server.trials`)."""
+    enlarging: int = 0
+    """Number of its writes that no trial measures, although each may take `UNPACKED_BYTES` more."""
 
     def __add__(self, other: Cost) -> Cost:
         scratch = self.scratch if self.scratch > other.scratch else other.scratch
         needs_trial = self.needs_trial or other.needs_trial
-        return Cost(self.work + other.work, self.memory + other.memory, scratch, needs_trial)
+        enlarging = self.enlarging + other.enlarging
+        return Cost(self.work + other.work, self.memory + other.memory, scratch, needs_trial, enlarging)
 
 
 FREE: Final = Cost()

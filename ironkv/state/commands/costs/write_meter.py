@@ -6,6 +6,7 @@ A write that is not `+plain` runs through `WriteMeter.run`, in a trial and in a 
     machine   It compares the size of the process with the size before the first write, once a millisecond.
     data      With `maxmemory`, it adds up the values that the write has stored. The size of the process would
               not do: a full cache reuses the pages of evicted keys, and so the process hardly grows.
+              Packed values that have become structures count, too, also after a plain write.
 
 A handler that never returns is ended by a signal (`check_running`), or from the event loop if it runs in the
 thread of a long script (`must_end_in_thread`). Unlike a read, such a handler may be ended at any point,
@@ -329,6 +330,19 @@ class WriteMeter(Struct):
             stored[place] = max(counted + growth, 0)
             self._add_data(stored[place] - counted)
         return has_stored
+
+    def count_unpacked(self, draft: Keyspace) -> None:
+        """Count the structures that have replaced packed values on a draft. Raises LacksMemory.
+
+        Call this after each write that `enlarges`. Most of the structures are soon packed again, and their
+        bytes are then credited. What remains are the values that have become too large for that.
+        """
+        assert isinstance(draft, Draft)
+        if draft.packing_due:
+            draft.pack_oldest()
+        if elements := draft.unpacked_elements:
+            draft.unpacked_elements = 0
+            self._add_data(WORD_BYTES * elements)
 
     def release(self, command: Command, db: Database, args: Args) -> None:
         """Give credit for the keys in `stored` that a plain write has deleted."""
