@@ -230,6 +230,19 @@ def deadlines_of_huge_fields(client: Attacker) -> None:
 
 
 @attack
+def expiring_fields_under_long_names(client: Attacker) -> None:
+    """Let 50,000 fields expire at once, and others each second, in hashes with names of 6 MB under a feed."""
+    client.prepare_as_operator("CHANGEFEED", "CREATE", FEED, "PREFIX", key("fed:"), "MAXLEN", 1_000)
+    for number in range(6):
+        client.prepare(*(["HSETEX", KEY, "EX", 5 + at, "FIELDS", 1, f"s{at}", 1] for at in range(60)))
+        if not number:
+            head: list[Argument] = ["HSETEX", KEY, "EX", 5, "FIELDS", 10_000]
+            client.prepare(*in_steps(head, 50_000, lambda at: [at, 1]))
+        client.send(["RENAME", KEY, key(f"fed:{number}") + "k" * 6 * MB])
+    time.sleep(20)
+
+
+@attack
 def hdel_under_a_feed(client: Attacker) -> None:
     """Send 5,000 small deletes, each of which makes a change feed copy a hash of 64 kB."""
     fields = flat((f"f{number}", 1) for number in range(50))

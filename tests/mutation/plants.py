@@ -230,8 +230,8 @@ PLANTS: Final = (
     Plant(
         "a trial does not list the hashes with deadlines",
         "state/commands/hash_fields.py",
-        "    db.field_deadlines.lower(key, deadline_ms)\n",
-        "    db.is_draft or db.field_deadlines.lower(key, deadline_ms)\n",
+        "    db.list_deadline(key, deadline_ms)\n",
+        "    db.is_draft or db.list_deadline(key, deadline_ms)\n",
         EQUAL_FORMS,
     ),
     Plant(
@@ -2237,7 +2237,7 @@ PLANTS: Final = (
     Plant(
         "writes in flight need no memory",
         "server/admission.py",
-        "charged = sum(batch.memory for batch in self._proposals.unresolved())",
+        "charged = sum(batch.memory for batch in in_flight)",
         "charged = 0",
         COSTS,
     ),
@@ -2303,6 +2303,13 @@ PLANTS: Final = (
         "needs_trial or self.limits.must_measure(writes)",
         "needs_trial",
         MANY_WRITES,
+    ),
+    Plant(
+        "a RENAME gives a hash with expiring fields a long name",
+        "state/commands/costs/plain_forms.py",
+        "len(args[2]) > _NAME_BYTES",
+        "False",
+        ("tests/server/test_name_limit.py",),
     ),
     Plant(
         "writes that may unpack values for good get no trial",

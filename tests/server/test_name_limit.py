@@ -47,6 +47,39 @@ def test_a_long_name_is_refused_in_every_way_and_never_logged(leader: VirtualNod
         assert not str(client.ask(request.replace("?", LONG[1:]))[0]).startswith("-")
 
 
+@pytest.mark.parametrize(
+    "request_",
+    [
+        "HEXPIRE ? 100 FIELDS 1 f",
+        "HGETEX ? EX 100 FIELDS 1 f",
+        "HSETEX ? EX 100 FIELDS 1 f w",
+        "RENAME expiring ?",
+        "RENAMENX expiring ?",
+        "COPY expiring ? REPLACE",
+    ],
+)
+def test_hash_with_expiring_fields_gets_no_long_name(leader: VirtualNode, request_: str) -> None:
+    client = leader.client()
+    client.ask("HSETEX expiring EX 100 FIELDS 1 f v")
+    if "NX" not in request_:
+        assert client.ask("HSET h f v", f"RENAME h {LONG}", f"HSET {LONG[1:]} f v") == [1, b"OK", 1]
+    before = client.ask(f"DUMP {LONG}", "DUMP expiring", "DBSIZE")
+    request = request_.replace("?", LONG)
+    assert REFUSAL in client.ask(request)[0]
+    assert REFUSAL in client.ask("MULTI", "SET other 1", request, "EXEC")[-1]
+    assert REFUSAL in client.ask(f"EVAL redis.pcall(unpack(ARGV)) 0 {request}")[0]
+    assert client.ask(f"DUMP {LONG}", "DUMP expiring", "DBSIZE") == before
+    assert not str(client.ask(request_.replace("?", LONG[1:]))[0]).startswith("-")
+
+
+def test_hash_with_expiring_fields_and_a_long_name_from_before_stays_usable(leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("CONFIG SET limits.max_name_bytes 2000", f"HSETEX {LONG} EX 100 FIELDS 2 f 1 g 1")
+    client.ask("CONFIG SET limits.max_name_bytes 1024")
+    requests = f"HINCRBYFLOAT {LONG} f 1", f"HDEL {LONG} g", f"RENAME {LONG} short"
+    assert client.ask(*requests) == [b"2", 1, b"OK"]
+
+
 @pytest.mark.parametrize(("group", "consumer"), [(LONG, "c"), ("g", LONG)], ids=["group", "consumer"])
 def test_long_names_that_exist_are_applied_and_loaded_and_can_be_removed(
     make_cluster: Maker, group: str, consumer: str

@@ -142,7 +142,7 @@ def _set_deadlines(
         db.update(key, hash_)
     for field in fields:
         hash_.deadlines.set(field, deadline_ms)
-    db.field_deadlines.lower(key, deadline_ms)
+    db.list_deadline(key, deadline_ms)
 
 
 def _expire(db: Database, key: bytes, request: ExpireRequest, now_ms: int) -> Reply:

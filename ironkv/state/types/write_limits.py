@@ -18,13 +18,21 @@ from msgspec import Struct
 from ironkv.errors import LimitExceeded
 
 
+class LateRefusal(Exception):
+    """A write has exceeded a limit after it may have changed the draft, so no script may catch the error."""
+
+    def __init__(self, error: LimitExceeded) -> None:
+        super().__init__(str(error))
+        self.error = error
+
+
 class WriteLimits(Struct, frozen=True):
     """Limits that handlers check. `Server` builds them from the settings."""
 
     json_document_bytes: int = 4 << 20
     """Maximum size of a JSON document."""
     name_bytes: int = 1_024
-    """Maximum length of a name that the state repeats: that of a consumer, a consumer group or a user."""
+    """Maximum length of a name that is repeated: of a consumer, a group, a user, or a hash with deadlines."""
 
     def check_name(self, kind: str, name: bytes) -> None:
         """Raise LimitExceeded if a name is too long. `kind` says what has the name.
