@@ -402,6 +402,22 @@ def swaps_under_watches(client: Attacker) -> None:
 
 
 @attack_without_shards
+def flushes_under_a_long_watched_name(client: Attacker) -> None:
+    """Flush a database 300 times in one transaction while a name of 24 MB is watched in it."""
+    select: Request = ["SELECT", DATABASES[0]]
+    client.another().send(select, ["WATCH", key("w" * 24 * MB)])
+    client.send(select, *transaction(*[["FLUSHDB"]] * 300))
+
+
+@attack
+def many_changes_under_many_watches(client: Attacker) -> None:
+    """Set one key 200,000 times in one MSET while 300 connections watch it."""
+    for _ in range(300):
+        client.another().send(["WATCH", KEY])
+    client.send(["MSET", *[KEY, 1] * 200_000])
+
+
+@attack_without_shards
 def swap_under_waiters(client: Attacker) -> None:
     """Swap and flush a database while blocked clients wait for thousands of its keys."""
     select: Request = ["SELECT", DATABASES[0]]

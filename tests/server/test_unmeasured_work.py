@@ -59,6 +59,37 @@ def test_swaps_do_not_visit_many_watched_keys(node: VirtualNode, monkeypatch: py
     assert watcher.ask("MULTI", "SET a 1", "EXEC")[-1] is None
 
 
+@pytest.mark.parametrize(
+    ("watchers", "keys", "visits_max"),
+    [(1, " ".join(KEYS.split()[:400]), 800), (1, "k" * 400_000, 0), (100, "k", 10)],
+    ids=["many keys", "a long name", "many watches"],
+)
+def test_flushes_of_an_entry_share_one_limit_of_visits(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, watchers: int, keys: str, visits_max: int
+) -> None:
+    clients = [node.client().send(f"WATCH {keys}") for _ in range(watchers)]
+    visits = counted(monkeypatch, watched_keys, "slot_of")
+    node.client().ask(*SWAPS)
+    assert visits.call_count <= visits_max
+    assert clients[0].ask("MULTI", "SET a 1", "EXEC")[-1] is None
+
+
+def test_flushes_of_different_entries_spare_the_watch_of_a_missing_key(node: VirtualNode) -> None:
+    watcher = node.client()
+    watcher.ask("WATCH " + " ".join(KEYS.split()[:400]))
+    for _ in range(3):
+        node.client().ask("SWAPDB 0 1")
+    assert watcher.ask("MULTI", "SET a 1", "EXEC")[-1] == [b"OK"]
+
+
+def test_watch_is_visited_only_by_the_first_change(node: VirtualNode) -> None:
+    watcher = node.client()
+    watcher.ask("WATCH k")
+    with mock.patch.object(watched_keys.Watch, "dirty", new_callable=mock.PropertyMock) as dirty:
+        node.client().ask("MSET" + " k v" * 100)
+    assert dirty.call_args_list.count(mock.call(True)) == 1
+
+
 def test_swaps_do_not_visit_many_awaited_keys(node: VirtualNode) -> None:
     assert fills.swapped([b"SWAPDB", b"0", b"1"], 0, {(0, key) for key in KEYS.encode().split()}) == {}
     waiting = node.client().send(f"BLPOP {KEYS} 0")

@@ -22,9 +22,10 @@ from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 KEY_BYTES: Final = 300
 """Bytes of memory for each watched key, in addition to the key's name."""
 VISITED_MAX: Final = 1_000
-"""Number of watched keys above which a flush or a swap fails all watches, without a look at their keys.
+"""Number of watched keys that the flushes and swaps of one entry may visit. Beyond it, all watches fail.
 
 Both are plain writes. A transaction of 1,000 SWAPDB would otherwise visit a million watched keys 1,000 times.
+A key counts once for each of its watches, and once more for each `KEY_BYTES` of its name.
 """
 
 
@@ -53,6 +54,10 @@ class WatchedKeys(Observer):
     def __init__(self, group: Group) -> None:
         self._keyspace = group.keyspace
         self._by_key: dict[Key, list[Watch]] = {}
+        """Watches of each key. A key leaves once it has changed, so that no later change visits them."""
+        self._visited_at = 0
+        self._visited = 0
+        """Index of the last entry with a flush or a swap, and its count towards `VISITED_MAX`."""
         group.events.role_changed.subscribe(self._invalidate_all)
 
     def add(self, watch: Watch, database: Database, keys: Iterable[bytes], now_ms: int) -> None:
@@ -114,11 +119,14 @@ class WatchedKeys(Observer):
     # -- changes of keys
 
     def key_changed(self, database: Database, event: bytes, key: bytes) -> None:
+        if event in UNTOUCHED:
+            return
         db_key = database.index, key
-        for watch in self._by_key.get(db_key, ()):
+        for watch in self._by_key.pop(db_key, ()):
             if event == b"expired" and watch.keys[db_key]:
                 watch.keys[db_key] = False
-            elif event not in UNTOUCHED:
+                self._by_key.setdefault(db_key, []).append(watch)
+            else:
                 watch.dirty = True
 
     def keys_replaced(self, replacement: Replacement) -> None:
@@ -128,7 +136,11 @@ class WatchedKeys(Observer):
             self.invalidate(lambda key: True)
         if keys_before is None:
             return  # `invalidate` also handles the slots that move away
-        if len(self._by_key) > VISITED_MAX:
+        if self._visited_at != self._keyspace.applied_index:
+            self._visited_at = self._keyspace.applied_index
+            self._visited = 0
+        self._visited += sum(len(each) + len(name) // KEY_BYTES for (_, name), each in self._by_key.items())
+        if self._visited > VISITED_MAX:
             self._invalidate_all()
             return
         for key, watching in self._by_key.items():
