@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -21,6 +22,8 @@ from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.modules.shards import client as shards
+from ironkv.proxy.client_socket import INPUT_MAX
+from ironkv.server.client import QUEUE_BYTES
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
 from tests.server.test_tls import Authority, node
 
@@ -113,18 +116,24 @@ def test_a_long_pipeline_runs_to_its_end_although_its_tls_client_leaves(tmp_path
     [proxy_port] = free_ports(1)
     options = "--tls-auth-clients", "no", "--tls-cert-file", files.certificate, "--tls-key-file", files.key
     context = ssl.create_default_context(cafile=authority.file)
+    request = encode([b"RPUSH", b"list", bytes(30_000)])
     with (
         node(tmp_path, files) as (_, plain, node_port),
         proxy("--port", 0, "--tls-port", proxy_port, *options, f"127.0.0.1:{plain}"),
         redis.Redis(port=plain) as reader,
     ):
-        for port in node_port, proxy_port:
+        for port, paused_at in (node_port, QUEUE_BYTES), (proxy_port, INPUT_MAX):
+            count = (paused_at + 130_000) // len(request)
             raw = socket.create_connection(("127.0.0.1", port), TIMEOUT)
             with context.wrap_socket(raw, server_hostname="127.0.0.1") as sock:
                 sock.sendall(b"PING\r\n")
                 assert sock.recv(100) == b"+PONG\r\n"
-                sock.sendall(b"CLIENT REPLY OFF\r\n" + encode([b"RPUSH", b"list", bytes(10)]) * 30_000)
-            wait_for(lambda: reader.llen("list") == 30_000, "all writes have run")
+                reader.client_pause(1_000, all=False)
+                sock.sendall(b"CLIENT REPLY OFF\r\n")
+                for _ in range(count):  # one by one, so that some of them arrive behind the pause
+                    sock.sendall(request)
+                    time.sleep(0.01)
+            wait_for(lambda: reader.llen("list") == count, "all writes have run")  # noqa: B023
             reader.delete("list")
 
 
