@@ -41,6 +41,8 @@ from ironkv.state.commands.slot_checks import NOT_IN_TRANSACTION, ONE_DATABASE
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.commands.transactions import ABORTED
 
+WAIT_GRACE_S: Final = 1.0
+"""Minimum seconds that a WAIT or WAITAOF gets although its client's input has ended. It may still read."""
 _OF_REDIS: Final = (
     b"-NOAUTH ", b"-NOPERM ", b"-WRONGPASS ", b"-NOPROTO ", b"-MISCONF ", OUT_OF_MEMORY.wire,
     # Any command.

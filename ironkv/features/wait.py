@@ -6,10 +6,11 @@ https://redis.io/docs/latest/commands/wait/
 from __future__ import annotations
 
 from asyncio import TimerHandle
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.proxied_clients import Attached
+from ironkv.refusals import WAIT_GRACE_S
 from ironkv.replication.driver import Driver
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -19,9 +20,6 @@ from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.slot_checks import NO_WAIT_AT_REPLICA, NO_WAITAOF_AT_REPLICA
 from ironkv.state.commands.table import Args
-
-GRACE_S: Final = 1.0
-"""Minimum seconds for which a client waits although its input has ended. It may still read the reply."""
 
 
 class Wait(NamedTuple):
@@ -63,7 +61,7 @@ class Waits(Feature):
         self.waits: dict[Wait, TimerHandle | None] = {}
         """Waits without a reply, each with the timer of its timeout."""
         self.group.events.role_changed.subscribe(self._check)
-        self.group.cron.every(GRACE_S, self._close_departed)
+        self.group.cron.every(WAIT_GRACE_S, self._close_departed)
 
     @serves("WAIT")
     def wait(self, client: Client, args: Args) -> Reply:
@@ -129,7 +127,7 @@ class Waits(Feature):
 
         Redis does that at once. But `printf 'SET k v\r\nWAIT 1 0\r\n' | nc` should get both replies.
         """
-        began_by_ms = self.group.scheduler.steady_ms() - GRACE_S * 1000
+        began_by_ms = self.group.scheduler.steady_ms() - WAIT_GRACE_S * 1000
         for wait in [*self.waits]:
             if wait.client.ending and wait.began_ms <= began_by_ms:
                 wait.client.close_while_blocked()

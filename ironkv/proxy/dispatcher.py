@@ -115,9 +115,11 @@ class Dispatcher(ClientPart):
 
     def continue_wave(self, wave: Wave) -> bool:
         """Let a wave do what it can. Return whether it is over."""
-        if self._socket.ending and (wave.is_blocked or self._is_first_abandoned()):
-            self._socket.close()  # as `leave_blocked`, for WAIT
-            return False
+        if self._socket.ending:
+            is_wait_over = wave.is_blocked and not self._sender.prolongs_wait(wave.began_at)
+            if is_wait_over or self._is_first_abandoned():
+                self._socket.close()
+                return False
         if self._proxy.subscribing and wave.is_blocked:  # a SUBSCRIBE behind the WAIT may never come
             self._proxy.end_subscribing(self._client.served)
         is_over = wave.advance()

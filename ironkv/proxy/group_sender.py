@@ -31,9 +31,9 @@ from ironkv.proxy.requests import (
 )
 from ironkv.proxy.responder import Responder
 from ironkv.proxy.router import GroupPlan, shard_for_read
-from ironkv.refusals import is_abandoned
+from ironkv.refusals import WAIT_GRACE_S, is_abandoned
 from ironkv.retry_limit import NOT_REPEATED
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import Args, Command, find
 
 
 class GroupSender(ClientPart):
@@ -204,12 +204,26 @@ class GroupSender(ClientPart):
         link = self._backends.current.link
         if link is not None and link.end_requests():
             return
+        blocked_at = self._queue.blocked_at
+        assert blocked_at is not None
+        if not find(self._requests[0]).blocks and self.prolongs_wait(blocked_at):
+            return
         # A link with TLS cannot be half-closed. So it is closed, and the next link asks for the outcome. That
         # cannot wait for the notice that the command is blocked, because a paused node sends none. Only a
         # client that is known to read gets that time: one that has begun to, or one of a proxy that stops.
         may_have_left = self._socket.is_half_closed and self._socket.partial is None
         if may_have_left or not self._backends.current.is_running:
             self._backends.current.drop_link()
+
+    def prolongs_wait(self, began_at: float) -> bool:
+        """Return whether the WAIT of a client whose input has ended still gets time. If so, await a tick.
+
+        A node grants this time on a half-closed link. A wave or a link with TLS can only be closed.
+        """
+        if self._proxy.network.now() - began_at >= WAIT_GRACE_S:
+            return False
+        self._client.wait_for_tick()
+        return True
 
 
 def _name_for_log(args: Args) -> str:

@@ -101,8 +101,8 @@ class Wave:
     """One wave that spans shards."""
 
     __slots__ = (
-        "_backends", "_gathered", "_head", "_messages", "_needed_label", "_replies", "_shares", "is_for_all",
-        "memory", "owner", "proxy",
+        "_backends", "_gathered", "_head", "_messages", "_needed_label", "_replies", "_shares", "began_at",
+        "is_for_all", "memory", "owner", "proxy",
     )  # fmt: skip
 
     def __init__(
@@ -128,6 +128,7 @@ class Wave:
         self._gathered: dict[int, GatheredReply] = {}
         self._messages: list[tuple[int, bytes]] = []
         """(Position of the reply that it must follow, message) of each message that waits."""
+        self.began_at = proxy.network.now()
         self.is_for_all = plan.is_for_all
         """Whether the wave is one request for all shards."""
         self._needed_label = b""

@@ -63,6 +63,21 @@ def test_a_client_of_the_proxy_that_leaves_during_wait_gives_up_its_place(
     assert not proxy.cluster.leader().features.waits.waits
 
 
+@pytest.mark.parametrize(("timeout_ms", "replies"), [(500, [1, 2, 2]), (0, [1])])
+def test_wait_gets_its_time_on_a_link_that_cannot_be_half_closed(
+    proxy: VirtualProxy,
+    app: Application,
+    monkeypatch: pytest.MonkeyPatch,
+    timeout_ms: int,
+    replies: list[int],
+) -> None:
+    monkeypatch.setattr(End, "can_write_eof", lambda end: False)
+    app.end.write(b"INCR n\r\nWAIT 3 %d\r\nINCR n\r\n" % timeout_ms)
+    app.end.write_eof()
+    proxy.cluster.advance(1_500)
+    assert (app.take(), app.is_closed) == (replies, True)
+
+
 def test_an_element_reaches_a_half_closed_client_through_a_failover(
     proxy: VirtualProxy, app: Application
 ) -> None:

@@ -555,13 +555,15 @@ def test_a_seed_of_another_shard_leads_to_the_first(stage: Stage) -> None:
     assert stage.ask("MSET a 1 b 2", "DBSIZE", app=proxy.client()) == [OK, 2]
 
 
-@pytest.mark.parametrize(("wait", "replies"), [("WAIT 0 0", [1, 0, 2]), ("WAIT 1 0", [1])])
-def test_a_half_closed_client_is_served_up_to_a_wait_that_blocks(
+@pytest.mark.parametrize(
+    ("wait", "replies"), [("WAIT 0 0", [1, 0, 2]), ("WAIT 1 500", [1, 0, 2]), ("WAIT 1 0", [1])]
+)
+def test_a_half_closed_client_is_served_up_to_a_wait_that_lasts(
     stage: Stage, wait: str, replies: list[int]
 ) -> None:
     stage.app.end.write(b"INCR a\r\n%b\r\nINCR a\r\n" % wait.encode())
     stage.app.end.write_eof()
-    stage.shards.advance(300)
+    stage.shards.advance(1_300)
     assert (stage.app.take(), stage.app.is_closed) == (replies, True)
 
 
