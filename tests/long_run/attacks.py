@@ -275,6 +275,16 @@ def one_field_too_many_for_packing(client: Attacker) -> None:
 
 
 @attack
+def pops_of_many_packed_lists(client: Attacker) -> None:
+    """Pop all elements of 20,000 packed lists in one transaction. The replies take 180 MB on every node."""
+    names = keys(20_000)
+    client.prepare(["RPUSH", KEY, *range(10**15, 10**15 + 128)])
+    client.prepare(*(["COPY", KEY, name] for name in names))
+    client.send(*(["SETRANGE", name, 10 * MB, "x"] for name in keys_in(range(16_384), 20)))
+    client.send(*transaction(*(["LPOP", name, 128] for name in names)))
+
+
+@attack
 def packing_of_large_entries(client: Attacker) -> None:
     """Add 500 entries of 500 kB to a stream, which one plain XADD then packs together."""
     client.prepare(*[["XADD", KEY, "*", "f", "v"]] * 8_500)

@@ -17,6 +17,7 @@ from unittest import mock
 import pytest
 
 from ironkv.errors import CommandError
+from ironkv.resp.replies import Reply, encode
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.costs.meter import PLAIN_WRITE_NS
 from ironkv.state.commands.costs.model import UNPACKED_BYTES, cost_of_request
@@ -45,10 +46,11 @@ FILLS: Final = {
 }
 
 
-def apply(keyspace: Keyspace, args: Args) -> None:
+def apply(keyspace: Keyspace, args: Args) -> Reply:
     keyspace.applying = True
     with suppress(CommandError, WouldBlock):
-        find(args).handler(keyspace.database(0), args, NOW_MS)
+        return find(args).handler(keyspace.database(0), args, NOW_MS)
+    return None
 
 
 def pack(keyspace: Keyspace) -> None:
@@ -125,6 +127,18 @@ def test_plain_write_adds_no_more_memory_to_packed_values_than_admission_expects
         if memory(keys) > allowed:
             beyond_estimate.add(row.name)
     assert beyond_estimate >= {"HSET", "SADD", "RPUSH", "GEOADD"}
+
+
+@pytest.mark.slow
+def test_reply_of_a_plain_write_has_hardly_more_strings_than_its_request() -> None:
+    """Every node holds all replies of an entry. Each string in them is an object of 50 bytes or more."""
+    data = Data(10)
+    for (row, short), kind, count in product(plain_requests(data), FILLS, (b"9", b"99", b"999")):
+        for args in ([*short[:2], count], [*short[:-1], count]):
+            if len(short) < 10 and direct.has_arity(row, args) and not row.needs_trial(args):
+                store(data.keyspace, row, args, kind)
+                strings = encode(apply(data.keyspace, args), 2).count(b"\r\n$")
+                assert strings <= len(args) + 2 * 9, f"{kind}: {shown(args)}"
 
 
 @pytest.mark.speed

@@ -32,9 +32,9 @@ def _asks_groups(args: Args) -> bool:
     return False
 
 
-# Every node builds the reply to a pop. So only a count below 10 is plain, or below 1,000 for a list.
-tried_when("ZPOPMIN", "ZPOPMAX", "SPOP", minimum=3)(lambda args: len(args[2]) > 1)
-tried_when("LPOP", "RPOP", minimum=3)(lambda args: len(args[2]) > 3)
+# Every node builds the reply to a pop, and holds it until the end of the entry. The 128 elements of a packed
+# list then take 9 kB instead of 2 kB. So only a count below 10 is plain.
+tried_when("LPOP", "RPOP", "SPOP", "ZPOPMIN", "ZPOPMAX", minimum=3)(lambda args: len(args[2]) > 1)
 
 # Only a trial checks the name of a hash with expiring fields (`DraftDatabase.list_deadline`). A name within
 # the default limit is harmless, whatever the setting is.
