@@ -17,6 +17,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -31,6 +32,7 @@ from ironkv.errors import CommandError
 from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.cli import index_copy
 from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
+from ironkv.modules.migration.cli.evictions import EvictionWatch
 from ironkv.modules.migration.cli.import_target import BATCH_KEYS, Import, client_for_import
 from ironkv.modules.migration.cli.migrate import PASSWORD, source_login
 from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
@@ -53,7 +55,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.epilog = (
         "The import finds the leader, also if it changes. After an interruption, the same command continues. "
-        "The exit status is 0 if all keys are in the cluster, and 1 if some exist with other values."
+        "The exit status is 0 if all keys are in the cluster, and 1 if some exist with other values "
+        "or may have been evicted."
     )
     parser.add_argument(
         "file",
@@ -173,7 +176,10 @@ def _into_cluster(options: argparse.Namespace) -> int:
         ):
             catalog = _catalog(options, contents)
             index_copy.check_target(cluster, catalog)
-            for item in _items(options, contents, report, lambda: todo.keys):
+            items = _items(options, contents, report, lambda: todo.keys)
+            first = [*islice(items, 1)]  # a wrong file shows before any connection
+            evictions = EvictionWatch(cluster)
+            for item in chain(first, items):
                 todo.add(item)
             todo.flush()
             if todo.too_large.count:
@@ -181,6 +187,7 @@ def _into_cluster(options: argparse.Namespace) -> int:
             todo.load(contents.libraries)
             catalog = _with_saved_aliases(catalog, contents)
             different = index_copy.create(cluster, catalog, replace=options.replace)
+            has_evicted = evictions.has_evicted()
     except (KeyboardInterrupt, Refused):
         if todo.keys:
             print(f"{todo.keys:,} keys are in the cluster. The same command continues", file=sys.stderr)
@@ -191,7 +198,13 @@ def _into_cluster(options: argparse.Namespace) -> int:
     if different:
         names = index_copy.listed(different)
         print(f"search indexes exist with other definitions: {names} (see --replace)", file=sys.stderr)
-    return 1 if todo.different or different else 0
+    if has_evicted:
+        print(
+            "the cluster has evicted keys meanwhile, so some of the file may be missing: raise maxmemory, "
+            "and repeat the command",
+            file=sys.stderr,
+        )
+    return 1 if todo.different or different or has_evicted else 0
 
 
 def _into_directories(options: argparse.Namespace) -> int:

@@ -33,6 +33,7 @@ from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.json_type import encoded_size
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
 from ironkv.modules.migration.cli import index_copy, relays, source_replicas, switch_log
+from ironkv.modules.migration.cli.evictions import EvictionWatch
 from ironkv.modules.migration.cli.import_target import run_batch
 from ironkv.modules.migration.cli.migration_lock import lock, locked_nodes
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource
@@ -354,8 +355,10 @@ def _attempt(
             if not is_certain:
                 _probe(source, changes)
             copy = ScanCopy(source, changes, cluster)
+            evictions = EvictionWatch(cluster)
             copy.copy_all()
             copy.catch_up()
+            _check_kept(cluster, evictions)
             if indexes := copy.copy_indexes():
                 output.line(index_copy.summary(indexes))
                 output.line(index_copy.NOT_COPIED)
@@ -376,7 +379,7 @@ def _attempt(
                 copy.copy_functions()
                 copy.copy_indexes()
                 fence.check_role(force=force)  # it may have failed over without closing its connections
-                _check_claim(cluster)
+                _check_kept(cluster, evictions)
 
             with locked_nodes(cluster, owner):  # again, because nodes may have restarted during the copy
                 with source_replicas.fenced(replicas, tag, force=force) as warnings:
@@ -417,11 +420,12 @@ def _claim(cluster: ClusterClient, address: bytes) -> None:
     _write(cluster, 0, [[b"SET", SCAN_MARK, address]])
 
 
-def _check_claim(cluster: ClusterClient) -> None:
-    """Raise OSError if the copied keys were deleted, by FLUSHALL or by an `--abort` that has met no lock."""
-    exists, memory = _write(cluster, 0, [[b"EXISTS", SCAN_MARK], [b"INFO", b"memory"]])
-    may_be_evicted = info(memory)["maxmemory_policy"].startswith("allkeys")
-    if not exists and not may_be_evicted:
+def _check_kept(cluster: ClusterClient, evictions: EvictionWatch) -> None:
+    """Raise OSError if copied keys were evicted, or deleted by FLUSHALL or an `--abort` that met no lock."""
+    (exists,) = _write(cluster, 0, [[b"EXISTS", SCAN_MARK]])  # the node in use is up to date after this read
+    if evictions.has_evicted(asks_all=False):
+        raise OSError("the cluster has evicted keys: raise maxmemory, run FLUSHALL there, and begin again")
+    if not exists:
         raise OSError(
             "the migration was aborted, or the cluster was flushed: run FLUSHALL there, and begin again"
         )

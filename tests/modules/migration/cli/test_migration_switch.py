@@ -366,6 +366,21 @@ def test_source_before_redis_7_stays_paused(
         theirs.call("EVAL", "return 1", 0)
 
 
+@pytest.mark.parametrize("tool", ["import", "scan"])
+def test_copy_fails_if_the_cluster_evicts(theirs: Client, tmp_path: Path, tool: str) -> None:
+    theirs.pipeline([["SET", number, "v" * 100_000, "EX", 9_999] for number in range(300)])
+    theirs.call("SAVE")
+    with Server(parent=tmp_path) as node, node.connect() as ours:
+        limit = int(info(ours.call("INFO", "memory"))["used_memory"]) + 15_000_000
+        ours.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "volatile-lru")
+        if tool == "scan":
+            ran = switch(ours, theirs, "scan")
+        else:
+            ran = ironkv("import", "-p", node.port, tmp_path / "redis" / "dump.rdb")
+    assert (ran.status, source_fence.is_fenced(theirs)) == (1, False)
+    assert "has evicted keys" in ran.err
+
+
 def test_scan_copies_changes_without_events_after_an_early_end_of_the_pause(
     ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,59 @@
+"""Evictions during an import or a scan: a full cluster answers each RESTORE with OK, and deletes other keys.
+
+Every node counts the evictions that it applies, but only since its start. So all nodes are asked, and one
+that has run for the whole time is enough for its shard.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import STATUS_S, ClusterClient, HostAndPort
+from ironkv.admin.client.connection import ErrorReply, ProtocolFault, info, maps
+from ironkv.admin.client.shard_status import ShardingStatus
+from ironkv.modules.migration.cli.import_target import run_batch
+
+
+class EvictionWatch:
+    """The counts of evicted keys at the beginning of a copy. The constructor raises Refused."""
+
+    def __init__(self, cluster: ClusterClient) -> None:
+        self._cluster = cluster
+        members = _members(cluster)
+        self._before = _counts([*members, cluster.access])
+        self._reached = [node for node in members if (node.host, node.port) in self._before]
+
+    def has_evicted(self, *, asks_all: bool = True) -> bool:
+        """Return whether the cluster has evicted keys since the beginning.
+
+        Without `asks_all`, only the node in use is asked, so that no silent node prolongs a pause.
+        """
+        counts = _counts([*(self._reached if asks_all else ()), self._cluster.access])
+        # A node that has restarted counts from 0 again, so a lower count also stands for evictions.
+        return any(count not in (0, self._before.get(address)) for address, count in counts.items())
+
+
+def _counts(nodes: Iterable[Access]) -> dict[HostAndPort, int]:
+    """Return `evicted_keys` of the nodes that answer."""
+    counts = {}
+    for node in nodes:
+        with (
+            contextlib.suppress(OSError, ErrorReply, ProtocolFault),
+            node.connect(timeout=STATUS_S) as client,
+        ):
+            counts[node.host, node.port] = int(info(client.call("INFO", "stats")).get("evicted_keys", 0))
+    return counts
+
+
+def _members(cluster: ClusterClient) -> list[Access]:
+    """Return the nodes of all shards; none if the user may not ask."""
+    shards, members = run_batch(cluster, 0, [[b"SHARDS", b"STATUS"], [b"RAFT", b"MEMBERS"]])
+    login = cluster.access
+    if not isinstance(shards, ErrorReply):
+        found = ShardingStatus.of(shards).shards
+        return [login.for_node(each.host, each.port, each.id) for shard in found for each in shard.members]
+    if not isinstance(members, ErrorReply):
+        return [login.for_node(each["host"], each["port"], each["id"]) for each in maps(members)]
+    return []
