@@ -16,8 +16,9 @@ from ironkv.modules.archive.store.bucket import Bucket
 from ironkv.modules.archive.store.maintenance import RetentionPolicy
 from ironkv.modules.archive.store.objects import Archive
 from ironkv.modules.archive.store.source import NodeError, Source
-from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
-from tests.modules.archive.helpers import at_owner, mark_of, start_uploader
+from ironkv.modules.archive.store.uploader import Uploader
+from ironkv.testing import Cluster, Node, Server, ShardedCluster, wait_for
+from tests.modules.archive.helpers import at_owner, catch_up, mark_of, start_uploader
 
 pytestmark = pytest.mark.system
 
@@ -63,6 +64,27 @@ def test_uploader_that_starts_without_the_first_shard_uploads_the_others(tmp_pat
             assert uploader.wait(60)
     assert "another sharded cluster" in log.read_text()
     assert foreign.catalog().shards == []
+
+
+def test_uploader_leaves_its_cluster_only_once_that_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive = Archive(Bucket(f"file://{tmp_path}/archive", create=True))
+    with Server(parent=tmp_path) as own, Server(parent=tmp_path) as trial:
+        made = Uploader(archive, lambda: Source([own.access, trial.access]), RetentionPolicy())
+        with closing(made):
+            catch_up(made)
+            before = made.position
+            at_owner(own.access, "SET", "a", 1)
+            made.source.switch()
+            catch_up(made)
+            assert made.position != before
+            own.kill()
+            with pytest.raises(NodeError, match="is now of cluster"):
+                made.upload()
+            monkeypatch.setattr("ironkv.modules.archive.store.uploader.REPLACED_AFTER_S", 0.05)
+            with pytest.raises(source.OtherCluster):
+                made.run(0.05)
 
 
 def test_source_does_not_wait_for_the_timeout_of_a_frozen_node(monkeypatch: pytest.MonkeyPatch) -> None:

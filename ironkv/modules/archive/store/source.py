@@ -12,7 +12,7 @@ import socket
 import ssl
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -53,8 +53,18 @@ class WrongCluster(OSError):
     """Error: the nodes and the archive do not belong together. An operator must decide what to do."""
 
 
+class ForeignNode(NodeError):
+    """Error: a node is of another cluster. It may be a trial restore on a machine that a member has left."""
+
+    def __init__(self, message: str, node: Access, *, is_last: bool) -> None:
+        super().__init__(message)
+        self.node = node
+        self.is_last = is_last
+        """Whether the same has been found at all other known addresses."""
+
+
 class OtherCluster(WrongCluster):
-    """Error: a node is of another cluster than those before it, as after a restore at the same addresses."""
+    """Error: another cluster has taken the place of the known one, as after a restore in place."""
 
     def __init__(self, message: str, node: Access) -> None:
         super().__init__(message)
@@ -154,7 +164,7 @@ def _lacks_option(error: Exception) -> bool:
 
 
 class Source:
-    """Connection to one node, for one thread. Its methods raise NodeError and WrongCluster."""
+    """Connection to one node, for one thread. Its methods raise NodeError."""
 
     def __init__(
         self,
@@ -174,6 +184,10 @@ class Source:
         """Whether a node has reported that its cluster is a shard, and no current one has since denied it."""
         self.nodes = deque(seeds)
         """Known nodes, the current one first."""
+        self._own_nodes = seeds
+        """The known nodes at the last reply of the right cluster."""
+        self._foreign: set[tuple[str, int]] = set()
+        """Addresses at which another cluster has answered since then."""
         self.cluster_id = ""
         """Id that the nodes must have; empty until the first reply."""
         self.map_id = ""
@@ -203,11 +217,15 @@ class Source:
             current, self._client, members = _first_to_answer(self.nodes, self._tls(), HEAD_START_S)
             self._watch(self._client, SILENT_S, HEAD_START_S, ANSWER_S)
             self.connections += 1
-            known = {(each.host, each.port): each for each in (*self._seeds, *(members or self.nodes))}
-            here = current.host, current.port
-            order = sorted(known.keys() - {here}, key=lambda at: (at < here, at))  # the same ring each time
-            self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
+            self._arrange(current, members or self.nodes)
         return self._client
+
+    def _arrange(self, current: Access, members: Iterable[Access]) -> None:
+        """Let `nodes` be the current node, followed by the seeds and these members."""
+        known = {(each.host, each.port): each for each in (*self._seeds, *members)}
+        here = current.host, current.port
+        order = sorted(known.keys() - {here}, key=lambda at: (at < here, at))  # the same ring each time
+        self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
 
     def _watch(self, client: Client, interval_s: float, head_start_s: float, limit_s: float) -> None:
         """Let a client wait for replies up to `limit_s`, but not for a node that has stopped running."""
@@ -293,13 +311,24 @@ class Source:
                 self._check_shard(shard)
                 self.cluster_id = self.cluster_id or cluster_id.decode()
                 if cluster_id.decode() != self.cluster_id:
-                    text = f"{self.address} is now of cluster {cluster_id.decode()}, not of {self.cluster_id}"
-                    raise OtherCluster(text, self.nodes[0])
+                    raise self._leave_foreign_node(cluster_id.decode())
+                self._own_nodes = [*self.nodes]
+                self._foreign.clear()
                 if is_current and not shard:  # as after SHARDS DISABLE
                     self.is_shard = False
                 with suppress(ValueError, Mismatch):
                     return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
         raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))
+
+    def _leave_foreign_node(self, cluster_id: str) -> ForeignNode:
+        """Forget the members that the current node has named, and return the error for that node."""
+        node = self.nodes[0]
+        text = f"{self.address} is now of cluster {cluster_id}, not of {self.cluster_id}"
+        self.close()
+        self._arrange(node, self._own_nodes)
+        self._foreign.add((node.host, node.port))
+        is_last = self._foreign.issuperset((each.host, each.port) for each in self.nodes)
+        return ForeignNode(text, node, is_last=is_last)
 
     def _check_shard(self, reported: Sequence[Reply]) -> None:
         """Raise NodeError if the node is of another shard. The first shard's nodes are tried next."""

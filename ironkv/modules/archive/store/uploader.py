@@ -36,7 +36,7 @@ from ironkv.modules.archive.store.maintenance import (
     persistently,
 )
 from ironkv.modules.archive.store.objects import OBJECT_BYTES, Archive, end_of, stamp_of
-from ironkv.modules.archive.store.source import NodeError, OtherCluster, Source, WrongCluster
+from ironkv.modules.archive.store.source import ForeignNode, NodeError, OtherCluster, Source, WrongCluster
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
 from ironkv.storage.archive_evidence import Evidence
@@ -50,6 +50,9 @@ RETRY_MAX_S: Final = 5.0
 COMPLAIN_EVERY_S: Final = 30.0
 TELL_AFTER_S: Final = 5.0
 """Seconds for which the bucket may be unavailable before the nodes report that as an error."""
+REPLACED_AFTER_S: Final = 30.0
+"""Seconds without the known cluster after which another one at some of its addresses counts as its successor.
+An election or a restart of all nodes takes less."""
 TRUSTED_S: Final = 3.0
 """Seconds without an upload after which the folder is listed before the next one. A copy can only continue an
 end that is older than the copy itself, so that takes a pause."""
@@ -98,6 +101,7 @@ class Uploader:
     def run(self, interval_s: float = INTERVAL_S) -> None:
         """Upload until `stopping` is set. Raises WrongCluster, a rejected login, or any unexpected error."""
         failing_since = 0.0
+        foreign_since = 0.0
         complain_at = 0.0
         pause_s = 0.0
         try:
@@ -109,6 +113,12 @@ class Uploader:
                 except (NodeError, BucketError) as error:
                     if is_last or (isinstance(error, NodeError) and is_rejected_login(error)):
                         raise
+                    if isinstance(error, ForeignNode):
+                        foreign_since = foreign_since or began
+                        if error.is_last or began - foreign_since >= REPLACED_AFTER_S:
+                            raise OtherCluster(str(error), error.node) from None
+                    elif isinstance(error, BucketError):  # the nodes are not to blame
+                        foreign_since = 0.0
                     failing_since = failing_since or began
                     if began >= complain_at:
                         log.warning("not uploading for %.0f s: %s", time.monotonic() - failing_since, error)
@@ -121,7 +131,7 @@ class Uploader:
                     continue
                 if failing_since:
                     log.info("uploading again after %.0f s, at %s", began - failing_since, self.position)
-                    failing_since = complain_at = 0.0
+                    failing_since = foreign_since = complain_at = 0.0
                 if is_last and not is_complete and self._may_finish():
                     continue
                 if is_last:
@@ -160,8 +170,7 @@ class Uploader:
             return self._upload()
         except WrongCluster as refusal:
             # The process ends now. Without a word to the nodes, nothing but its log would show that.
-            if not isinstance(refusal, OtherCluster):
-                self.source.tell(self._name, "FAILED", str(refusal))
+            self.source.tell(self._name, "FAILED", str(refusal))
             raise
 
     def _upload(self) -> bool:
@@ -187,7 +196,7 @@ class Uploader:
                 failures.append(error)
             self.source.switch()
         if trimmed is None:
-            raise max(failures, key=is_rejected_login)
+            raise max(failures, key=lambda each: (is_rejected_login(each), isinstance(each, ForeignNode)))
         catalog = self.archive.catalog()
         if catalog.end != before:  # another node still had entries, or another uploader has gone on
             self.has_resumed = False
