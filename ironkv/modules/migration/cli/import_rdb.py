@@ -33,7 +33,7 @@ from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.cli import index_copy
 from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
 from ironkv.modules.migration.cli.evictions import EvictionWatch
-from ironkv.modules.migration.cli.import_target import BATCH_KEYS, Import, client_for_import
+from ironkv.modules.migration.cli.import_target import BATCH_KEYS, Import, check_is_node, client_for_import
 from ironkv.modules.migration.cli.migrate import PASSWORD, source_login
 from ironkv.modules.search.state.indexes import INDEXES, IndexCatalog
 from ironkv.resp.quoting import quoted
@@ -178,6 +178,7 @@ def _into_cluster(options: argparse.Namespace) -> int:
             index_copy.check_target(cluster, catalog)
             items = _items(options, contents, report, lambda: todo.keys)
             first = [*islice(items, 1)]  # a wrong file shows before any connection
+            check_is_node(cluster)
             evictions = EvictionWatch(cluster)
             for item in chain(first, items):
                 todo.add(item)

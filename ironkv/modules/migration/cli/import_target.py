@@ -54,6 +54,13 @@ def client_for_import(access: Access) -> ClusterClient:
     return ClusterClient(access, patience_s=TIMEOUT_S, answer_s=ANSWER_S, any_node=True)
 
 
+def check_is_node(cluster: ClusterClient) -> None:
+    """Raise ErrorReply if the server is not IronKV. The old Redis would accept the keys, too."""
+    (reply,) = run_batch(cluster, 0, [[b"RAFT", b"STATUS"]])
+    if isinstance(reply, ErrorReply) and str(reply).startswith("ERR unknown command"):
+        raise reply
+
+
 def run_batch(cluster: ClusterClient, db: int, commands: Sequence[Command]) -> list[Reply]:
     """Run commands that are safe to repeat, and return their replies. Raises Refused."""
     try:

@@ -366,6 +366,16 @@ def test_source_before_redis_7_stays_paused(
         theirs.call("EVAL", "return 1", 0)
 
 
+def test_import_does_not_take_redis_for_the_cluster(
+    theirs: Client, source: SourceServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs.pipeline([["SAVE"], ["SET", "old", 2]])
+    monkeypatch.setenv("IRONKV_PASSWORD", PASSWORD)
+    ran = ironkv("import", "-p", source.port, "--replace", tmp_path / "redis" / "dump.rdb")
+    assert "not an IronKV node" in ran.err
+    assert theirs.call("GET", "old") == b"2"
+
+
 @pytest.mark.parametrize("tool", ["import", "scan"])
 def test_copy_fails_if_the_cluster_evicts(theirs: Client, tmp_path: Path, tool: str) -> None:
     theirs.pipeline([["SET", number, "v" * 100_000, "EX", 9_999] for number in range(300)])
