@@ -65,6 +65,21 @@ def test_export_and_import(
     assert imported["written"] + imported["expired"] == json.loads(report)["keys"] > 30
 
 
+@pytest.mark.smoke
+@pytest.mark.parametrize("keys", [b"", b"\x00\x01k\x03old"])
+def test_the_beginning_of_an_append_only_file_is_not_taken_for_the_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], keys: bytes
+) -> None:
+    base = b"REDIS0010\xfa\x08aof-base\xc0\x01" + keys + b"\xff" + bytes(8)
+    into = "--into", f"n={tmp_path / 'new'}"
+    feed(monkeypatch, base + b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n")
+    assert main(["import", "-", *into]) == 1
+    assert "cannot be read from a pipe" in capsys.readouterr().err
+    (tmp_path / "base.rdb").write_bytes(base)
+    assert main(["import", str(tmp_path / "base.rdb"), *into]) == 0
+    assert "skipped: all writes after this base file" in capsys.readouterr().out
+
+
 @pytest.mark.system
 def test_a_reader_that_ends_early_is_a_failure(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
     fill(builder)

@@ -79,6 +79,10 @@ class AppendOnlyReading:
                     self._apply_part(stream, each.stat().st_size, is_last=each == paths[-1])
             except Corrupt as error:
                 raise type(error)(f"{each.name} {error}") from None
+        if not path.is_dir() and self.aux.get(b"aof-base") == b"1" and path.suffix == ".rdb":
+            self.dropped.add(
+                "all writes after this base file, which are in the rest of its append-only directory"
+            )
         keyspace = self._machine.keyspace
         self.libraries = [library.text for library in keyspace.tables.libraries]
         self.catalog = INDEXES.of(keyspace)

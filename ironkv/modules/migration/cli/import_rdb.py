@@ -132,6 +132,8 @@ def _items(
     """Yield the keys and show the progress. `keys` returns how many are in."""
     size = 0 if options.file is None else options.file.stat().st_size
     for number, item in enumerate(contents):
+        if number == 0:
+            _check_whole(contents)
         yield item
         if number % BATCH_KEYS == 0:
             share: float | None
@@ -140,6 +142,14 @@ def _items(
             else:
                 share = contents.offset / size if size else None
             report(f"importing: {keys():,} keys", share)
+    _check_whole(contents)  # there may be no key in front of the commands
+
+
+def _check_whole(contents: Contents) -> None:
+    """Raise Refused if an RDB file is only the beginning of an append-only file, which a pipe shows late."""
+    marks = contents.aux.get(b"aof-preamble"), contents.aux.get(b"aof-base")
+    if isinstance(contents, file.RdbReader) and b"1" in marks:
+        raise Refused("an append-only file cannot be read from a pipe: name the file, or its directory")
 
 
 def _catalog(options: argparse.Namespace, contents: Contents) -> IndexCatalog:
