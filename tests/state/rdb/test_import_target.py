@@ -175,6 +175,15 @@ def test_a_key_with_another_value_or_deadline_is_kept_or_replaced(
     assert (nodes.local.do("GET a"), nodes.local.do("PTTL b")) == (b"new", -1)
 
 
+@pytest.mark.parametrize("whole_max", [8 << 20, 1])
+def test_an_expired_key_does_not_stop_the_import(whole_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(import_target, "WHOLE_MAX", whole_max)
+    nodes = Nodes()
+    nodes.local.do("SET a old")
+    _import(nodes, [RdbKey(0, b"a", b"expired", 1), RdbKey(0, b"b", b"2", None)], replace=True)
+    assert nodes.local.do("KEYS *") == [b"b"]
+
+
 def test_without_a_leader_the_import_ends() -> None:
     nodes = Nodes()
     nodes.faults = lambda: "lost before" if nodes.writes else ""

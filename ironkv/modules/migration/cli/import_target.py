@@ -95,7 +95,7 @@ class Import:
         self.different = 0
         """Keys and libraries that exist with other contents, and were not changed."""
         self.expired = 0
-        """Skipped keys with a deadline of 0 or less, because RESTORE reads 0 as no deadline."""
+        """Skipped keys with a deadline of 0 or less, which RESTORE reads as none, and large expired keys."""
         self.libraries = 0
         """Function libraries that were loaded."""
         self.too_large = LargeDocuments()
@@ -206,11 +206,14 @@ class Import:
                 self.different += 1
                 return
             with contextlib.suppress(Interrupted):
-                self._write_in_parts(item, attempts)
-                self.written += 1
+                if self._write_in_parts(item, attempts):
+                    self.written += 1
+                else:
+                    self.expired += 1
                 return
 
-    def _write_in_parts(self, item: file.RdbKey, attempts: CommandAttempts) -> None:
+    def _write_in_parts(self, item: file.RdbKey, attempts: CommandAttempts) -> bool:
+        """Build and rename a key. Return False if its deadline has passed, so that PEXPIREAT deletes it."""
         name = temporary_name(item.key)
         end = [[b"RENAME" if self._replace else b"RENAMENX", name, item.key]]
         if item.deadline_ms is not None:
@@ -219,8 +222,14 @@ class Import:
         assert building is not None
         for command in chain([[b"DEL", name]], building, end):
             reply = _run_once(self._cluster, item.db, command, attempts)
-            if isinstance(reply, ErrorReply):
+            if not isinstance(reply, ErrorReply):
+                continue
+            if item.deadline_ms is None or str(reply) != "ERR no such key":
                 raise Refused(f"key {item.key!r} in database {item.db}: {reply}")
+            if self._replace:  # as RESTORE does with a deadline in the past
+                run_batch(self._cluster, item.db, [[b"DEL", item.key]])
+            return False
+        return True
 
 
 def temporary_name(key: bytes) -> bytes:
