@@ -96,7 +96,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     parser.add_argument(
         "--accept-loss", action="store_true",
-        help="for all shards: use an earlier history of a shard if the archive lacks its current one",
+        help="for all shards: use older keys if a shard is missing, or the archive lacks its current history",
     )  # fmt: skip
     parser.add_argument(
         "--history", action="append", default=[], metavar="ID",

@@ -120,9 +120,12 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
         if replaced and isinstance(options.file, str) and not options.accept_loss:
             raise Refused(f"{replaced[0]}. With --accept-loss, the restore uses that one")
         copies = _choose(found, report)
+        absent = _absent(found)
+        if absent and not options.accept_loss:
+            raise Refused(f"{absent[0]}. With --accept-loss, the restore uses older keys of other shards")
         names, new_map = _new_map(found, copies, into, addresses, options)
         results = _second_pass(found, copies, names, new_map, into, report, options.program)
-    for warning in replaced:
+    for warning in (*replaced, *absent):
         print(f"{options.program}: warning: {warning}", file=sys.stderr)
     for old in names:
         if warning := found[old].log.warning:
@@ -140,6 +143,8 @@ def check_newest(history: History, report: Report) -> dict[str, str]:
     if replaced := _replaced(found, UNLIMITED):
         raise Refused(replaced[0])
     _choose(found, report)
+    if absent := _absent(found):
+        raise Refused(absent[0])
     return {name: each.log.where for name, each in found.items()}
 
 
@@ -288,6 +293,18 @@ def _replaced(found: Mapping[str, SurveyedShard], at_ms: int) -> list[str]:
                 f"but there is only an earlier one: {found[state.name].log.where}"
             )
     return texts
+
+
+def _absent(found: Mapping[str, SurveyedShard]) -> list[str]:
+    """Name each shard that has slots in the newest map, but no state.
+
+    An old backup of another shard may still own these slots, and know nothing of their move.
+    """
+    return [
+        f"there is nothing of {shard.name}, which has the slots {format_ranges(shard.slots)}"
+        for shard in _newest_map(found).shards
+        if shard.slots and shard.name not in found
+    ]
 
 
 def _choose(found: Mapping[str, SurveyedShard], report: Report) -> list[restore_points.SlotCopy]:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.failure import Refused
@@ -244,6 +245,30 @@ def test_files_between_which_a_slot_has_moved_are_refused(pair: Pair, tmp_path: 
         ironkv("restore", folder, "--cluster=new", f"--into=one/n1={tmp_path / 'new'}").err
     )
     pair.assert_restored(pair.restore(folder), "two")
+
+
+@pytest.mark.smoke
+def test_shard_that_the_newest_map_names_must_not_be_missing(pair: Pair, tmp_path: Path) -> None:
+    """The backup of the first shard is older than the third, which only the second one knows."""
+    one = pair.one
+    before = one.index - 1  # in front of the move
+    known = one.sharding.map
+    first, second = known.shards
+    shards = (
+        replace(first, slots=((0, A - 1), (A + 1, 16383))),
+        second,
+        replace(second, name="three", token=b"3" * 16, slots=((A, A),)),
+    )
+    pair.two.step(Learn(replace(known, shards=shards, moves=(), version=known.version + 9)))
+    folder = tmp_path / "newest"
+    folder.mkdir()
+    one.stop()
+    (folder / "one.backup").write_bytes(backup_of(one, before, tmp_path))
+    (folder / "two").symlink_to(pair.two.stop())
+    assert pair.restore(folder).status == 1
+    ran = pair.restore(folder, "--accept-loss")
+    assert ran.status == 0
+    assert f"warning: there is nothing of three, which has the slots {A}" in ran.err
 
 
 @pytest.mark.system
