@@ -496,7 +496,13 @@ def _probe(source: Client, changes: Changes) -> None:
     filled = [[each[0], key, *each[1:]] for each, key in zip(writes, keys, strict=True)]
     for commands in (filled, [["DEL", *keys]]):
         source.call("SELECT", 0)
-        failed = [reply for reply in source.pipeline(commands) if isinstance(reply, ErrorReply)]
+        try:
+            failed = [reply for reply in source.pipeline(commands) if isinstance(reply, ErrorReply)]
+        except TimeoutError:
+            # The tool must not end the pause itself, because another cluster may have taken over behind it.
+            raise OSError(
+                "the source delays writes, as after an interrupted switch: see --release-source"
+            ) from None
         changes.receive()
         if not changes.discard((0, key) for key in keys) or failed:
             source.call("DEL", *keys)

@@ -391,6 +391,14 @@ def test_copy_fails_if_the_cluster_evicts(theirs: Client, tmp_path: Path, tool: 
     assert "has evicted keys" in ran.err
 
 
+def test_scan_names_the_way_out_of_a_pause_that_a_killed_switch_has_left(
+    ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs.pipeline([["ACL", "SETUSER", "default", "-config"], ["CLIENT", "PAUSE", 5_000, "WRITE"]])
+    monkeypatch.setattr(scan_source, "TIMEOUT_S", 1.0)
+    assert "see --release-source" in switch(ours, theirs, "scan").err
+
+
 def test_scan_copies_changes_without_events_after_an_early_end_of_the_pause(
     ours: Client, theirs: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
