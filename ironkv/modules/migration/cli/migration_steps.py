@@ -387,6 +387,9 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
         stack.enter_context(locked_nodes(found[0].leader, owner))
         if _has_switched(found):
             output.line("the switch has happened already: this cluster accepts writes")
+            output.line(
+                "source:  the switch may have missed a replica. Keep those stopped that were down then"
+            )
             return
         statuses = [each.status() for each in found]
         if not is_sharded and (state := statuses[0]["migration_state"]) != "following":
