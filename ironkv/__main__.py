@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import gc
+import glob
 import logging
 import os
 import resource
@@ -56,6 +57,7 @@ def serve(arguments: Sequence[str], program: str) -> int:
         return error.report(program)
     if settings.ignored:
         logging.warning("these directives have no effect in IronKV: %s", " ".join(settings.ignored))
+    _warn_of_unused_data(settings)
     _fit_maxclients(settings)
     try:
         return _serve(settings)
@@ -63,10 +65,27 @@ def serve(arguments: Sequence[str], program: str) -> int:
         return error.report(program)
 
 
+def _files_of_redis(settings: Settings) -> list[Path]:
+    directory = Path(settings.node.data_dir)
+    return [directory / name for name in settings.redis_files if name and os.path.exists(directory / name)]
+
+
+def _warn_of_unused_data(settings: Settings) -> None:
+    """Log what the data directory holds that an operator could take for the node's data."""
+    for path in _files_of_redis(settings):
+        logging.warning("%s is a file of Redis, which not even BGSAVE updates: use `ironkv backup`", path)
+    directory = Path(settings.node.data_dir)
+    if not os.path.exists(directory / "identity"):
+        for inner in glob.glob("*/identity", root_dir=directory):  # `cp -r new/node1 DIR` leaves this
+            logging.warning(
+                "the node starts empty, and does not use the data in %s", (directory / inner).parent
+            )
+
+
 def _refuse_data_of_redis(settings: Settings) -> None:
     """Raise ConfigError if the node would start empty in a directory where Redis has left data."""
     directory = Path(settings.node.data_dir)
-    found = [directory / name for name in settings.redis_files if name and os.path.exists(directory / name)]
+    found = _files_of_redis(settings)
     if not found or os.path.exists(directory / "identity"):
         return
     first, *others = found

@@ -11,9 +11,12 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from ironkv.__main__ import _warn_of_unused_data
 from ironkv.admin.client.connection import Client
 from ironkv.admin.local.cluster import node_file
 from ironkv.cli.__main__ import main
@@ -132,6 +135,16 @@ def test_a_dump_of_redis_must_be_imported_and_port_0_is_a_free_port(tmp_path: Pa
             client.authenticate("x")
             assert client.call("GET", "key") == b"kept"
             assert client.call("CONFIG", "GET", "port") == [b"port", b"%d" % port]
+
+
+def test_data_that_the_node_does_not_use_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "node1").mkdir()
+    for name in ("dump.rdb", "node1/identity"):
+        (tmp_path / name).touch()
+    settings: Any = SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path), redis_files=["dump.rdb"])
+    _warn_of_unused_data(settings)
+    assert "dump.rdb is a file of Redis" in caplog.text
+    assert f"does not use the data in {tmp_path / 'node1'}" in caplog.text
 
 
 @pytest.mark.parametrize(
