@@ -21,6 +21,7 @@ import re
 import secrets
 import select
 import sys
+import termios
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
@@ -364,6 +365,7 @@ def _attempt(
                 output.line(index_copy.NOT_COPIED)
             output.line("all keys are here, and the cluster follows the source")
             if not at_once:
+                _discard_typed()
                 output.line("Reads work here. To move the writes, press Enter")
                 while not _enter_pressed():
                     copy.catch_up()
@@ -539,6 +541,12 @@ def _databases(keyspace: Any) -> dict[int, int]:
         for name, value in fields.items()
         if name.startswith("db")
     }
+
+
+def _discard_typed() -> None:
+    """Drop what was typed during the copy. An impatient Enter is not the order to switch."""
+    if sys.stdin.isatty():
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)
 
 
 def _enter_pressed() -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -397,6 +398,22 @@ def test_scan_names_the_way_out_of_a_pause_that_a_killed_switch_has_left(
     theirs.pipeline([["ACL", "SETUSER", "default", "-config"], ["CLIENT", "PAUSE", 5_000, "WRITE"]])
     monkeypatch.setattr(scan_source, "TIMEOUT_S", 1.0)
     assert "see --release-source" in switch(ours, theirs, "scan").err
+
+
+def test_scan_ignores_an_enter_from_before_its_question(
+    ours: Client, theirs: Client, source: SourceServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    enter_pressed = scan_source._enter_pressed
+
+    def look_once() -> bool:
+        raise OSError(f"pressed: {enter_pressed()}")
+
+    monkeypatch.setattr(scan_source, "_enter_pressed", look_once)
+    keyboard, terminal = os.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal) as stdin:
+        keys.write(b"\n")
+        monkeypatch.setattr("sys.stdin", stdin)
+        assert "pressed: False" in migrate(ours, "--mode", "scan", f"127.0.0.1:{source.port}").err
 
 
 def test_scan_copies_changes_without_events_after_an_early_end_of_the_pause(
