@@ -17,6 +17,7 @@ from ironkv.modules.archive.cli.backups import opened
 from ironkv.modules.archive.store.backup_file import Writer
 from ironkv.modules.archive.store.objects import stamp_of
 from ironkv.testing import Cluster, Node, wait_for
+from tests.modules.archive.helpers import ironkv
 from tests.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
@@ -98,6 +99,23 @@ def test_leader_without_a_majority_is_not_backed_up_as_current(tmp_path: Path) -
         assert main([*words, "--leader"]) == 69
         assert not (tmp_path / "b").exists()
         assert main(words) == 0
+
+
+def test_node_that_is_left_behind_is_not_backed_up_silently(tmp_path: Path) -> None:
+    with Cluster(parent=tmp_path) as cluster:
+        leader = cluster.wait_for_leader()
+        removed, last = cluster.followers()
+        cluster.write("SET", "a", 1)
+        cluster.wait_until_level()
+
+        def complaint(node: Node) -> str:
+            return ironkv("backup", tmp_path / "b", "--port", node.port, "--force", "-q").err
+
+        assert not complaint(removed)
+        cluster.write("RAFT", "REMOVE", removed.id)
+        wait_for(lambda: complaint(removed), "the removed node is refused, or warned of")
+        leader.kill()
+        wait_for(lambda: "does not know a leader" in complaint(last), "the last node is warned of")
 
 
 def test_json_document_above_the_limit_is_restored(tmp_path: Path) -> None:

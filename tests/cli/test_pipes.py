@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from ironkv.cli.__main__ import main
+from ironkv.raft.messages import Persist, WriteId
 from ironkv.testing import Cluster
 from tests.cli.conftest import Builder, fill
 
@@ -78,6 +79,15 @@ def test_the_beginning_of_an_append_only_file_is_not_taken_for_the_whole(
     (tmp_path / "base.rdb").write_bytes(base)
     assert main(["import", str(tmp_path / "base.rdb"), *into]) == 0
     assert "skipped: all writes after this base file" in capsys.readouterr().out
+
+
+@pytest.mark.smoke
+def test_a_recovering_node_is_not_exported(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
+    builder.journal.write(Persist(WriteId(1, 1, 0), 1, None, 0, (), recovering=True))
+    path = str(builder.stop())
+    for words in (["export", path, "-"], ["dump", path, "--format", "resp"]):
+        assert main(words) == 1
+        assert "is recovering" in capsys.readouterr().err
 
 
 @pytest.mark.system

@@ -191,6 +191,7 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
             raise Refused(f"no key {shown(name)} at entry {machine.applied}")
         _values(found, options)
     elif options.format == "resp":
+        node.must_be_complete()  # this is an export, and not a look at the directory
         if options.at is None and machine.applied < node.last:
             print(
                 f"warning: the entries after {machine.applied} are not known to be committed, so the last "

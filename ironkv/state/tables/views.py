@@ -85,10 +85,6 @@ class Upstream(Protocol):
         """Whether all keys are being copied, which a new leader would have to begin again."""
 
     @property
-    def is_following(self) -> bool:
-        """Whether the copy is complete, and receives further writes."""
-
-    @property
     def has_stopped(self) -> bool:
         """Whether nothing more will arrive."""
 

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from ironkv.cli.failure import Refused
 from ironkv.errors import CommandError
+from ironkv.modules.archive.cli.restore_steps import end_migration
 from ironkv.modules.migration.commands import sealed_password, source_commands
 from ironkv.modules.migration.commands.follow import SOURCE, EffectKind, parse_follow, seal_password
 from ironkv.modules.migration.node.memory import PartWrites
@@ -267,3 +269,17 @@ def test_exception_in_the_trial_of_a_part_stops_no_node(
             PartWrites([[name, b"k", b"x"]], 0, 100).trial(Replica().keyspace, room, lambda cost: True)
             is fits
         )
+
+
+def test_a_restore_ends_a_migration_that_has_stopped_unless_keys_are_missing() -> None:
+    complete = Replica()
+    complete.follow()
+    incomplete = Replica()
+    incomplete.run("IRONKV FOLLOW redis 6379")
+    for replica in (complete, incomplete):
+        assert replica.keyspace.tables.migration is not None
+        replica.source(EffectKind.STOP, replica.keyspace.tables.migration.number, b"unknown command")
+    end_migration(complete.keyspace, "restore")
+    assert complete.keyspace.upstream is None
+    with pytest.raises(Refused, match="still copying"):
+        end_migration(incomplete.keyspace, "restore")

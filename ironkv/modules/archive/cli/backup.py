@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import shutil
+import sys
 import tempfile
 import threading
 import time
@@ -21,7 +22,7 @@ from typing import Final, NamedTuple
 from ironkv import exit_status
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply, mapped
 from ironkv.admin.client.shard_status import ONLY_SHARD, ShardInfo, status_of
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
@@ -220,6 +221,8 @@ def _fetch_all(
                     why = f"no majority confirms that {node.host}:{node.port} has every acknowledged write"
                     raise Refused(f"{why}: retry, or omit --leader", exit_status.UNAVAILABLE)
                 manifest, sharding = backup_file.fetch(client, out, report_if_alone)
+                if not only_leaders:
+                    _check_in_contact(client, node)
             except ErrorReply as error:
                 if shard.name and shard_changes.is_unjoined(client):
                     raise Refused(shard_changes.LOST.format(name=shard.name)) from error
@@ -261,6 +264,19 @@ def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Acce
             with contextlib.suppress(Unreachable), node.connect():
                 return node
     raise Refused(f"{shard.name} cannot be backed up: {failure}", exit_status.UNAVAILABLE)
+
+
+def _check_in_contact(client: Client, node: Access) -> None:
+    """Warn if a node's state may be of any age. Raises Refused if it will never be newer."""
+    (reply,) = client.pipeline([["RAFT", "STATUS"]])
+    if isinstance(reply, ErrorReply):  # the user may not be allowed to ask
+        return
+    status = mapped(reply)
+    where = f"{node.host}:{node.port}"
+    if not status["member"]:
+        raise Refused(f"{where} is not a member of its cluster, so its state is old: back up another node")
+    if status["leader"] is None:
+        print(f"warning: {where} does not know a leader, so the backup may be out of date", file=sys.stderr)
 
 
 def _check_origin(shard: ShardInfo, sharding: Sharding | None) -> None:

@@ -217,9 +217,9 @@ def end_migration(keyspace: Keyspace, program: str) -> None:
     The new cluster would connect to the source, and replace the restored keys by what that server has now.
     """
     migration = keyspace.upstream
-    if migration is None or migration.has_stopped:
+    if migration is None:
         return
-    if not migration.is_following:
+    if migration.lacks_keys:
         raise Refused(
             f"at this point, the cluster was still copying the keys of Redis at {migration.address}: "
             "restore another point"

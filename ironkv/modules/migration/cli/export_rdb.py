@@ -119,6 +119,7 @@ def run(options: argparse.Namespace) -> int:
     began = time.monotonic()
     destination = Destination(options.file, force=options.force)
     with OfflineNode(options.directory) as node, output.progress(options.quiet) as report:
+        node.must_be_complete()
         machine = node.state(_index(node, options), report)
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(time.time()))}
         aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}

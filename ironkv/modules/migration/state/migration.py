@@ -140,10 +140,6 @@ class Migration:
         return self.phase is Phase.TRANSFER
 
     @property
-    def is_following(self) -> bool:
-        return self.phase is Phase.FOLLOWING
-
-    @property
     def has_stopped(self) -> bool:
         return self.phase is Phase.STOPPED
 
