@@ -135,9 +135,7 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     """Start the migration, and show it until all shards follow. Raises Refused, OSError, ErrorReply."""
     source = named.server
     product = _check_source(cluster, named)
-    with _targets(cluster) as found, contextlib.suppress(switch_log.NoRecord):  # an upgrade may be under way
-        for each in found:
-            switch_log.check_no_switch(each.leader)
+    switched = _switched_shards(cluster)
     relays.refuse_for_redis_cluster(cluster, source)
     _check_indexes(cluster, source)
     if has_several_shards(cluster):
@@ -153,15 +151,29 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     with _targets(cluster) as found:
         pairs = _pairs(found, primaries)
         _check_functions(pairs)
+        pairs = [(target, primary) for target, primary in pairs if target.name not in switched]
         for target, primary in pairs:
             _follow(target, named._replace(server=primary.access), product)
         keys = _show_progress(pairs)
     following = f"all {len(pairs)} shards follow" if len(pairs) > 1 else "the cluster follows"
+    if switched:
+        following = f"all shards but {', '.join(switched)}, where the switch has happened, follow"
     arrived = "1 key is" if keys == 1 else f"{keys:,} keys are"
     output.line(f"{arrived} here, and {following} the source.")
     index_copy.explain_followed(cluster)
     if warning := relays.mismatch(cluster):
         output.line(warning)
+
+
+def _switched_shards(cluster: ClusterClient) -> list[str]:
+    """Return the shards that an interrupted switch has reached. Raises Refused after a complete one."""
+    with _targets(cluster) as found:
+        try:
+            attempts = {each.name: switch_log.settle(each.leader) for each in found}
+        except switch_log.NoRecord:  # an upgrade may be under way
+            return []
+    switch_log.check_no_switch([*attempts.values()])
+    return [name for name, attempt in attempts.items() if attempt.standing is Standing.SWITCHED]
 
 
 def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:

@@ -346,7 +346,8 @@ def _attempt(
         lock(source, owner)  # a second run would go on copying after the switch, over the clients' writes
         index_copy.check_target(cluster, index_copy.catalog_at(source))
         relays.refuse(cluster, "--mode scan")
-        switch_log.check_no_switch(cluster)  # and that of an earlier run cannot happen amid this copy
+        earlier = switch_log.settle(cluster)  # the switch of an earlier run must not happen amid this copy
+        switch_log.check_no_switch([earlier])
         _claim(cluster, f"{access.host}:{access.port}".encode())
         tag = tag_of(cluster)
         fence = SourceFence(source, access, tag)

@@ -45,13 +45,14 @@ def prepare(leader: ClusterClient) -> Attempt:
     return _next_attempt(leader, "PREPARE")
 
 
-def check_no_switch(leader: ClusterClient) -> None:
-    """Settle the attempts before keys are copied. Raises Refused if one has committed, NoRecord, OSError.
+def check_no_switch(attempts: Sequence[Attempt]) -> None:
+    """Raise Refused before keys are copied, if the switch has happened and no shard still waits for it.
 
     That a cluster is empty does not show that it is unused: its clients may have drained a queue, and the old
     source would bring the jobs back. Any source is refused, because the same one can have several names.
     """
-    if settle(leader).standing is Standing.SWITCHED:
+    standings = {attempt.standing for attempt in attempts}
+    if Standing.SWITCHED in standings and Standing.MIGRATING not in standings:
         raise Refused(
             "the switch has happened already, so a new copy would undo the cluster's writes. To give these "
             "up, run --release-source --force with the source of that switch"

@@ -123,6 +123,7 @@ def test_each_primary_gets_a_shard(
                 patch.setattr(ClusterClient, "call", unable_to_end_at_the_second_shard)
                 assert "Some shards may accept writes already" in migrate("--finish").err
             assert "a switch may have been interrupted" in migrate("--abort").err
+            assert "all shards but shard1" in migrate(address).out, "another failover would need this"
             finished = migrate("--finish")
             assert "all 2 shards accept writes" in finished.out, finished.err
         first = cluster.nodes[0].access
