@@ -174,11 +174,9 @@ class ForwardedClient(State):
         return self.number != 0 and self.peer == node
 
     def unwatch(self) -> None:
+        """End the watch, here and on the remote connection. No transaction may be in flight."""
         if self.watching and self.number:
             self._send(self.peer, [messages.UNWATCH, self.number])
-        self.forget_watch()
-
-    def forget_watch(self) -> None:
         self.watching = False
         self.watch_lost = False
 

@@ -565,7 +565,7 @@ class Forwarder:
                 client.clients.failed(client, watch, reply.wire)
             _answer(client, request_group, reply)
         if request_group.lone_transaction is not None:
-            forwarded.forget_watch()
+            forwarded.unwatch()  # if this node has refused the EXEC, the leader has not ended the watch
         forwarded.request_group = None
         client.is_amid_reply = False
         # With CLIENT TRACKING, the client may cache what the leader has read for it. A key may have changed

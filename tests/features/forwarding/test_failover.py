@@ -409,6 +409,18 @@ def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
     assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [2]
 
 
+def test_transaction_that_a_follower_refuses_ends_its_watch_at_the_leader(cluster: Cluster) -> None:
+    client = cluster.nodes["node2"].confirmed_client()
+    client.ask("WATCH n", "MULTI", "INCR n")
+    cluster.isolate("node2")
+    cluster.advance(1_000)
+    client.send("EXEC")
+    cluster.advance(10_500).heal()
+    assert "CLUSTERDOWN" in client.take()[0]
+    cluster.advance(500).nodes["node1"].client().ask("INCR n")
+    assert client.ask("MULTI", "INCR other", "EXEC")[-1] == [1]
+
+
 def test_watch_that_a_proxy_restores_at_a_former_leader_fails(cluster: Cluster) -> None:
     """That node forwards the WATCH, and cannot tell what has changed before it."""
     client = cluster.nodes["node2"].confirmed_client()
