@@ -113,9 +113,14 @@ class Workers:
         sockets = [client.socket for client in self._through_proxy]
         must(all(each.closing for each in sockets if each.ending), "the proxy keeps a worker that has left")
         for name, computer in self._cluster.computers.items():
-            clients = () if computer.process is None else computer.process.server.clients.all
-            for client in clients:
-                is_kept = client.ending and not client.closing and client.waits_for is not None
+            if computer.process is None:
+                continue
+            # A node that does not know of its removal finds no leader even after the storm. Requests that are
+            # not blocked wait there until their deadline, whether or not their client has left.
+            has_leader = computer.process.leading or computer.process.group.leader_to_ask() is not None
+            for client in computer.process.server.clients.all:
+                waits = client.waits_for is not None if has_leader else client.blocked
+                is_kept = waits and client.ending and not client.closing
                 must(not is_kept, f"{name} keeps a blocked client that has left")
 
 
