@@ -392,6 +392,14 @@ def restored_huge_block(client: Attacker) -> None:
 
 
 @attack
+def refused_writes_beside_wide_entries(client: Attacker) -> None:
+    """Add 100,000 fields to each of 30 streams, fill the memory, and send writes that each measure it."""
+    client.send(*(["XADD", name, "*", *[""] * 200_000] for name in keys(30)))
+    client.send(*(["SETRANGE", name, 10 * MB, "x"] for name in keys_in(range(16_384), 26)))
+    client.send(*[["SET", KEY, 1], ["INCR", OTHER]] * 100)
+
+
+@attack
 def ids_that_go_back(client: Attacker) -> None:
     """Add low ids to a block whose higher ones are deleted, which a node that loads it may trim otherwise."""
     client.prepare(["XADD", KEY, "100-0", "f", 1], ["XADD", KEY, "200-0", "f", 1], ["XDEL", KEY, "200-0"])

@@ -14,6 +14,7 @@ from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.transactions import watched_keys
 from ironkv.modules.search.state import indexer
 from ironkv.state.commands import fills
+from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.types.definitions import stream_type
 from ironkv.state.types.overlay import OverlayList
 from tests.node.virtual import Maker, VirtualNode
@@ -105,6 +106,14 @@ def test_waiter_with_many_keys_is_examined_once(node: VirtualNode, monkeypatch: 
     comparisons = counted(monkeypatch, Waiter, "wants_as")
     node.client().ask("SWAPDB 0 1")
     assert comparisons.call_count <= 2
+
+
+def test_measuring_the_memory_does_not_visit_the_fields_of_a_stream(node: VirtualNode) -> None:
+    """A full leader with few keys measures each of them for each write that it refuses."""
+    node.client().ask("XADD s 1" + " field value" * 1_000)
+    stream = node.keyspace.database(0).look_at(b"s")
+    with mock.patch.object(stream.entries.blocks[0], "fields", None):
+        assert footprint(stream, SAMPLES) > 50_000
 
 
 def test_overlay_copies_its_list_and_each_element_once() -> None:

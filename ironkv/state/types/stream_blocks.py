@@ -136,8 +136,8 @@ class Block:
     """Some consecutive entries."""
 
     __slots__ = (
-        "base_ms", "data", "fields", "key", "later_ms", "lengths", "sequences", "size", "starts", "taken",
-        "top",
+        "base_ms", "data", "fields", "fields_bytes", "key", "later_ms", "lengths", "sequences", "size",
+        "starts", "taken", "top",
     )  # fmt: skip
 
     def __init__(self, key: Id, fields: list[bytes]) -> None:
@@ -147,6 +147,8 @@ class Block:
         """Id of the last entry that was added, deleted or not."""
         self.fields = fields
         """Field names of the first entry."""
+        self.fields_bytes = _bytes_of(fields)
+        """Their memory. An entry may have 100,000 fields, and a full leader calls `footprint` very often."""
         self.taken = 0
         """Entries that were added, including deleted ones."""
         self.size = _FRAME + 3 * _SMALL + _number_size(len(fields)) + sum(map(_size_of, fields))
@@ -179,6 +181,7 @@ class Block:
         new = self.__class__.__new__(self.__class__)
         new.key = self.key
         new.fields = self.fields
+        new.fields_bytes = self.fields_bytes
         new.top = self.top
         new.taken = self.taken
         new.size = self.size
@@ -219,7 +222,7 @@ class Block:
     def footprint(self) -> int:
         """Estimate the memory in bytes."""
         arrays = self.data, self.later_ms, self.sequences, self.starts, self.lengths
-        return _BLOCK_BYTES + _bytes_of(self.fields) + sum(map(getsizeof, arrays))
+        return _BLOCK_BYTES + self.fields_bytes + sum(map(getsizeof, arrays))
 
     def id_at(self, index: int) -> Id:
         return (self.base_ms + self.later_ms[index]) << 64 | self.sequences[index]
