@@ -118,7 +118,7 @@ class InFlight:
         elif batches and batches[0].index == entry.index and batches[0].term == entry.term:
             self._run(batches[0])
         else:
-            self._apply_others(entry)
+            self._machine.apply(entry)
             return
         self._deliver_replies()
 
@@ -128,7 +128,7 @@ class InFlight:
         if mine:
             self._run(mine[0])
         else:
-            self._apply_others(entry)
+            self._machine.apply(entry)
         for batch in open_ended:
             if (batch.index == entry.index and batch.term != entry.term) or (
                 batch.index > entry.index and batch.term < entry.term
@@ -148,12 +148,6 @@ class InFlight:
         self._events.batch_applied(batch, clock.stopwatch_ns() - began, machine.failures != failures)
         if machine.suspect_index:
             batch.replies = [*map(_withheld, batch.answered(), batch.replies)]
-
-    def _apply_others(self, entry: Entry) -> None:
-        """Apply an entry without receivers on this node."""
-        self._machine.keyspace.for_others = True
-        self._machine.apply(entry)
-        self._machine.keyspace.for_others = False
 
     @property
     def author(self) -> ReplyReceiver | None:

@@ -127,10 +127,8 @@ class StateRefetch:
         machine = self._machine
         until = env.steady_ms() + SLICE_MS
         while copy.applied < (last := min(machine.applied, env.durable_index())):
-            copy.keyspace.for_others = True
             for entry in self._journal.entries(copy.applied + 1, last, READ_BYTES):
                 copy.apply(entry)
-            copy.keyspace.for_others = False
             if env.steady_ms() >= until:
                 env.run_later(0.0, lambda: self._replay(copy))
                 return

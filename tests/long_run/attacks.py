@@ -303,6 +303,14 @@ def refill_after_a_flush(client: Attacker) -> None:
 
 
 @attack
+def replay_of_long_deletes(client: Attacker) -> None:
+    """Send 20 slow DELs of 100,000 names each, which a node that replays them must not keep."""
+    for _ in range(20):
+        client.send(["SET", KEY, 1], ["DEL", *[KEY] * 100_000])
+    time.sleep(5)
+
+
+@attack
 def snapshot_of_a_full_slot(client: Attacker) -> None:
     """Cause a snapshot while one slot holds 33 million tiny elements of lists."""
     client.prepare(*in_steps(["RPUSH", KEY], 500_000, lambda number: [1]))

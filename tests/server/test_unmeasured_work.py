@@ -15,6 +15,7 @@ from ironkv.features.transactions import watched_keys
 from ironkv.modules.search.state import indexer
 from ironkv.state.commands import fills
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
+from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.types.definitions import stream_type
 from ironkv.state.types.overlay import OverlayList
 from tests.node.virtual import Maker, VirtualNode
@@ -114,6 +115,20 @@ def test_measuring_the_memory_does_not_visit_the_fields_of_a_stream(node: Virtua
     stream = node.keyspace.database(0).look_at(b"s")
     with mock.patch.object(stream.entries.blocks[0], "fields", None):
         assert footprint(stream, SAMPLES) > 50_000
+
+
+def test_replay_keeps_no_requests_for_the_slow_log(make_cluster: Maker) -> None:
+    """Only a batch of the node's own clients would free them, and the journal may hold 128 MB of requests."""
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+    for _ in range(100):  # the journal notes only now and then which entries are committed
+        client.ask("SET k 1", "DEL k")
+    for name in cluster.names:
+        cluster.crash(name)
+    with mock.patch.object(CommandUsage, "took") as took:
+        node = cluster.boot().elect()
+    assert node.keyspace.counters.changes == 200
+    assert took.call_count == 0
 
 
 def test_overlay_copies_its_list_and_each_element_once() -> None:

@@ -81,12 +81,18 @@ class StateMachine:
         return self.replies is not None
 
     def apply(self, entry: Entry) -> None:
-        """Apply the next entry and discard its replies. Raises Fault if this version cannot apply it."""
+        """Apply the next entry, which has no client here. Raises Fault if this version cannot apply it.
+
+        Its replies are discarded, and its commands are not timed. Otherwise the slow log would keep their
+        arguments until the next entry with a client, and so for the whole of a replay.
+        """
         if entry.kind is BATCH:
             stamp_ms, items, receipts = entry_codec.decode_all(entry.data)
             if self.keyspace.feature_level < OLDEST:
                 EarlyEntries(self.keyspace.tables).check(items)
+            self.keyspace.for_others = True
             self.run(entry.index, stamp_ms, items, receipts)
+            self.keyspace.for_others = False
         else:
             self.skip(entry.index)
             if entry.kind is CONFIG:
