@@ -122,8 +122,10 @@ class _PolledNode(LinkOwner):
         """Why the last poll has failed; empty if it has not."""
         self.named_cluster: int | None = None
         """Id of the cluster that answers here now, whether or not it is the tracker's."""
+        self.last_report: MapReport | None = None
+        """What the last answer that has named a cluster says of it. It outlasts the connection."""
         self.place_of = ""
-        """Id of the node of the tracker's cluster that has last answered here; empty if none has."""
+        """Id of the present member that has last answered here; empty if none has."""
         self._link: NodeLink | None = None
         self._awaits_answer = False
         self._polled_at = -REDIAL_S
@@ -179,9 +181,10 @@ class _PolledNode(LinkOwner):
                 return ""
             # A node that restarts learns its shard from its snapshot or its log.
             return stranger if answer.map_report.shard or answer.leader else _STARTING
+        if answer.names_cluster:
+            self.last_report = answer.map_report
         if not answer.map_report.is_first:
-            tracker.leave_cluster(answer.cluster)
-            tracker.on_map_report(answer.map_report)  # the map leads to the first shard
+            tracker.on_other_shard(answer.map_report)
             return "this is not the first shard"
         if answer.names_cluster:
             self.named_cluster = answer.cluster
@@ -333,24 +336,45 @@ class LeaderTracker:
         elif answer.names_cluster and answer.cluster != self.cluster and self._is_replaced_by(answer.cluster):
             if self.cluster:  # else a standalone node has become a cluster
                 log.warning("the cluster %016x has taken the place of %016x", answer.cluster, self.cluster)
-            self.leave_cluster(self.cluster)
+            self._leave_cluster()
             self.cluster = answer.cluster
 
-    def leave_cluster(self, cluster: int) -> None:
-        """Forget the choice of this cluster, if it was chosen. A new shard seems at first to be a cluster."""
-        if cluster == self.cluster:
-            self.cluster = None
-            for polled in self._polled.values():
-                polled.answer = None
-                polled.place_of = ""
+    def on_other_shard(self, report: MapReport) -> None:
+        """Handle a node of a later shard. Its map leads to the first shard, unless a seed belongs to one."""
+        if report.cluster == self.cluster:  # a new shard seems at first to be a cluster of its own
+            self._leave_cluster()
+        reports = _last_reports(self._seed_nodes())
+        is_only_lead = not self._awaits_seeds() and not any(each.is_first for each in reports)
+        if self.cluster is not None or is_only_lead:
+            self.on_map_report(report)
+
+    def _leave_cluster(self) -> None:
+        self.cluster = None
+        for polled in self._polled.values():
+            polled.answer = None
+            polled.place_of = ""
+
+    def _seed_nodes(self) -> list[_PolledNode]:
+        return [self._polled[address] for address in self._seeds]
+
+    def _awaits_seeds(self) -> bool:
+        is_any_silent = any(seed.last_report is None and not seed.problem for seed in self._seed_nodes())
+        return is_any_silent and self.now - self._first_polled_at < CHOICE_WAIT_S
 
     def _only_cluster(self) -> int | None:
-        """Return the cluster that the seeds name, or else their members; None unless there is just one."""
-        seeds = [self._polled[address] for address in self._seeds]
-        is_any_silent = any(seed.named_cluster is None and not seed.problem for seed in seeds)
-        if is_any_silent and self.now - self._first_polled_at < CHOICE_WAIT_S:
+        """Return the cluster that the seeds name, or else their members; None unless there is just one.
+
+        A seed that has become silent still counts, or the restart of a node would decide for the stranger.
+        """
+        if self._awaits_seeds():
             return None
-        named = _named_clusters(seeds) or _named_clusters(self._polled.values())
+        reports = _last_reports(self._seed_nodes())
+        if not any(each.is_first for each in reports):
+            reports = _last_reports(self._polled.values())
+        named = {each.cluster for each in reports if each.is_first}
+        has_later_shard = not all(each.is_first for each in reports)
+        if has_later_shard and not any(each.is_first and each.shard for each in reports):
+            return None  # that shard is not part of a cluster without shards
         return named.pop() if len(named) == 1 else None
 
     def _is_replaced_by(self, cluster: int) -> bool:
@@ -410,6 +434,9 @@ class LeaderTracker:
         wanted = {*self._seeds, *answer.members, leader.address}
         for address in sorted(self._polled.keys() - wanted):
             self._polled.pop(address).close()
+        for seed in self._seed_nodes():
+            if seed.address not in answer.members and (seed.answer is None or self.is_removed(seed.place_of)):
+                seed.place_of = ""  # its machine may be free for other uses now
         self._on_confirmed()
 
     def _add_members(self, answer: _PollAnswer) -> None:
@@ -420,5 +447,5 @@ class LeaderTracker:
         self.suggest(answer.members)
 
 
-def _named_clusters(nodes: Iterable[_PolledNode]) -> set[int]:
-    return {polled.named_cluster for polled in nodes if polled.named_cluster is not None}
+def _last_reports(nodes: Iterable[_PolledNode]) -> list[MapReport]:
+    return [polled.last_report for polled in nodes if polled.last_report is not None]

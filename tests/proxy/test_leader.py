@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from itertools import cycle
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from ironkv.errors import CommandError
+from ironkv.proxy.known_shards import KnownShards
 from ironkv.proxy.link import NodeAddress
 from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Cluster
@@ -88,10 +90,38 @@ def test_a_stranger_at_one_seed_is_ignored_while_the_cluster_is_down(
 
 def test_a_new_proxy_does_not_choose_between_two_clusters(cluster: Cluster) -> None:
     answer_as_stranger(cluster, "node1")
-    tracker = VirtualProxy(cluster, nodes=OF_COMMAND_LINE).proxy.shards.first.tracker
+    proxy = VirtualProxy(cluster, nodes=OF_COMMAND_LINE[::2])
+    tracker = proxy.proxy.shards.first.tracker
     cluster.advance(1_000)
     assert tracker.leader is None
     assert "all nodes must belong to the same one" in tracker.problems()
+    proxy.kill("node3")
+    cluster.advance(1_000)
+    assert tracker.leader is None, "silence is no evidence"
+
+
+def test_a_shard_of_another_cluster_gives_a_new_proxy_no_map(cluster: Cluster) -> None:
+    handlers = cluster.nodes["node1"].server.loop.handlers
+    answer = handlers["IRONKV|LEADER"]
+    handlers["IRONKV|LEADER"] = lambda *args: [*answer(*args)[:5], b"1", [], [7, b"shard2", b"map", 0]]
+    with mock.patch.object(KnownShards, "_on_report") as on_report:
+        tracker = VirtualProxy(cluster, nodes=OF_COMMAND_LINE).proxy.shards.first.tracker
+        cluster.advance(1_000)
+    assert tracker.leader is None
+    on_report.assert_not_called()
+
+
+def test_the_machines_of_removed_members_do_not_replace_the_cluster(cluster: Cluster) -> None:
+    proxy = VirtualProxy(cluster, nodes=OF_COMMAND_LINE)
+    tracker = proxy.proxy.shards.first.tracker
+    known = tracker.cluster
+    for name in ("node1", "node3"):
+        cluster.leader().client().send(f"RAFT REMOVE {name}")
+        cluster.advance(1_000)
+        answer_as_stranger(cluster, name)
+    proxy.kill("node2")
+    cluster.advance(1_000)
+    assert (tracker.cluster, tracker.leader) == (known, None)
 
 
 @pytest.mark.parametrize("seeds", [OF_DIRECTORY, OF_COMMAND_LINE])
