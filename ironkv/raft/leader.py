@@ -193,6 +193,8 @@ class Leader:
 
     def _is_silent(self, peer: str, now: float) -> bool:
         progress = self.followers[peer]
+        if not progress.round:  # a new leader begins with a fresh `heard` for everybody
+            return True
         return progress.lost or now - progress.heard > self._config.election_timeout_ms
 
     def _in_sync(self, learner: str, now: float) -> bool:

@@ -38,17 +38,19 @@ def test_removed_node_that_forwards_does_not_wait_for_a_leader(make_cluster: Mak
     assert client.take() == ["-CLUSTERDOWN this node is not a member of the cluster"] * 2
 
 
-def test_a_removal_that_would_leave_no_majority_is_refused(make_cluster: Maker) -> None:
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_a_removal_that_would_leave_no_majority_is_refused(make_cluster: Maker, is_leader: bool) -> None:
     cluster = make_cluster().boot()
     client = cluster.elect().client()
     down, healthy = cluster.followers()
     cluster.isolate(down.id)
     cluster.advance(3000)
-    client.send(f"RAFT REMOVE {healthy.id}", f"RAFT REMOVE {down.id}", "SET a 1")
+    client.send(f"RAFT REMOVE {client.node.id if is_leader else healthy.id}")
     cluster.advance(31_000)
-    refusal, *others = client.take()
-    assert f"no majority without {down.id}" in refusal
-    assert others == [b"OK", b"OK"]
+    assert f"no majority without {down.id}" in client.take()[0]
+    client = cluster.leader().client().send(f"RAFT REMOVE {down.id}", "SET a 1")
+    cluster.advance(500)
+    assert client.take() == [b"OK", b"OK"]
 
 
 def test_interrupted_membership_request_is_answered_unknown(make_cluster: Maker) -> None:
