@@ -119,6 +119,8 @@ class Workers:
             # not blocked wait there until their deadline, whether or not their client has left.
             has_leader = computer.process.leading or computer.process.group.leader_to_ask() is not None
             for client in computer.process.server.clients.all:
+                if client.last_command is not None and client.last_command.name.startswith("RAFT"):
+                    continue  # a change of members takes no element, and waits until its own deadline
                 waits = client.waits_for is not None if has_leader else client.blocked
                 is_kept = waits and client.ending and not client.closing
                 must(not is_kept, f"{name} keeps a blocked client that has left")
