@@ -237,7 +237,9 @@ def test_failovers_there_and_back_with_lost_writes_and_lost_leaders(
         assert second.process is not None
         second.process.send_signal(signal.SIGSTOP)
         assert source.wait_for_successor(second) is first
-        source.wait_until_ready()
+        # The frozen server keeps `wait_until_ready` from ending. The third must be no second primary.
+        (third,) = (each for each in others if each is not second)
+        wait_for(lambda: third.info().get("master_port") == str(first.port), "it is a replica", FAILOVER_S)
         certain_from = more_writes(acknowledged)
         wait_until_following(cluster, first)
         assert second.address in succeeded(migrate(cluster, "--finish"))
@@ -307,9 +309,13 @@ def test_failover_within_the_switch_leaves_one_writable_server(
         print(ran)
         primary = source.wait_for_successor(first)
         assert is_fenced(primary) == (ran.status == 0) == (status(cluster)["migration_state"] == "none")
+        certain_from = 0
+        if ran.status != 0:  # the former primary accepts writes for a while, which Redis then loses
+            source.wait_until_ready()
+            certain_from = more_writes(acknowledged)
         succeeded(migrate(cluster, "--finish"))
     assert is_fenced(primary)
-    check_numbers(cluster, primary, acknowledged)
+    check_numbers(cluster, primary, acknowledged[certain_from:])
 
 
 @pytest.mark.nightly
