@@ -113,7 +113,13 @@ class Group:
         self.membership_record = MembershipRecord(settings)
         self.redirects = Redirects(settings, self.address_book, self.leader)
         self.reads = ReadIndexQueue()
-        self.proposals = Proposals(self.machine, self.events, self.redirects.no_quorum, scheduler.report)
+        self.proposals = Proposals(
+            self.machine,
+            self.events,
+            self.redirects.no_quorum,
+            scheduler.report,
+            lambda: len(self.links.peers) if settings.tls.cluster else 0,
+        )
         self.stats = self.proposals.stats
         self.peer_events = PeerEvents(self)
         self.links = Links(

@@ -57,8 +57,11 @@ ENTRY_BYTES: Final = 1 << 20
 """Size in bytes at which a batch is closed. A larger entry would block the event loops that apply it."""
 LARGE_ENTRY: Final = 8 << 20
 """Bytes of an entry from which its copies may exceed the memory that a node keeps free."""
-ENTRY_COPIES: Final = 3
-"""Further copies of an entry that exist at once: in frames for the followers, and for the journal."""
+ENTRY_COPIES: Final = 4
+"""Further copies of an entry that may exist at once: in frames, for the journal, and while it is applied.
+
+The leader already holds two, and a follower needs up to six. TLS adds one for each follower.
+"""
 
 
 class ProposalLog(Protocol):
@@ -84,9 +87,14 @@ class Proposals:
         events: GroupEvents,
         no_quorum: Callable[[], NotAvailable],
         report: Callable[[object, Exception], None],
+        tls_peers: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Create the proposals of a node. `report` is `Scheduler.report`."""
+        """Create the proposals of a node. `report` is `Scheduler.report`.
+
+        `tls_peers` returns the number of peers for which each entry is encrypted.
+        """
         self._report = report
+        self._tls_peers = tls_peers
         self._keyspace = machine.keyspace
         self._events = events
         self.stats = ReplicationStats()
@@ -317,7 +325,7 @@ class Proposals:
                 except Exception as error:
                     raise self._refusal_after(entry_codec.encode, error) from None
                 if len(data) >= LARGE_ENTRY:
-                    self._events.copying_entry(ENTRY_COPIES * len(data))
+                    self._events.copying_entry((ENTRY_COPIES + self._tls_peers()) * len(data))
                 entry = log.append(data)
             except (Overloaded, Transferring):
                 self.closed.insert(0, batch)  # this is not an error for clients: propose it later

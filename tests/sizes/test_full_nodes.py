@@ -10,10 +10,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+import trustme
 
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, wait_for
 from tests.sizes.campaign import MEMORY_MB, TIMEOUT_S
+from tests.system.test_certificates import MountedSecret
 
 pytestmark = [pytest.mark.nightly, pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_DATA")]
 
@@ -96,5 +98,34 @@ def test_nodes_survive_and_start_again(
             node.start()
         with cluster.wait_for_leader(TIMEOUT_S).connect(TIMEOUT_S) as client:
             assert client.call("DBSIZE") == keys
+        cluster.wait_until_level(TIMEOUT_S)
+        assert all(node.process() for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize(
+    "head", [("XADD", "key", "*", "f"), ("EVAL", "redis.call('xadd', KEYS[1], '*', 'f', ARGV[1])", 1, "key")]
+)
+def test_nodes_survive_the_largest_write_that_is_accepted(
+    tmp_path: Path, head: tuple[str | int, ...], has_tls: bool
+) -> None:
+    secret = MountedSecret(tmp_path / "tls")
+    secret.renew(trustme.CA())
+    files = secret.files
+    tls = {"cert_file": files.certificate, "key_file": files.key, "ca_cert_file": files.authority}
+    cluster = Cluster(3, parent=tmp_path, settings={"tls": {"cluster": True, **tls}} if has_tls else {})
+    for node in cluster.nodes:
+        node.command = sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"
+    with cluster:
+        for megabytes in range(76, 0, -3):
+            with cluster.wait_for_leader(TIMEOUT_S).connect(TIMEOUT_S) as client:
+                try:
+                    (reply,) = client.pipeline([(*head, b"x" * (megabytes << 20))])
+                except ConnectionError:  # `maxmemory-clients` has ended the connection
+                    continue
+            if not isinstance(reply, ErrorReply):
+                break
+            assert reply.code in ("OOM", "ERR")
+        assert megabytes >= 20
         cluster.wait_until_level(TIMEOUT_S)
         assert all(node.process() for node in cluster.nodes)
