@@ -18,7 +18,7 @@ from functools import partial
 from types import FrameType
 from typing import Final
 
-from ironkv.errors import CommandError, NotAvailable, ReplyError, internal_error
+from ironkv.errors import MACHINE_IS_FULL, CommandError, NotAvailable, ReplyError, internal_error
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub.pubsub import PubSub
@@ -34,6 +34,7 @@ from ironkv.server.client import Client
 from ironkv.server.read_timer import ReadTimer
 from ironkv.server.server import Server
 from ironkv.server.trials import MeteredRequest
+from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.costs.write_meter import Interrupted, LacksMemory, Refused
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.call_stats import CallStats
@@ -58,6 +59,10 @@ from ironkv.system.threads import interrupt_thread, take_interruption
 
 WATCH_S: Final = 0.01
 """Seconds between two looks at the command that a script is running in its thread."""
+LONG_ARGUMENTS: Final = 1 << 20
+"""Bytes of a script's arguments from which their copies may exceed the memory that a node keeps free."""
+ARGUMENT_COPIES: Final = 8
+"""Copies of an argument that a script passes to a write: in Lua, back from it, on the draft, as an effect."""
 
 
 class TakesLong(ScriptInterrupt):
@@ -290,6 +295,8 @@ class Runner:
         calls = len(self._command_stats.commands)
         failures = len(self._command_stats.failed)
         context = self._context(call, self._poll_slice, self._command_stats)
+        if not self._holds_arguments(call):
+            return ScriptResult(self, call, _refusal(call, MACHINE_IS_FULL.as_reply()), context, None)
         began_ns = clock.stopwatch_ns()
         self._slice_ends_ns = began_ns + budget.SLICE_NS
         try:
@@ -299,6 +306,18 @@ class Runner:
             raise
         finally:
             charged.spend(clock.stopwatch_ns() - began_ns)
+
+    def _holds_arguments(self, call: ScriptCall) -> bool:
+        """Return whether the machine has room for the copies of a script's arguments.
+
+        Lua's own limit may be a second old, and a failed allocation for an argument ends the process.
+        """
+        if isinstance(call.original, Transaction):
+            scripts = [part for part in call.original.parts if type(part) is list and find(part).runs_lua]
+            size = max((sum(map(len, script)) for script in scripts), default=0)
+        else:
+            size = sum(map(len, call.original)) if call.command.runs_lua else 0
+        return size < LONG_ARGUMENTS or self._admission.machine_holds(Cost(0, 0, ARGUMENT_COPIES * size))
 
     def _poll_slice(self) -> None:
         """Raise TakesLong if the call has used up its time on the event loop."""

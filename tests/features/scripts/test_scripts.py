@@ -506,6 +506,20 @@ def test_follower_measures_its_memory_for_the_replies_of_a_transaction(
     assert reply[1] == 1 if is_answered else reply.startswith("-OOM this machine")
 
 
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_a_script_does_not_begin_without_room_for_the_copies_of_its_arguments(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_transaction: bool
+) -> None:
+    request = "EVAL return#ARGV[1] 0 " + "x" * (2 << 20)
+    requests = ("MULTI", request, "EXEC") if is_transaction else (request,)
+    for free, expected in ((14 << 20, "too little free memory"), (1 << 30, str(2 << 20))):
+        monkeypatch.setattr(machine_memory, "available_bytes", lambda unused, free=free: free)
+        cluster.advance(1_100)
+        client = leader.client().send(*requests)
+        cluster.advance(200)
+        assert expected in str(client.take()[-1])
+
+
 # -- one run at a time
 
 
