@@ -359,6 +359,12 @@ class Runner:
             refusal = refusal_of_write(sharding, write)
             if refusal is not None:
                 return ScriptResult(self, call, refusal, context, None)
+        # The memory may have filled up since the admission. The scripts of a transaction must not fail for
+        # that while its other writes take effect: Redis judges them all at once.
+        if (no_room := context.no_room) is not None and isinstance(original, Transaction):
+            commands = (find(part) for part in original.parts if type(part) is list)
+            if any(command.is_refused_for(no_room) for command in commands):
+                return ScriptResult(self, call, aborted(no_room.as_reply()), context, None)
         value: Reply
         self.context = context
         encoding_limits.active = db.keyspace.tables.encoding_limits

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.errors import Fault
+from ironkv.errors import OUT_OF_MEMORY, Fault
 from ironkv.features.memory import machine_memory
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.server.budget import TURN_NS, Budget
@@ -518,6 +518,25 @@ def test_a_script_does_not_begin_without_room_for_the_copies_of_its_arguments(
         client = leader.client().send(*requests)
         cluster.advance(200)
         assert expected in str(client.take()[-1])
+
+
+def test_a_transaction_is_refused_as_a_whole_if_the_memory_fills_up_before_it_runs(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = leader.client()
+    client.ask("MULTI", "APPEND a x", "EVAL redis.call('set','b',1) 0")
+    runner = leader.features.scripts.runner
+    make_context = runner._context
+
+    def when_full(*arguments: Any) -> object:
+        context = make_context(*arguments)
+        context.no_room = OUT_OF_MEMORY
+        return context
+
+    monkeypatch.setattr(runner, "_context", when_full)
+    (reply,) = client.ask("EXEC")
+    assert reply.startswith("-EXECABORT Transaction discarded because of: OOM")
+    assert client.ask("EXISTS a b") == [0]
 
 
 # -- one run at a time
