@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
 import resource
 from functools import cache
 from pathlib import Path
@@ -17,6 +19,9 @@ RESERVE: Final = 64 << 20
 """Bytes that stay free for the log's caches, for snapshots and for deletes."""
 QUERY_RESERVE_SHARE: Final = 0.5
 """Share of that reserve that a read may take. It gives the memory back, and must work on a full node."""
+M_MMAP_THRESHOLD: Final = -3
+"""Parameter of glibc's `mallopt`: the size from which a block gets a mapping of its own."""
+MAPPED_FROM: Final = 128 << 10
 
 _container_limit: Final = cache(memory_limit)
 
@@ -55,6 +60,19 @@ def below_limits() -> int:
             if field in own:
                 free = min(free, limit - own[field])
     return free - RESERVE
+
+
+def spare_address_space() -> None:
+    """Let large blocks give their addresses back when they are freed, if `ulimit` counts addresses.
+
+    glibc soon takes blocks of up to 32 MB from its heap, which shrinks only at its end. The gaps take no
+    memory, but they count for `ulimit -d` and `-v`, and Python's small objects cannot use them. A node that
+    has once held 300 MB of long lists would stay nearly full after they are deleted.
+    """
+    limits = (resource.getrlimit(each)[0] for each in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
+    if any(limit != resource.RLIM_INFINITY for limit in limits):
+        with contextlib.suppress(AttributeError):  # another C library
+            ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, MAPPED_FROM)
 
 
 def _fields(path: str) -> dict[str, int]:

@@ -54,6 +54,7 @@ class NodeMemory(Feature):
         super().__init__(server)
         group = self.group
         cron = self.group.cron
+        machine_memory.spare_address_space()
         self._admission = server.admission
         self._admission.memory.provide(self)
         self._judged_limit = 0
