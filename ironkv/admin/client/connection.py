@@ -11,6 +11,7 @@ import ssl
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, ClassVar, Self
 
@@ -230,10 +231,21 @@ class Client(ReplyReader):
         began = time.monotonic()
         while True:
             try:
-                return self.socket.recv(maximum)
+                return self._receive_once(maximum)
             except TimeoutError:
                 if self._keeps_waiting is None or not self._keeps_waiting(time.monotonic() - began):
                     raise
+
+    def _receive_once(self, maximum: int) -> bytes:
+        """Return the next bytes, or none at the end of the connection.
+
+        With TLS, the first BrokenPipeError may be that of another connection which this thread has used
+        before. Python leaves it in OpenSSL's queue of errors (CPython issue 148594).
+        """
+        for _ in range(2):
+            with suppress(BrokenPipeError):
+                return self.socket.recv(maximum)
+        return b""
 
 
 def mapped(reply: Any) -> dict[str, Any]:
