@@ -101,11 +101,18 @@ def try_traced(keyspace: Keyspace, args: Args, on_call: Callable[..., Any]) -> N
             sys.settrace(before)
 
 
+def skip_if_closing(frame: FrameType, event: str, argument: Any) -> None:
+    """Stop tracing a generator that is being freed. Python ignores an exception there, so no write ends."""
+    if event == "exception" and argument[0] is GeneratorExit:
+        frame.f_trace_lines = False
+
+
 def count_lines(keyspace: Keyspace, args: Args) -> Counter[Line]:
     """Run a write on a draft. Return how often it has reached each line at which the signal may end it."""
     reached: Counter[Line] = Counter()
 
     def on_line(frame: FrameType, event: str, argument: object) -> Any:
+        skip_if_closing(frame, event, argument)
         if event == "line":
             reached[frame.f_code, frame.f_lineno] += 1
         return on_line
@@ -121,6 +128,7 @@ def end_at(keyspace: Keyspace, args: Args, line: Line, turn: int) -> bool:
 
     def on_line(frame: FrameType, event: str, argument: object) -> Any:
         nonlocal left
+        skip_if_closing(frame, event, argument)
         if event == "line" and frame.f_lineno == number:
             left -= 1
             if not left:
