@@ -240,9 +240,13 @@ class Client(ReplyReader):
         """Return the next bytes, or none at the end of the connection.
 
         With TLS, the first BrokenPipeError may be that of another connection which this thread has used
-        before. Python leaves it in OpenSSL's queue of errors (CPython issue 148594).
+        before. Python leaves it in OpenSSL's queue of errors (CPython issue 148594), and empties that queue
+        only when it sets up a connection.
         """
-        for _ in range(2):
+        with suppress(BrokenPipeError):
+            return self.socket.recv(maximum)
+        if isinstance(self.socket, ssl.SSLSocket):
+            self.socket.context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="unused")
             with suppress(BrokenPipeError):
                 return self.socket.recv(maximum)
         return b""

@@ -1,22 +1,48 @@
-"""The client's reaction to an error that belongs to another TLS connection."""
+"""A failure of one TLS connection must not fail another connection of the same thread."""
 
 from __future__ import annotations
 
-from unittest import mock
+import socket
+import ssl
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import trustme
 
 from ironkv.admin.client.connection import Client
 
 
-def client_that_receives(*results: bytes | Exception) -> Client:
-    return Client("node", 6379, connected=mock.Mock(**{"recv.side_effect": results}))
+@pytest.mark.system
+def test_the_broken_pipe_of_another_connection_does_not_fail_a_read() -> None:
+    """Only Python 3.13 and later keep that error, and only with OpenSSL 3.4 or later."""
+    authority = trustme.CA()
+    of_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(of_server)
+    of_client = ssl.create_default_context()
+    authority.configure_trust(of_client)
 
+    def serve() -> None:
+        of_server.wrap_socket(listener.accept()[0], server_side=True).close()
+        with of_server.wrap_socket(listener.accept()[0], server_side=True) as connection:
+            while connection.recv(100):
+                time.sleep(0.1)  # the error shows only in a read that has to wait
+                connection.sendall(b"+PONG\r\n")
 
-def test_a_single_broken_pipe_does_not_fail_a_read() -> None:
-    assert client_that_receives(BrokenPipeError(), b"+PONG\r\n").call("PING") == "PONG"
+    def greet() -> Client:
+        client = Client(*listener.getsockname(), context=of_client)
+        client.call("PING")
+        return client
 
+    def write_until_it_fails(client: Client) -> None:
+        while True:
+            client.send(["PING"])
 
-def test_a_second_one_is_the_end_of_the_connection() -> None:
-    with pytest.raises(ConnectionResetError):
-        client_that_receives(BrokenPipeError(), BrokenPipeError()).call("PING")
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(2) as pool:
+        pool.submit(serve)
+        with Client(*listener.getsockname(), context=of_client) as closed:
+            for _ in range(2):  # the first failure may be a reset
+                with pytest.raises((ConnectionError, ssl.SSLError)):
+                    write_until_it_fails(closed)
+        with pool.submit(greet).result() as healthy:
+            assert healthy.call("PING") == "PONG"
