@@ -28,7 +28,8 @@ from ironkv.state.slots import slot_of
 class _Machine:
     """Room in the machine, whatever `maxmemory` says. Implements `WriteRoom`."""
 
-    limits_data = False
+    limits_data = True
+    """Makes the meter note what each write stores, so that a later delete can give it back."""
 
     def __init__(self, room: WriteRoom) -> None:
         self._room = room
@@ -100,6 +101,8 @@ class PartWrites:
                         meter.run(row, db, [*args], draft.now_ms, source_commands.apply)
                     else:
                         source_commands.apply(db, [*args], draft.now_ms)
+                        if meter.stored:
+                            meter.release(row, db, args)
             except (MemoryError, LacksMemory):
                 return False
             except Refused as refused:
