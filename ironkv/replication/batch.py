@@ -219,6 +219,18 @@ class Batch:
         else:
             self.expect_replies(owner, 1)
 
+    def release(self) -> None:
+        """Drop the contents once all replies are delivered.
+
+        Receivers keep their last batch because they need its index. Its commands must not stay in memory, and
+        a batch that still named its receivers would form a cycle with them.
+        """
+        self.items = []
+        self.owners = []
+        self.counts = []
+        self.replies = []
+        self.receipts = ()
+
     def answered(self) -> Iterator[Args | Item]:
         """Return the items that get a reply."""
         return (item for item in self.items if not isinstance(item, int))

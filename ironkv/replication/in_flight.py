@@ -180,13 +180,7 @@ class InFlight:
                     self._report(owner.deliver, error)
                     owner.abandon()
                 at += count
-            # Receivers keep their last batch because they need its index. Its commands must not stay in
-            # memory.
-            batch.items = []
-            batch.owners = []
-            batch.counts = []
-            batch.replies = []
-            batch.receipts = ()
+            batch.release()
         if not batches:
             self._orphaned = False
 

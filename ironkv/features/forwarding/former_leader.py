@@ -103,7 +103,7 @@ class _TakenItems(State):
     """Position in `batch.items` of the first item that is not forwarded or answered yet."""
 
     def on_leave(self, client: Client) -> None:
-        self.batch.items = []  # they may refer to the departed client, which refers to the batch
+        self.batch.release()
 
 
 class FormerLeader:
@@ -189,7 +189,7 @@ class FormerLeader:
         request_group = self._next_group(taken)
         if request_group is None:
             client.pending_bytes = 0
-            taken.batch.items = []
+            taken.batch.release()
         else:
             if (tracked := client.state(TrackedClient)) is not None:
                 reads = [(CachedRead(command, tracked), args) for command, args in request_group.commands]
