@@ -99,7 +99,7 @@ A proxy of version 0.4.0 asks in that way first, and recognizes a shard by exact
 """
 OUT_OF_MEMORY: Final = NoRoom("OOM command not allowed when used memory > 'maxmemory'.")
 """Reply to commands that add data while the leader's memory is full."""
-MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: the leader's machine has too little free memory")
+MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: a node has too little free memory")
 """Reply to a write that the leader could not hold, whatever `maxmemory` is."""
 NO_ROOM_FOR_QUERY: Final = (
     "OOM the node has too little free memory for this query: ask for fewer or smaller values"

@@ -23,6 +23,7 @@ docs/internals/forwarding.md shows the messages of one request.
         OPEN     0                      Asks for a session.
         RESUME   remote, serial, ticket, user   Asks which requests of a group have happened.
         OFFER    priority, applied      The sender would lead; with priority 0, it would not (`priority`).
+        FREE_MEMORY  applied, bytes     What the sender's limit leaves (`features.memory.free_memory`).
         CHOSEN   term                   An operator has named the leader of this term (`priority`).
     between any two nodes (`barriers`)
         APPLY    number                 Asks for APPLIED once all that is committed now is applied.
@@ -99,6 +100,7 @@ KEYS_READ: Final = 29
 OFFER: Final = 32
 CHOSEN: Final = 33
 TRANSFERRED: Final = 34
+FREE_MEMORY: Final = 35
 AUDIT: Final = 48
 ARCHIVED: Final = 64
 ARCHIVE_TROUBLE: Final = 65

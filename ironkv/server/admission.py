@@ -11,13 +11,14 @@ Four terms recur:
     charge   The work and memory that a request adds to the account of its batch (`Cost`).
     credit   The bytes that writes may add before the memory must be measured again (`Proposals.credit`).
 
-Admission judges a write by the request alone, and never by the values of the keys. For example:
+Admission estimates the cost of a write from the request alone, never from the values of keys. For example:
 
     SET k v            is `+plain`: the cost follows from the arguments. The write is charged and logged.
     SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
     SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
                        refused, or made to wait for an eviction.
     HSET h f v         is plain, but may unpack the hash for good. So the number in flight is limited.
+    SADD s m           is plain, too, but gets a trial if a node has no room for the next hash table of `s`.
     MULTI ... EXEC     gets a trial if one of its writes needs one, or if it has very many writes.
     EXPIRE k 60        is charged like SET. It works above `maxmemory`, but only within the margin.
     EVAL ...           runs on a draft, and the log gets only the effects of the script.
@@ -53,12 +54,14 @@ from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import (
     FREE,
+    UNKNOWN,
     UNPACKED_BYTES,
     WORD_BYTES,
     Cost,
     Sizes,
     cost_of_request,
     cost_of_state,
+    next_table_bytes,
 )
 from ironkv.state.commands.costs.write_meter import WriteMeter, refusal_for_length
 from ironkv.state.commands.table import LONG_REQUEST, WRITE, Args, Command
@@ -94,7 +97,9 @@ class MemoryRoom(NamedTuple):
     data: int
     """Up to `maxmemory` and the margin above it."""
     machine: int
-    """Up to what the machine or the container can hold."""
+    """Up to what the machine or the container can hold, on the voter that has the least."""
+    table: int
+    """The same for one new hash table, or `UNKNOWN` if any table would fit."""
     unnoticed: int
     """Up to the point at which `Admission.no_room` must be checked again."""
     evictable: int
@@ -206,7 +211,7 @@ class Admission:
         """Credit at the last measurement. The difference to `Proposals.credit` was spent since then."""
         self._is_fresh = False
         """Whether there was a measurement since the last call of `forget`."""
-        self._room = MemoryRoom(0, 0, 0, 0)
+        self._room = MemoryRoom(0, 0, 0, 0, 0)
         """Room at the last measurement, minus the charges of the writes that were not yet applied then."""
         self._enlarging = 0
         """Sum of `Cost.enlarging` for the writes that the last measurement has not seen."""
@@ -262,7 +267,8 @@ class Admission:
         in_flight = self._proposals.unresolved()
         charged = sum(batch.memory for batch in in_flight)
         self._enlarging = sum(batch.enlarging for batch in in_flight)
-        self._room = room._replace(data=room.data - charged, machine=room.machine - charged)
+        table = room.table if room.table == UNKNOWN else room.table - charged
+        self._room = room._replace(data=room.data - charged, machine=room.machine - charged, table=table)
         # A write within the credit skips the exact checks, so the credit must be safe for a single write of
         # that size. Such a write needs three further copies of the request, and takes about 10 ns a byte.
         free = min(self._room.data, self._room.machine // 4, self.limits.write_ns // 10)
@@ -272,6 +278,12 @@ class Admission:
     def limits_data(self) -> bool:
         """Whether `maxmemory` is set."""
         return self._group.settings.limits.maxmemory > 0
+
+    @property
+    def table_bytes(self) -> int:
+        """Bytes that one new hash table may take; `UNKNOWN` if any table would fit."""
+        table = self._room.table
+        return table if table == UNKNOWN else table - (self._granted - self._proposals.credit)
 
     def process_bytes(self) -> int:
         """Return the present size of the process."""
@@ -326,6 +338,8 @@ class Admission:
             return Undecided.WAIT
         if cost.work < ENTRY_WORK_NS and (cost.memory <= self._proposals.credit or self._has_credit(cost)):
             if command.enlarges and not cost.needs_trial:
+                if self._room.table != UNKNOWN and self._lacks_table(command, requests, index):
+                    cost += Cost(self._trial_ns, needs_trial=True)
                 cost = self._with_enlarging(cost, len(requests))
                 # A pipeline waits instead. That is cheaper than a trial, and if the memory does fill up, its
                 # other writes are refused here, and not one by one with a draft each.
@@ -391,6 +405,12 @@ class Admission:
                 return cost + Cost(self._trial_ns, needs_trial=True)
         self._enlarging += count
         return Cost(cost.work, cost.memory, cost.scratch, False, count)
+
+    def _lacks_table(self, command: Command, requests: list[Args], index: int) -> bool:
+        """Return whether writes add to a collection for whose next hash table a voter has no room."""
+        db = self._keyspace.database(index)
+        largest = max([next_table_bytes(command, db, args) for args in requests])
+        return largest > 0 and largest > self.table_bytes
 
     def _holds_unpacked(self, count: int, memory: int = 0) -> bool:
         """Return whether there is room for `count` values that are no longer packed, and for `memory`."""
@@ -463,6 +483,9 @@ class Admission:
         if not self._has_room(cost):
             return None
         needs_trial = needs_trial or self.limits.must_measure(writes)
+        if enlarging and self._room.table != UNKNOWN and not needs_trial:
+            adding = (each for each in commands if each[0].route is WRITE and each[0].enlarges)
+            needs_trial = any(self._lacks_table(command, [args], index) for command, args, index in adding)
         # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
         # than a pipeline does.
         work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)

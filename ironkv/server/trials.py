@@ -5,7 +5,7 @@ estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md).
 logged unseen. A batch with any other write waits until the whole log is applied. Its writes then run on a
 draft, in order and by the same code as on the replicas, and a `WriteMeter` measures those that are not plain.
 A transaction of very many plain writes is tried, too (`Limits.must_measure`). So are plain writes that
-might fill the memory by making packed values too large (`Cost.enlarging`).
+might fill the memory by making packed values too large (`Cost.enlarging`), or by making a hash table double.
 
 The trial of a batch stops at the first request that does not simply pass. The batch ends there:
 
@@ -265,7 +265,7 @@ class Trials:
         else:
             reply = self._run_plain(command.handler, db, args, now_ms)
         if command.enlarges:
-            self._meter.count_unpacked(db.keyspace)
+            self._meter.count_enlarging(command, db, args)
         return reply
 
     def _try_subcommand(self, db: Database, args: Args, now_ms: int) -> Reply:
@@ -301,7 +301,7 @@ class Trials:
         if meter.stored and not is_tried:
             meter.release(command, db, args)
         if command.enlarges:
-            meter.count_unpacked(db.keyspace)
+            meter.count_enlarging(command, db, args)
         return reply
 
     def _begin_request(self) -> None:

@@ -49,6 +49,7 @@ CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 LAZY_FREE: Final = ("tests/features/memory/test_lazy_free.py",)
 PRESSURE: Final = ("tests/features/memory/test_pressure.py",)
+FREE_MEMORY: Final = ("tests/features/memory/test_free_memory.py",)
 JSON_LIMITS: Final = ("tests/modules/json/test_limits.py",)
 DROPS: Final = ("tests/modules/search/node/test_drop.py",)
 BROKEN_INDEXES: Final = ("tests/modules/search/node/test_broken_indexes.py",)
@@ -3285,6 +3286,41 @@ PLANTS: Final = (
         "self._persistence.give_up_snapshot()",
         "pass",
         PRESSURE,
+    ),
+    Plant(
+        "free memory: the leader ignores its followers",
+        "features/memory/free_memory.py",
+        "return min(machine_memory.available_bytes(unused), of_followers)",
+        "return machine_memory.available_bytes(unused)",
+        FREE_MEMORY,
+    ),
+    Plant(
+        "free memory: the report of a frozen follower counts for ever",
+        "features/memory/free_memory.py",
+        " if now_s < report.valid_until_s",
+        "",
+        FREE_MEMORY,
+    ),
+    Plant(
+        "free memory: a follower that lags seems to have more",
+        "features/memory/free_memory.py",
+        "_Report(size + free,",
+        "_Report(present + free,",
+        FREE_MEMORY,
+    ),
+    Plant(
+        "free memory: a plain write makes a table double without room",
+        "server/admission.py",
+        "return largest > 0 and largest > self.table_bytes",
+        "return False",
+        FREE_MEMORY,
+    ),
+    Plant(
+        "free memory: a script makes a table double without room",
+        "state/commands/costs/write_meter.py",
+        "if room != UNKNOWN and next_table_bytes(",
+        "if False and next_table_bytes(",
+        FREE_MEMORY,
     ),
     Plant(
         "pressure: a snapshot copies a slot without asking for room",

@@ -43,7 +43,13 @@ def simulate(*words: str, hash_seed: str = "0") -> str:
 
 
 def test_each_drawn_constant_exists() -> None:
-    for path in (*knobs.CONSTANTS, *knobs.OF_QUERIES, *knobs.IN_FLIGHT, *knobs.LIMITS):
+    for path in (
+        *knobs.CONSTANTS,
+        *knobs.OF_QUERIES,
+        *knobs.IN_FLIGHT,
+        *knobs.LIMITS,
+        *knobs.OF_MEMORY_LIMITS,
+    ):
         assert knobs.holders(path)
 
 

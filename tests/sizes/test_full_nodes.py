@@ -49,6 +49,15 @@ def grow_a_set(client: Client) -> None:
     raise AssertionError("the set is too large for the node")
 
 
+def add_strings_until_refused(client: Client) -> None:
+    for number in range(MEMORY_MB // 10):
+        (reply,) = client.pipeline([("SETRANGE", number, 10 << 20, "x")])
+        if isinstance(reply, ErrorReply):
+            assert reply.code == "OOM"
+            return
+    raise AssertionError("the strings are too large for the node")
+
+
 def save_lists_in_one_slot(client: Client) -> None:
     for _ in range(5):
         client.call("RPUSH", "{a}0", *[1] * 100_000)
@@ -75,6 +84,7 @@ def save_a_huge_element(client: Client) -> None:
     ("fill", "has_maxmemory"),
     [
         (grow_a_set, True),
+        (grow_a_set, False),
         (flush_and_refill, False),
         (save_lists_in_one_slot, False),
         (change_a_filter_during_a_snapshot, False),
@@ -98,6 +108,25 @@ def test_nodes_survive_and_start_again(
             node.start()
         with cluster.wait_for_leader(TIMEOUT_S).connect(TIMEOUT_S) as client:
             assert client.call("DBSIZE") == keys
+        cluster.wait_until_level(TIMEOUT_S)
+        assert all(node.process() for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("fill", [grow_a_set, add_strings_until_refused])
+def test_followers_survive_a_leader_with_more_memory(tmp_path: Path, fill: Callable[[Client], None]) -> None:
+    cluster = Cluster(3, parent=tmp_path, settings={"limits": {"maxmemory": 0}})
+    large, *small = cluster.nodes
+    for node in small:
+        node.command = sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"
+    with cluster:
+        if (leader := cluster.wait_for_leader(TIMEOUT_S)) is not large:
+            cluster.wait_until_level(TIMEOUT_S)
+            with leader.connect(TIMEOUT_S) as client:
+                client.call("RAFT", "TRANSFER", large.id)
+        wait_for(lambda: cluster.wait_for_leader(TIMEOUT_S) is large, "the transfer", TIMEOUT_S)
+        with large.connect(TIMEOUT_S) as client:
+            fill(client)
+            client.call("FLUSHALL")
         cluster.wait_until_level(TIMEOUT_S)
         assert all(node.process() for node in cluster.nodes)
 

@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Final
 
 from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.commands.costs.model import UNKNOWN
 from ironkv.system.cgroups import memory_limit
 
-UNLIMITED: Final = 1 << 60
+UNLIMITED: Final = UNKNOWN
 SHARE_OF_MACHINE: Final = 0.25
 """Share of the machine's available memory that writes may take at once. Other nodes may need as much."""
 RESERVE: Final = 64 << 20
@@ -33,7 +34,12 @@ def available_bytes(unused: int) -> int:
     """
     machine = _fields("/proc/meminfo")
     free = int(machine["MemAvailable"] * SHARE_OF_MACHINE) if "MemAvailable" in machine else UNLIMITED
-    return min(free - RESERVE, below_limits()) + min(unused, RESERVE // 2)
+    return min(free - RESERVE, below_limits()) + reusable_bytes(unused)
+
+
+def reusable_bytes(unused: int) -> int:
+    """Return the part of the `unused` bytes of the process that counts as room for writes."""
+    return min(unused, RESERVE // 2)
 
 
 def free_for_query() -> int:

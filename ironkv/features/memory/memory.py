@@ -12,6 +12,7 @@ from ironkv.features.memory import buffers, cycles, machine_memory
 from ironkv.features.memory.counted_memory import CountedMemory
 from ironkv.features.memory.defragmenter import Defragmenter
 from ironkv.features.memory.eviction import SETTINGS, Eviction
+from ironkv.features.memory.free_memory import FreeMemory
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.features.memory.lazy_free import LazyFree
 from ironkv.features.memory.pressure import MemoryPressure
@@ -62,13 +63,15 @@ class NodeMemory(Feature):
         self.counted = CountedMemory(
             self.keyspace, lambda: buffers.log_bytes(group), lambda: buffers.client_bytes(server.clients)
         )
-        self.for_writes = RoomForWrites(self.settings, self.counted)
+        self.free = FreeMemory(group, server.presence)
+        self.for_writes = RoomForWrites(self.settings, self.counted, self.free)
         self.eviction = Eviction(group, self.counted, self.check)
         group.events.disk_changed.subscribe(self._admission.renew_no_room)
-        group.events.copying_entry.subscribe(_check_copies)
+        group.events.copying_entry.subscribe(self._check_copies)
         # A new leader must measure its memory at once. The driver raises this event as guarded work, where an
         # exception would end the process, so the check is contained.
         group.events.role_changed.subscribe(partial(group.scheduler.contain, self.check))
+        group.events.role_changed.subscribe(partial(group.scheduler.contain, self.free.report))
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
         lazy_free = LazyFree(group)
         cron.every(1.0, lazy_free.renew_allowance)
@@ -156,6 +159,15 @@ class NodeMemory(Feature):
     def make_room(self, size: int, spared: set[bytes]) -> int:
         return self.eviction.make_room(size, spared)
 
+    def _check_copies(self, size: int) -> None:
+        """Raise NoRoom if a voter cannot hold `size` bytes for the copies of an entry.
+
+        Admission does not ask this for writes that take no memory, such as a DEL of a huge name. Once the
+        entry is in the log, a lack of memory would stop the node.
+        """
+        if size > self.free.for_writes():
+            raise NoRoom(str(MACHINE_IS_FULL))  # the traceback of a shared error would keep the entry alive
+
     # -- reports
 
     def usage(self) -> MemoryUsage:
@@ -223,16 +235,6 @@ class NodeMemory(Feature):
             buffers.drop_log_caches(self.group)
         process_memory.return_pages()
         return OK
-
-
-def _check_copies(size: int) -> None:
-    """Raise NoRoom if the machine cannot hold `size` bytes for the copies of an entry.
-
-    Admission does not ask this for writes that take no memory, such as a DEL of a huge name. Once the entry
-    is in the log, a lack of memory would stop the node.
-    """
-    if size > machine_memory.available_bytes(process_memory.unused):
-        raise NoRoom(str(MACHINE_IS_FULL))  # the traceback of a shared error would keep the entry alive
 
 
 def human(size: int) -> str:

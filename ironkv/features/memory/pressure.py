@@ -1,9 +1,10 @@
 """Memory pressure: what a node holds beside its state gives way to the entries that it must apply.
 
-The leader admits a write by its own memory. Another node may hold much more at that entry: a flushed database
-that the leader has freed long ago, or the old values that its own snapshot keeps. That node cannot refuse the
-entry. So every node checks its memory between two entries while it holds anything of that kind, and lets go
-of it if memory is short. None of this is state, so the result of an entry stays the same (decision 69).
+When a node applies an entry, it may hold much more than the leader did: a flushed database that the leader
+has freed long ago, or the old values that its own snapshot keeps. That node cannot refuse the entry, and its
+reports come too late (`free_memory`). So every node checks its memory between two entries while it holds
+anything of that kind, and lets go of it if memory is short. None of this is state, so the result of an entry
+stays the same (decision 69).
 """
 
 from __future__ import annotations

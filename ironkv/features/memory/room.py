@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Final
 from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import machine_memory
 from ironkv.server.admission import MemoryRoom
-from ironkv.state.commands.admin.process_memory import URGENT, USUAL, process_memory
+from ironkv.state.commands.admin.process_memory import URGENT, USUAL
 from ironkv.state.import_limit import import_limit
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
     from ironkv.features.memory.counted_memory import CountedMemory
+    from ironkv.features.memory.free_memory import FreeMemory
 
 MARGIN_MIN: Final = 48 << 20
 MARGIN_SHARE: Final = 0.075
@@ -30,9 +31,10 @@ IMPORTING: Final = 0.05
 class RoomForWrites:
     """Decision whether commands may add data."""
 
-    def __init__(self, settings: Settings, memory: CountedMemory) -> None:
+    def __init__(self, settings: Settings, memory: CountedMemory, free: FreeMemory) -> None:
         self._settings = settings
         self._memory = memory
+        self._free = free
         self._on_disk: NotAvailable | None = None
         self._memory_full = False
         self._limit = self._base = 0
@@ -59,11 +61,12 @@ class RoomForWrites:
         """Return the room for writes, after writes of `admitted` bytes. This includes `check_memory`."""
         limit = self._settings.limits.maxmemory
         memory = self._memory
-        machine = machine_memory.available_bytes(process_memory.unused)
+        machine = self._free.for_writes()
+        table = self._free.for_table()
         if not limit:
             self._limit = 0
             self._memory_full = False
-            return MemoryRoom(machine_memory.UNLIMITED, machine, machine_memory.UNLIMITED, 0)
+            return MemoryRoom(machine_memory.UNLIMITED, machine, table, machine_memory.UNLIMITED, 0)
         margin = max(MARGIN_MIN, int(limit * MARGIN_SHARE))
         if self._measurement != memory.measurements:
             self._unmeasured = 0
@@ -82,8 +85,8 @@ class RoomForWrites:
         # If deleted data frees less than estimated, the writes that took its room would exceed the margin.
         data = self._base + margin - used - memory.uncertain
         if evicts:
-            return MemoryRoom(data, machine, data, max(0, used - memory.empty))
-        return MemoryRoom(data, machine, max(limit - used, UNNOTICED_MIN), 0)
+            return MemoryRoom(data, machine, table, data, max(0, used - memory.empty))
+        return MemoryRoom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0)
 
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.
@@ -94,7 +97,7 @@ class RoomForWrites:
         """
         limit = self._settings.limits.maxmemory
         memory = self._memory
-        machine = machine_memory.available_bytes(process_memory.unused)
+        machine = self._free.for_writes()
         if not limit:
             return machine
         memory.notice_clears()

@@ -20,7 +20,7 @@ from typing import Any
 from unittest import mock
 
 from ironkv.config.settings import Settings, validate
-from ironkv.features.memory import pressure
+from ironkv.features.memory import free_memory, machine_memory, pressure
 from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.node.exceptions import Unexpected, no_countdown
@@ -120,6 +120,11 @@ class Cluster:
         if self.is_tight:
             self.knobs.settings |= scenes.TIGHT_SETTINGS
             self.knobs.constants |= scenes.TIGHT_CONSTANTS
+        may_have_limits = self.is_tight and seed not in seeds.WITHOUT_MEMORY_LIMITS
+        self.has_memory_limits = may_have_limits and self.knobs.chance("memory limits").random() < 0.5
+        """Whether the nodes run in containers, so that followers report their free memory."""
+        if self.has_memory_limits:
+            self.knobs.draw_for_memory_limits()
         if self.is_serial:  # the oracle compares with Redis, which has no such limit
             self.knobs.settings.pop(documents.SIZE_LIMIT, None)
         self.is_attended = seed not in seeds.UNATTENDED and not self.is_feed_history
@@ -615,6 +620,15 @@ class Cluster:
             """Let the shortage of `REFERENCE_BYTES` end with the storm: a member may wait for a snapshot."""
             return not self.stormy or has_room(size)
 
+        def below_limits() -> int:
+            """Let each node have a limit. In the storm it is sometimes nearly reached, or exceeded."""
+            if not self.has_memory_limits:
+                return machine_memory.UNLIMITED
+            if self.stormy and limits.random() < 0.1:
+                return limits.choice((-1, 200, 5_000))
+            return scenes.TIGHT_MACHINE_BYTES
+
+        limits = self.knobs.chance("free memory")
         has_room = pressure._has_room_for_snapshot
         memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else 1 << 40)
         with (
@@ -628,6 +642,7 @@ class Cluster:
             source.applied(self),
             lifecycle.applied(),
             mock.patch.object(pressure, "_has_room_for_snapshot", has_room_for_snapshot),
+            mock.patch.object(free_memory, "below_limits", below_limits),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),
         ):
             try:

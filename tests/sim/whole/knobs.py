@@ -222,6 +222,14 @@ OF_QUERIES: Final[Table] = {
 }
 """Thresholds that also change what the clients of indexes send and meet (`searches.py`)."""
 
+OF_MEMORY_LIMITS: Final[Table] = {
+    "features.memory.free_memory.REPORT_S": (0.0, 0.2),
+    "features.memory.free_memory.VALID_S": (0.1, 0.5),
+    "features.memory.free_memory.SIZES_KEPT": (1, 3),
+    "state.commands.costs.model.TABLE_ELEMENTS_MIN": (1, 3),
+}
+"""Thresholds of runs whose nodes have little memory, so that any write may get OOM."""
+
 IN_FLIGHT: Final[Table] = {
     "state.machine.receipts.IN_FLIGHT_BYTES": (0, 30),
     "state.machine.receipts.LOGGED_REPLIES": (1,),
@@ -296,6 +304,10 @@ class Knobs:
     def draw_for_queries(self) -> None:
         """Draw `OF_QUERIES`. Few runs have indexes, so half of these get each threshold."""
         self.constants |= self._draw(OF_QUERIES, 0.5)
+
+    def draw_for_memory_limits(self) -> None:
+        """Draw `OF_MEMORY_LIMITS`. Few runs have such limits, so most of these get each threshold."""
+        self.constants |= self._draw(OF_MEMORY_LIMITS, 0.8)
 
     def draw_limits(self) -> None:
         """Draw `LIMITS`. The serial oracle cannot have them, because its Redis refuses no such write."""

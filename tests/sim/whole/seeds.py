@@ -37,3 +37,5 @@ WITHOUT_WORKERS: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs had workers that leave."""
 WITHOUT_FILTERS: Final = frozenset(FAILED[: FAILED.index(9300005) + 1])
 """Seeds that failed before runs had the clients of `filters` and `restores`, and drew `knobs.LIMITS`."""
+WITHOUT_MEMORY_LIMITS: Final = frozenset(FAILED[: FAILED.index(960729271054) + 1])
+"""Seeds that failed before runs had nodes with limited memory."""

@@ -65,7 +65,7 @@ RETRY_TRANSFER_S: Final = 5.0
 """The same after a failed transfer. It is longer, because the source has to fork for each new transfer."""
 LOST_AFTER_S: Final = 10.0
 """Seconds without the source after which it counts as lost. A new leader or a new link needs much less."""
-NO_MEMORY: Final = "the leader's machine has too little memory for the data of the source"
+NO_MEMORY: Final = "a node has too little memory for the data of the source"
 
 
 class MigrationProgress(NamedTuple):

@@ -14,7 +14,7 @@ from ironkv.modules.json.state.json_type import encoded_size
 from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.commands import source_commands
 from ironkv.state.commands.costs.meter import Limits
-from ironkv.state.commands.costs.model import Cost, cost_of_request
+from ironkv.state.commands.costs.model import UNKNOWN, Cost, cost_of_request
 from ironkv.state.commands.costs.write_meter import LacksMemory, Refused, WriteMeter, WriteRoom
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import TABLE, Args, Command
@@ -30,6 +30,9 @@ class _Machine:
 
     limits_data = True
     """Makes the meter note what each write stores, so that a later delete can give it back."""
+
+    table_bytes = UNKNOWN
+    """The writes of a source cannot be refused one by one, so their hash tables are not checked."""
 
     def __init__(self, room: WriteRoom) -> None:
         self._room = room

@@ -8,12 +8,13 @@ the leader measures the rest (`write_meter`).
 from __future__ import annotations
 
 from binascii import crc_hqx
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 
 from ironkv.errors import CommandError
+from ironkv.state.commands.key_specs import keys_and_uses
 from ironkv.state.commands.table import SHORT_REQUEST, Args, Command
 from ironkv.state.slots import BRACE, slot_of
 from ironkv.state.types.definitions.collection_type import CollectionType
@@ -39,6 +40,15 @@ UNPACKED_BYTES: Final = WORD_BYTES * (ELEMENTS_MAX + STRUCTURE_ELEMENTS)
 
 For example, a packed hash of 128 short fields takes 1 kB. One more field makes it a structure of 17 kB.
 """
+TABLE_BYTES: Final = 120
+"""Most bytes for each element in the next hash table of a collection.
+
+Python builds a new table when the old one is full, with up to six places of 20 bytes for each element. The
+old table is freed only afterwards. Removed elements fill a table, too, so any addition can be the one.
+"""
+TABLE_ELEMENTS_MIN: Final = 1 << 16
+"""Number of elements below which the reserve of a node covers that table."""
+_WITH_TABLES: Final = frozenset({b"hash", b"set", b"zset"})
 
 
 class Cost(Struct, frozen=True, gc=False):
@@ -125,6 +135,28 @@ def cost_of_request(command: Command, args: Args) -> Cost:
     words = len(args)
     work = BYTE_NS * size + command.word_ns * words
     return Cost(work, size + WORD_BYTES * words + command.key_bytes, 3 * size)
+
+
+def next_table_bytes(command: Command, db: Database, args: Args) -> int:
+    """Return the bytes of the largest hash table that a write may have to replace; 0 if all are small.
+
+    No trial sees that memory: a draft puts new elements beside the table. And each replica replaces a table
+    at another write, because a snapshot does not record how full the table is.
+    """
+    largest = 0
+    for key in args[1:2] if command.has_one_key else _keys_that_may_grow(command, args):
+        value: Value = db.values[slot_of(key)].get(key)
+        is_large = value is not None and type(value) is not bytes and len(value) >= TABLE_ELEMENTS_MIN
+        if is_large and value.type_name in _WITH_TABLES:
+            largest = max(largest, TABLE_BYTES * len(value))
+    return largest
+
+
+def _keys_that_may_grow(command: Command, args: Args) -> Iterator[bytes]:
+    """Yield the keys to whose present values a write may add: the target of SMOVE, but not its source."""
+    for key, flags in keys_and_uses(command, args):
+        if "RW" in flags and ("insert" in flags or "update" in flags):
+            yield key
 
 
 def cost_of_state(command: Command, sizes: Sizes, args: Args) -> Cost:

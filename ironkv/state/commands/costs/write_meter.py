@@ -7,6 +7,7 @@ A write that is not `+plain` runs through `WriteMeter.run`, in a trial and in a 
     data      With `maxmemory`, it adds up the values that the write has stored. The size of the process would
               not do: a full cache reuses the pages of evicted keys, and so the process hardly grows.
               Packed values that have become structures count, too, also after a plain write.
+    tables    A write may add to a large collection only if every voter has room for its next hash table.
 
 A handler that never returns is ended by a signal (`check_running`), or from the event loop if it runs in the
 thread of a long script (`must_end_in_thread`). Unlike a read, such a handler may be ended at any point,
@@ -32,7 +33,7 @@ from ironkv.errors import MACHINE_IS_FULL, CommandError, NoRoom, ReplyError, int
 from ironkv.resp.replies import SHORT, Reply, size_of
 from ironkv.state.commands.admin.memory import footprint
 from ironkv.state.commands.costs.meter import HELD_FREE, Limits, TooCostly
-from ironkv.state.commands.costs.model import BYTE_NS, FREE, WORD_BYTES, Cost
+from ironkv.state.commands.costs.model import BYTE_NS, FREE, UNKNOWN, WORD_BYTES, Cost, next_table_bytes
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import WRITE, Args, Command, Handler
 from ironkv.state.keyspace.draft import Draft
@@ -83,6 +84,10 @@ class WriteRoom(Protocol):
     @property
     def limits_data(self) -> bool:
         """Whether `maxmemory` is set."""
+
+    @property
+    def table_bytes(self) -> int:
+        """Bytes that one new hash table may take; `UNKNOWN` if any table would fit."""
 
     def fits(self, cost: Cost, promised: int = 0) -> bool:
         """Return whether there is room for a cost. `promised` bytes of data always fit."""
@@ -334,11 +339,18 @@ class WriteMeter(Struct):
             self._add_data(stored[place] - counted)
         return has_stored
 
-    def count_unpacked(self, draft: Keyspace) -> None:
+    def count_enlarging(self, command: Command, db: Database, args: Args) -> None:
+        """Account for a write that `enlarges`, after it has run on a draft. Raises LacksMemory or Refused."""
+        self._count_unpacked(db.keyspace)
+        room = self.room.table_bytes
+        if room != UNKNOWN and next_table_bytes(command, db, args) > max(room - self.memory, 0):
+            raise Refused(NoRoom(f"{MACHINE_IS_FULL} to enlarge the hash table of such a large collection"))
+
+    def _count_unpacked(self, draft: Keyspace) -> None:
         """Count the structures that have replaced packed values on a draft. Raises LacksMemory.
 
-        Call this after each write that `enlarges`. Most of the structures are soon packed again, and their
-        bytes are then credited. What remains are the values that have become too large for that.
+        Most of the structures are soon packed again, and their bytes are then credited. What remains are the
+        values that have become too large for that.
         """
         assert isinstance(draft, Draft)
         if draft.packing_due:

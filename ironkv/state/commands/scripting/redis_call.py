@@ -612,7 +612,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     if draft.packing_due:
         draft.pack_oldest()
     if command.enlarges and context.meter is not None:
-        context.meter.count_unpacked(draft)
+        context.meter.count_enlarging(command, db, args)
     if draft.counters.changes != before or COUNTS_CHANGES not in command.own_traits:
         context.changed(db.index, draft.logged_form or args)
     return reply
