@@ -23,7 +23,8 @@ docs/internals/forwarding.md shows the messages of one request.
         OPEN     0                      Asks for a session.
         RESUME   remote, serial, ticket, user   Asks which requests of a group have happened.
         OFFER    priority, applied      The sender would lead; with priority 0, it would not (`priority`).
-        FREE_MEMORY  applied, bytes     What the sender's limit leaves (`features.memory.free_memory`).
+        FREE_MEMORY  applied, bytes, has_extra   What the sender's limit leaves, and whether a snapshot or
+                 garbage holds a part of the rest (`features.memory.free_memory`).
         CHOSEN   term                   An operator has named the leader of this term (`priority`).
     between any two nodes (`barriers`)
         APPLY    number                 Asks for APPLIED once all that is committed now is applied.

@@ -61,6 +61,7 @@ from ironkv.state.commands.costs.model import (
     Sizes,
     cost_of_request,
     cost_of_state,
+    largest_enlarged,
     next_table_bytes,
 )
 from ironkv.state.commands.costs.write_meter import WriteMeter, refusal_for_length
@@ -407,10 +408,15 @@ class Admission:
         return Cost(cost.work, cost.memory, cost.scratch, False, count)
 
     def _lacks_table(self, command: Command, requests: list[Args], index: int) -> bool:
-        """Return whether writes add to a collection for whose next hash table a voter has no room."""
+        """Return whether writes may add to a collection for whose next hash table a voter has no room."""
         db = self._keyspace.database(index)
-        largest = max([next_table_bytes(command, db, args) for args in requests])
-        return largest > 0 and largest > self.table_bytes
+        elements = max([largest_enlarged(command, db, args) for args in requests])
+        if not elements:
+            return False
+        # These requests and all writes in flight may add to it. If that is too cautious, the trial passes.
+        in_flight = sum(batch.memory for batch in self._proposals.unresolved())
+        elements += sum(map(len, requests)) + in_flight // WORD_BYTES
+        return next_table_bytes(elements) > self.table_bytes
 
     def _holds_unpacked(self, count: int, memory: int = 0) -> bool:
         """Return whether there is room for `count` values that are no longer packed, and for `memory`."""

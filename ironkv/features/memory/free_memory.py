@@ -15,7 +15,7 @@ import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ironkv.features.memory import machine_memory
-from ironkv.features.memory.machine_memory import RESERVE, UNLIMITED, below_limits
+from ironkv.features.memory.machine_memory import RESERVE, UNLIMITED, below_limits, without_gaps
 from ironkv.features.memory.pressure import holds_extra
 from ironkv.replication import messages
 from ironkv.state.commands.admin.process_memory import process_memory
@@ -30,6 +30,15 @@ log = logging.getLogger(__name__)
 REPORT_S: Final = 1.0
 VALID_S: Final = 4.0
 """Seconds for which a report counts. A follower that freezes while it is full must not stop all writes."""
+GAPS_MAX: Final = 128 << 20
+"""Most bytes of a follower's gaps that count as used.
+
+New data may or may not fit into gaps, and no delete closes them. A follower that has loaded a snapshot beside
+its old keys has as much in gaps as in data. If all of that counted, even an empty cluster could refuse every
+write. With this limit, gaps alone cause no refusal below half of 512 MB. At worst, that follower ends.
+"""
+SMALL_ENTRIES: Final = RESERVE // 2
+"""Bytes of entries that a follower can apply before its snapshot has given way."""
 WARN_EVERY_S: Final = 60.0
 SIZES_KEPT: Final = 256
 """Number of entries for which the leader remembers its own size."""
@@ -40,6 +49,8 @@ TABLE_SHARE: Final = 2
 class _Report(NamedTuple):
     full_at: int
     """Size of the leader's process in bytes at which the follower has only its reserve left."""
+    without_extra: int
+    """The same as of the last report at which the follower held neither a snapshot nor garbage."""
     valid_until_s: float
 
 
@@ -49,8 +60,6 @@ class FreeMemory:
     def __init__(self, group: Group, presence: Presence) -> None:
         self._group = group
         self._presence = presence
-        self._without_extra = RESERVE // 2
-        """Free bytes at the last report at which no snapshot and no garbage held memory."""
         self._reports: dict[str, _Report] = {}
         self._sizes: dict[int, int] = {}
         """Bytes of this process by the index that it had applied, in ascending order of the indexes."""
@@ -61,9 +70,7 @@ class FreeMemory:
 
     def for_writes(self) -> int:
         """Return the bytes that writes may take on every voter, which may be negative."""
-        unused = process_memory.unused
-        of_followers = self._of_followers() + machine_memory.reusable_bytes(unused)
-        return min(machine_memory.available_bytes(unused), of_followers)
+        return min(machine_memory.available_bytes(process_memory.unused), self._of_followers())
 
     def for_table(self) -> int:
         """Return the bytes that a new hash table may take on every voter; UNLIMITED if any table would fit.
@@ -103,19 +110,17 @@ class FreeMemory:
         free = below_limits()
         if leader is None or not group.links.online(leader) or free >= UNLIMITED // 2:
             return
-        if holds_extra(group.keyspace):  # that gives way to small entries, so they need not be refused
-            free = max(free, min(self._without_extra, RESERVE // 2))
-        else:
-            self._without_extra = free
-        group.channel.send(leader, [messages.FREE_MEMORY, group.machine.applied, free])
+        free = max(free, without_gaps() - GAPS_MAX)
+        has_extra = holds_extra(group.keyspace)
+        group.channel.send(leader, [messages.FREE_MEMORY, group.machine.applied, free, has_extra])
 
     def _on_peer_lost(self, peer: str) -> None:
         self._reports.pop(peer, None)
 
     def _on_report(self, peer: str, message: messages.Message) -> None:
-        _, applied, free, *_ = message
-        if (type(applied), type(free)) != (int, int):
-            raise TypeError("a report of free memory consists of two integers")
+        _, applied, free, has_extra, *_ = message
+        if (type(applied), type(free), type(has_extra)) != (int, int, bool):
+            raise TypeError("a report of free memory consists of two integers and a boolean")
         group = self._group
         core = group.driver.core
         # No write is refused for a standby, or for a follower that holds a snapshot beside its old state.
@@ -124,8 +129,13 @@ class FreeMemory:
         present = self._note_size()
         size = next((size for index, size in self._sizes.items() if index >= applied), present)
         now_s = clock.boot_s()
-        self._reports[peer] = _Report(size + free, now_s + VALID_S)
-        if free < 0 and now_s >= self._warns_from_s:
+        full_at = without_extra = size + free
+        if has_extra and peer in self._reports:
+            # That memory gives way between two entries (`pressure`), so small ones need not be refused.
+            without_extra = self._reports[peer].without_extra
+            full_at = max(full_at, min(without_extra, present + SMALL_ENTRIES))
+        self._reports[peer] = _Report(full_at, without_extra, now_s + VALID_S)
+        if full_at - present < SMALL_ENTRIES // 2 and now_s >= self._warns_from_s:
             self._warns_from_s = now_s + WARN_EVERY_S
             log.warning(
                 "%s has nearly reached the limit of its memory, so commands that add data may get OOM: "

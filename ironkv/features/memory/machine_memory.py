@@ -34,12 +34,7 @@ def available_bytes(unused: int) -> int:
     """
     machine = _fields("/proc/meminfo")
     free = int(machine["MemAvailable"] * SHARE_OF_MACHINE) if "MemAvailable" in machine else UNLIMITED
-    return min(free - RESERVE, below_limits()) + reusable_bytes(unused)
-
-
-def reusable_bytes(unused: int) -> int:
-    """Return the part of the `unused` bytes of the process that counts as room for writes."""
-    return min(unused, RESERVE // 2)
+    return min(free - RESERVE, below_limits()) + min(unused, RESERVE // 2)
 
 
 def free_for_query() -> int:
@@ -53,19 +48,25 @@ def free_for_query() -> int:
 
 def below_limits() -> int:
     """Return the bytes that the container and `ulimit` leave to this process, apart from the reserve."""
+    limits = _limits()
+    own = _fields("/proc/self/status") if limits else {}
+    free = (limit - own[field] for field, limit in limits.items() if field in own)
+    return min(free, default=UNLIMITED) - RESERVE
+
+
+def without_gaps() -> int:
+    """Return what `below_limits` would be if the process had only the memory that its objects take."""
+    return min(_limits().values(), default=UNLIMITED) - process_memory.bytes() - RESERVE
+
+
+def _limits() -> dict[str, int]:
+    """Return the limits of this process in bytes, by the field of /proc/self/status that each limits."""
     limits = {
         "RssAnon": _container_limit(),
         "VmSize": resource.getrlimit(resource.RLIMIT_AS)[0],
         "VmData": resource.getrlimit(resource.RLIMIT_DATA)[0],
     }
-    free = UNLIMITED
-    own = None
-    for field, limit in limits.items():
-        if limit is not None and limit != resource.RLIM_INFINITY:
-            own = own or _fields("/proc/self/status")
-            if field in own:
-                free = min(free, limit - own[field])
-    return free - RESERVE
+    return {field: limit for field, limit in limits.items() if limit and limit != resource.RLIM_INFINITY}
 
 
 def spare_address_space() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -33,11 +34,11 @@ ADDING = {
 @pytest.fixture
 def process(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     """Return the `size` of every process, and what the limits leave `free`. The leader's machine is huge."""
-    process = SimpleNamespace(size=100 * MB, free=machine_memory.UNLIMITED)
+    process = SimpleNamespace(size=100 * MB, free=machine_memory.UNLIMITED, gaps=0)
     monkeypatch.setattr(process_memory, "own_bytes", lambda: process.size)
-    monkeypatch.setattr(machine_memory, "reusable_bytes", lambda unused: 0)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 1 << 40)
     monkeypatch.setattr(free_memory, "below_limits", lambda: process.free)
+    monkeypatch.setattr(free_memory, "without_gaps", lambda: process.free + process.gaps)
     return process
 
 
@@ -53,7 +54,7 @@ def is_refusal(reply: object) -> bool:
 
 
 def report(leader: VirtualNode, peer: str, applied: int, free: int) -> None:
-    leader.features.memory.free._on_report(peer, [messages.FREE_MEMORY, applied, free])
+    leader.features.memory.free._on_report(peer, [messages.FREE_MEMORY, applied, free, False])
 
 
 def test_write_must_fit_into_the_followers(
@@ -83,6 +84,15 @@ def test_full_follower_stops_only_writes_that_add_data(
     process.free = 10 * MB
     cluster.advance(2_500)
     assert ask(client, "SET k w") == b"OK"
+
+
+def test_large_gaps_of_a_follower_count_only_in_part(
+    cluster: Cluster, leader: VirtualNode, process: SimpleNamespace
+) -> None:
+    process.free = -40 * MB
+    process.gaps = free_memory.GAPS_MAX + 100 * MB
+    cluster.advance(1_500)
+    assert leader.features.memory.free.for_writes() == 60 * MB
 
 
 def test_new_leader_learns_of_its_followers_at_once(
@@ -137,20 +147,36 @@ def test_snapshot_of_a_follower_stops_no_small_write(
     cluster.advance(2_500)
     assert ask(leader.client(), "SET k v") == b"OK"
     assert is_refusal(ask(leader.client(), f"SETRANGE k {40 * MB} x"))
+    process.size += 100 * MB  # the snapshot cannot give way to more than was free before it began
+    cluster.advance(2_500)
+    assert is_refusal(ask(leader.client(), "SET k v"))
 
 
 # -- hash tables
 
 
+def test_size_of_the_next_table_is_that_of_this_python() -> None:
+    table = dict.fromkeys(range(model.TABLE_ELEMENTS_MIN))
+    size = sys.getsizeof(table)
+    sizes = 0
+    for number in range(len(table), 3 * len(table)):
+        table[number] = None
+        if sys.getsizeof(table) != size:
+            size = sys.getsizeof(table)
+            sizes += 1
+            assert size == pytest.approx(model.next_table_bytes(number), rel=0.01)
+    assert sizes == 2
+
+
 @pytest.fixture
 def large_tables(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the next table of a collection of `MEMBERS` take 200 MB."""
+    """Let the next table of a collection of `MEMBERS` take 256 MB."""
     monkeypatch.setattr(model, "TABLE_ELEMENTS_MIN", MEMBERS)
-    monkeypatch.setattr(model, "TABLE_BYTES", MB)
+    monkeypatch.setattr(model, "PLACE_BYTES", MB // 4)
 
 
 def fill(client: Client, kind: str, process: SimpleNamespace) -> None:
-    """Create the collection `big`, and then leave the nodes half of the memory of its next table."""
+    """Create the collection `big`, and then leave the nodes too little memory for its next table."""
     name, pattern = {"hash": ("HSET", "m{} 1"), "set": ("SADD", "m{}"), "zset": ("ZADD", "1 m{}")}[kind]
     ask(client, "SADD small new", f"{name} big " + " ".join(map(pattern.format, range(MEMBERS + 2))))
     process.free = 100 * MB

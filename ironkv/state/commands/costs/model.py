@@ -40,14 +40,10 @@ UNPACKED_BYTES: Final = WORD_BYTES * (ELEMENTS_MAX + STRUCTURE_ELEMENTS)
 
 For example, a packed hash of 128 short fields takes 1 kB. One more field makes it a structure of 17 kB.
 """
-TABLE_BYTES: Final = 120
-"""Most bytes for each element in the next hash table of a collection.
-
-Python builds a new table when the old one is full, with up to six places of 20 bytes for each element. The
-old table is freed only afterwards. Removed elements fill a table, too, so any addition can be the one.
-"""
+PLACE_BYTES: Final = 20
+"""Memory for each place of a large hash table."""
 TABLE_ELEMENTS_MIN: Final = 1 << 16
-"""Number of elements below which the reserve of a node covers that table."""
+"""Number of elements below which the reserve of a node covers the next hash table of a collection."""
 _WITH_TABLES: Final = frozenset({b"hash", b"set", b"zset"})
 
 
@@ -137,18 +133,25 @@ def cost_of_request(command: Command, args: Args) -> Cost:
     return Cost(work, size + WORD_BYTES * words + command.key_bytes, 3 * size)
 
 
-def next_table_bytes(command: Command, db: Database, args: Args) -> int:
-    """Return the bytes of the largest hash table that a write may have to replace; 0 if all are small.
+def next_table_bytes(elements: int) -> int:
+    """Return the bytes of the hash table that replaces the full one of a collection.
 
-    No trial sees that memory: a draft puts new elements beside the table. And each replica replaces a table
-    at another write, because a snapshot does not record how full the table is.
+    Python gives it at least three places for each element, and frees the old table only afterwards. Removed
+    elements fill a table, too, so any addition can be the one. Each replica gets there at another write,
+    because a snapshot does not record how full a table is. No trial sees that memory: a draft puts new
+    elements beside the table.
     """
+    return PLACE_BYTES << (3 * elements).bit_length()
+
+
+def largest_enlarged(command: Command, db: Database, args: Args) -> int:
+    """Return the length of the largest hash, set or sorted set that a write may add to; 0 if it is small."""
     largest = 0
     for key in args[1:2] if command.has_one_key else _keys_that_may_grow(command, args):
         value: Value = db.values[slot_of(key)].get(key)
         is_large = value is not None and type(value) is not bytes and len(value) >= TABLE_ELEMENTS_MIN
         if is_large and value.type_name in _WITH_TABLES:
-            largest = max(largest, TABLE_BYTES * len(value))
+            largest = max(largest, len(value))
     return largest
 
 

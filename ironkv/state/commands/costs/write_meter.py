@@ -33,7 +33,15 @@ from ironkv.errors import MACHINE_IS_FULL, CommandError, NoRoom, ReplyError, int
 from ironkv.resp.replies import SHORT, Reply, size_of
 from ironkv.state.commands.admin.memory import footprint
 from ironkv.state.commands.costs.meter import HELD_FREE, Limits, TooCostly
-from ironkv.state.commands.costs.model import BYTE_NS, FREE, UNKNOWN, WORD_BYTES, Cost, next_table_bytes
+from ironkv.state.commands.costs.model import (
+    BYTE_NS,
+    FREE,
+    UNKNOWN,
+    WORD_BYTES,
+    Cost,
+    largest_enlarged,
+    next_table_bytes,
+)
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.table import WRITE, Args, Command, Handler
 from ironkv.state.keyspace.draft import Draft
@@ -343,7 +351,8 @@ class WriteMeter(Struct):
         """Account for a write that `enlarges`, after it has run on a draft. Raises LacksMemory or Refused."""
         self._count_unpacked(db.keyspace)
         room = self.room.table_bytes
-        if room != UNKNOWN and next_table_bytes(command, db, args) > max(room - self.memory, 0):
+        elements = 0 if room == UNKNOWN else largest_enlarged(command, db, args)
+        if elements and next_table_bytes(elements) > room - self.memory:
             raise Refused(NoRoom(f"{MACHINE_IS_FULL} to enlarge the hash table of such a large collection"))
 
     def _count_unpacked(self, draft: Keyspace) -> None:
