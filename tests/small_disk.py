@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -30,6 +31,10 @@ def fill_completely(disk: Path) -> Path:
     """Fill the disk as another program would. Return the file."""
     filler = disk / "filler"
     with filler.open("wb", buffering=0) as out, suppress(OSError):
+        if size := max(0, shutil.disk_usage(disk).free - (4 << 20)):  # much faster than writing it
+            with suppress(OSError):
+                os.posix_fallocate(out.fileno(), 0, size)
+            out.seek(0, os.SEEK_END)
         while True:
             out.write(bytes(64 << 10))
     return filler

@@ -2,6 +2,7 @@
 
     run          the stages of one run, and the checks at its end
     deployment   nodes with TLS, users, little memory and small disks, and their proxies
+    containers   control groups and disks for them, instead of `ulimit` and tmpfs
     values       keys of all types, whose values follow from the number of their writes
     clients      clients that check every reply, and the reader of the change feed
     faults       kills, freezes, full disks, and the slot moves that they meet

@@ -21,6 +21,7 @@ import pytest
 from bench.machine import ROOT
 from tests.long_run import growth, plot
 from tests.long_run.attacks import ATTACKS, Attack
+from tests.long_run.containers import NoContainer
 from tests.long_run.deployment import CannotRun
 from tests.long_run.recording import (
     ATTACK,
@@ -42,6 +43,7 @@ NOT_RUN = 77
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.long_run", description=__doc__)
     parser.add_argument("--shards", action="store_true", help="with two shards and moves, without indexes")
+    parser.add_argument("--containers", action="store_true", help="limit memory by cgroups, not by ulimit")
     parser.add_argument("--minutes", type=float, default=60.0, help="of faults, after the upgrade (60)")
     parser.add_argument("--quiet-minutes", type=float, default=10.0, help="without faults, at the end (10)")
     names = {"nargs": "*", "choices": ATTACKS, "metavar": "ATTACK"}
@@ -68,6 +70,7 @@ def _record(directory: Path, options: argparse.Namespace) -> None:
     directory.mkdir(parents=True)
     recorder = Recorder(directory)
     form = "Two shards" if options.shards else "Three nodes"
+    form += " in containers" if options.containers else ""
     options.attacks = _chosen_attacks(options)
     names = [attack.name for attack in options.attacks]
     text = f"{form}, {options.rate:g} writes a second, {len(names)} attacks, seed {options.seed}"
@@ -77,7 +80,7 @@ def _record(directory: Path, options: argparse.Namespace) -> None:
         signal.signal(signal.SIGUSR1, lambda *_: run.cut_short.set())
         try:
             run.run()
-        except CannotRun:
+        except (CannotRun, NoContainer):
             raise
         except Exception:
             recorder.violation(f"the run cannot go on: {traceback.format_exc()}")
@@ -140,7 +143,7 @@ def main() -> int:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the disks are unmounted
         try:
             _record(directory, options)
-        except (CannotRun, pytest.skip.Exception) as error:
+        except (CannotRun, NoContainer, pytest.skip.Exception) as error:
             print(f"NOT RUN: {error}")
             return NOT_RUN
     return 0 if _report(directory) else 1

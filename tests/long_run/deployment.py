@@ -28,6 +28,7 @@ from ironkv.modules.shards import client as shards
 from ironkv.testing import Node, NodeSet, free_ports, wait_for
 from ironkv.testing.workspace import Workspace
 from tests.chaos.network import Network
+from tests.long_run import containers
 from tests.long_run.clients import LIMIT_S, Endpoint
 from tests.long_run.recording import DETAIL, Recorder
 from tests.modules.archive.helpers import Ran, ironkv
@@ -72,6 +73,7 @@ class Deployment:
     One other thread may use `measure`.
 
     With a `network`, each node runs on a host of its own, and this process must have entered the hub.
+    With `has_containers`, a control group limits the memory of each node, and otherwise `ulimit -d` does.
     """
 
     def __init__(
@@ -81,8 +83,10 @@ class Deployment:
         duration_s: float,
         *,
         is_sharded: bool,
+        has_containers: bool = False,
         network: Network | None = None,
     ) -> None:
+        self._has_containers = has_containers
         self._network = network
         self._recorder = recorder
         self._duration_s = duration_s
@@ -202,18 +206,28 @@ class Deployment:
             node = Node(
                 workspace.configure(node_id, text),
                 workspace.directory,
-                command=(*prefix, sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"),
+                command=(*prefix, *self._limited_command(node_id)),
                 environment=environment,
                 process_group=workspace.process_group,
             )
             node.log_path = self._recorder.directory / f"{node_id}.log"
-            self._disks.enter_context(small_disk(self.disk_of(node), DISK_MB << 10))
+            if self._has_containers:
+                self._disks.enter_context(containers.disk(self.disk_of(node), DISK_MB))
+            else:
+                self._disks.enter_context(small_disk(self.disk_of(node), DISK_MB << 10))
             nodes.append(node)
         self.shards[name] = NodeSet(nodes)
         for node in nodes:
             self.start(node)
         self.settle(name)
         return self.shards[name]
+
+    def _limited_command(self, node_id: str) -> tuple[str, ...]:
+        """Return the command of a node that has `MEMORY_MB`. Raises NoContainer."""
+        if not self._has_containers:
+            return sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"
+        inside = self._disks.enter_context(containers.control_group(node_id, MEMORY_MB))
+        return *inside, sys.executable, "-m", "ironkv"
 
     def announce(self, shard: NodeSet) -> None:
         self.node_endpoints += [

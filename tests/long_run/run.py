@@ -61,7 +61,12 @@ class LongRun:
         self._options = options
         self._chance = Random(options.seed)
         self.deployment = Deployment(
-            stack, recorder, 60 * options.minutes, is_sharded=options.shards, network=network
+            stack,
+            recorder,
+            60 * options.minutes,
+            is_sharded=options.shards,
+            has_containers=getattr(options, "containers", False),
+            network=network,
         )
         self._clients: list[CheckingClient] = []
         self._feed: FeedChecker | None = None
