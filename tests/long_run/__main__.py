@@ -118,8 +118,9 @@ def _report(directory: Path) -> bool:
     if growth.is_long_enough(recording):
         print("from the third quarter (90th percentile) to the last one (median):")
         trends = growth.trends(recording)
-        if not trends:
-            problems.append("too few samples lie between the attacks to judge growth")
+        if unjudged := recording.samples[-1]["programs"].keys() - {trend.program for trend in trends}:
+            names = ", ".join(sorted(unjudged))
+            problems.append(f"too few samples lie between the attacks to judge the growth of {names}")
         for trend in trends:
             print(f"  {trend}")
             if trend.is_growth:

@@ -65,7 +65,7 @@ class LongRun:
             recorder,
             60 * options.minutes,
             is_sharded=options.shards,
-            has_containers=getattr(options, "containers", False),
+            has_containers=options.containers,
             network=network,
         )
         self._clients: list[CheckingClient] = []

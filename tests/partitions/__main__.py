@@ -32,6 +32,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--keys", type=int, default=10, help="of each type, for each of four clients (10)")
     parser.add_argument("--seed", type=int, default=int(time.time()), help="of the faults and the requests")
     parser.add_argument("--into", type=Path, help="new folder for the recording (below build/long-run)")
+    parser.set_defaults(containers=False)
     return parser
 
 
