@@ -3323,6 +3323,13 @@ PLANTS: Final = (
         FREE_MEMORY,
     ),
     Plant(
+        "free memory: a follower copies a huge request without room",
+        "features/forwarding/forwarder.py",
+        "if not _has_room_for(message):",
+        "if False:",
+        ("tests/server/test_exceptions.py",),
+    ),
+    Plant(
         "free memory: a plain write makes a table double without room",
         "server/admission.py",
         "return next_table_bytes(elements) > self.table_bytes",

@@ -13,6 +13,8 @@ import pytest
 
 import ironkv
 from ironkv.errors import Fault
+from ironkv.features.forwarding import forwarder
+from ironkv.features.memory import machine_memory
 from ironkv.replication import channel
 from ironkv.replication.obstacles import CURRENT_S
 from ironkv.resp import replies
@@ -179,6 +181,17 @@ def test_request_that_a_follower_cannot_copy_is_refused(
     client = cluster.nodes["node2"].client()
     monkeypatch.setattr(channel, "_pieces", failing(PlantedMemoryError()))
     assert ask(client, *requests.format("v" * channel.FRAME_BYTES).split("; "))[-1] == NO_MEMORY
+    assert ask(client, "APPEND k v") == [1]
+
+
+@pytest.mark.parametrize("requests", ["SET k {}", "MULTI; SET k {}; EXEC"])
+def test_follower_does_not_try_to_copy_a_request_without_room(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, requests: str
+) -> None:
+    """In a container, no allocation fails: the kernel kills the node instead."""
+    client = cluster.nodes["node2"].client()
+    monkeypatch.setattr(machine_memory, "free_for_query", lambda: 2 * forwarder.UNCHECKED_BYTES)
+    assert ask(client, *requests.format("v" * forwarder.UNCHECKED_BYTES).split("; "))[-1] == NO_MEMORY
     assert ask(client, "APPEND k v") == [1]
 
 

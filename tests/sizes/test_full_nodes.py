@@ -5,6 +5,7 @@ The cases without `maxmemory` show that garbage and snapshots give way even beyo
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -14,6 +15,7 @@ import trustme
 
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, wait_for
+from tests.long_run import containers
 from tests.sizes.campaign import MEMORY_MB, TIMEOUT_S
 from tests.system.test_certificates import MountedSecret
 
@@ -157,4 +159,26 @@ def test_nodes_survive_the_largest_write_that_is_accepted(
             assert reply.code in ("OOM", "ERR")
         assert megabytes >= 20
         cluster.wait_until_level(TIMEOUT_S)
+        assert all(node.process() for node in cluster.nodes)
+
+
+def test_full_nodes_in_containers_survive_huge_requests(tmp_path: Path) -> None:
+    cluster = Cluster(3, parent=tmp_path)
+    with contextlib.ExitStack() as stack:
+        try:
+            for node in cluster.nodes:
+                inside = stack.enter_context(containers.control_group(node.id, MEMORY_MB))
+                node.command = *inside, sys.executable, "-m", "ironkv"
+        except containers.NoContainer as error:
+            pytest.skip(f"NOT TESTED: {error}")
+        stack.enter_context(cluster)
+        with cluster.wait_for_leader(TIMEOUT_S).connect(TIMEOUT_S) as client:
+            add_strings(client, 20, 10 << 20)
+        cluster.wait_until_level(TIMEOUT_S)
+        for node in cluster.nodes:
+            for megabytes in (40, 55, 62):
+                with node.connect(TIMEOUT_S) as client:
+                    (reply,) = client.pipeline([("XADD", "key", "*", "f", b"x" * (megabytes << 20))])
+                assert isinstance(reply, ErrorReply)
+                assert reply.code == "OOM"
         assert all(node.process() for node in cluster.nodes)

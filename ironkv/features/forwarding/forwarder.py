@@ -33,11 +33,12 @@ from ironkv.features.forwarding.forwarded_client import ForwardedClient, Request
 from ironkv.features.forwarding.grouping import without_refusals
 from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.features.forwarding.requests import ForwardedCommand, has_run, writes
+from ironkv.features.memory import machine_memory
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.refusals import is_abandoned
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
-from ironkv.resp.replies import NULL_ARRAY, Reply, encode
+from ironkv.resp.replies import NULL_ARRAY, Reply, encode, size_of
 from ironkv.resp.spans import items_of
 from ironkv.retry_limit import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.server.client import Client
@@ -45,6 +46,10 @@ from ironkv.server.server import Server
 from ironkv.state.commands.blocking import with_less_time
 from ironkv.state.tables.sessions import Kept
 
+UNCHECKED_BYTES: Final = 1 << 20
+"""Size below which a request group is sent without a look at the free memory. The reserve covers that."""
+MESSAGE_COPIES: Final = 3
+"""Copies of a message that exist at once while it is encoded and cut, or joined and decoded at the leader."""
 NUMBERS: Final = 1 << 62
 """Highest number of a remote connection.
 
@@ -179,17 +184,24 @@ class Forwarder:
         if request_group.ticket is not None:
             message.append([request_group.ticket, request_group.term, recorded])
         self.requests += len(request_group.commands)
+        if not _has_room_for(message):
+            self._refuse_unsent(forwarded, request_group, MemoryError())
+            return
         try:
             self._send(leader, message)
         # Encoding a large group may fail for lack of memory. Nothing was sent then, so an error is true.
         except Exception as error:
             self._group.scheduler.report(self._ask_leader, error)
-            self._release_ticket(request_group)
-            self._close(forwarded)
-            self._refuse(forwarded, request_group, reply_for(error))
+            self._refuse_unsent(forwarded, request_group, error)
             return
         if forwarded.client.ending:
             forwarded.on_end_of_input(forwarded.client)
+
+    def _refuse_unsent(self, forwarded: ForwardedClient, request_group: RequestGroup, why: Exception) -> None:
+        """Refuse a group whose RUN was prepared, but not sent."""
+        self._release_ticket(request_group)
+        self._close(forwarded)
+        self._refuse(forwarded, request_group, reply_for(why))
 
     def _awaits_login(self, client: Client) -> bool:
         """Return whether a client's requests must wait, because the client's password may have been revoked.
@@ -668,6 +680,12 @@ class Forwarder:
         unknown = OutcomeUnknown(UNKNOWN)
         replies = [unknown if request.has_effects else NOT_READ for request in request_group.requests]
         self._finish(forwarded, request_group, *replies)
+
+
+def _has_room_for(message: Message) -> bool:
+    """Return whether the copies of a message fit. In a container, a mere attempt would kill the node."""
+    size = size_of(message)
+    return size < UNCHECKED_BYTES or MESSAGE_COPIES * size <= machine_memory.free_for_query()
 
 
 def _pass_on(client: Client, request_group: RequestGroup, data: bytes) -> None:

@@ -223,6 +223,7 @@ OF_QUERIES: Final[Table] = {
 """Thresholds that also change what the clients of indexes send and meet (`searches.py`)."""
 
 OF_MEMORY_LIMITS: Final[Table] = {
+    "features.forwarding.forwarder.UNCHECKED_BYTES": (0,),
     "features.memory.free_memory.REPORT_S": (0.0, 0.2),
     "features.memory.free_memory.VALID_S": (0.1, 0.5),
     "features.memory.free_memory.SIZES_KEPT": (1, 3),
