@@ -23,8 +23,18 @@ QUERY_RESERVE_SHARE: Final = 0.5
 M_MMAP_THRESHOLD: Final = -3
 """Parameter of glibc's `mallopt`: the size from which a block gets a mapping of its own."""
 MAPPED_FROM: Final = 128 << 10
+OTHERS_IN_CONTAINER: Final = 32 << 20
+"""Bytes of a container that are not the node's: the crash reporter, and the kernel's page tables.
 
-_container_limit: Final = cache(memory_limit)
+The uploader of an archive is not included. The kernel ends it first, and the node starts it again.
+"""
+
+
+@cache
+def _container_limit() -> int | None:
+    """Return the bytes that this process may take of its container, or None outside of one."""
+    limit = memory_limit()
+    return None if limit is None else limit - min(OTHERS_IN_CONTAINER, limit // 16)
 
 
 def available_bytes(unused: int) -> int:

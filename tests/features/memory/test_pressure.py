@@ -137,3 +137,11 @@ def test_reads_and_snapshots_leave_room_for_the_entries_of_the_log(
     monkeypatch.setattr(machine_memory, "below_limits", lambda: free - machine_memory.RESERVE)
     monkeypatch.setattr(machine_memory, "process_memory", SimpleNamespace(unused=unused))
     assert free - machine_memory.free_for_query() >= machine_memory.RESERVE // 4
+
+
+def test_a_container_keeps_room_for_its_other_processes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A snapshot may take most of the reserve, and the crash reporter has taken as much as the rest."""
+    monkeypatch.setattr(machine_memory, "memory_limit", lambda: 512 << 20)
+    monkeypatch.setattr(machine_memory, "_container_limit", machine_memory._container_limit.__wrapped__)
+    monkeypatch.setattr(machine_memory, "_fields", lambda path: {"RssAnon": 480 << 20})
+    assert machine_memory.below_limits() == -machine_memory.RESERVE
