@@ -100,7 +100,7 @@ class MemoryRoom(NamedTuple):
     machine: int
     """Up to what the machine or the container can hold, on the voter that has the least."""
     table: int
-    """The same for one new hash table, or `UNKNOWN` if any table would fit."""
+    """Bytes that one new hash table may take on every voter, or `UNKNOWN` if any table would fit."""
     unnoticed: int
     """Up to the point at which `Admission.no_room` must be checked again."""
     evictable: int

@@ -50,7 +50,7 @@ class _Report(NamedTuple):
     full_at: int
     """Size of the leader's process in bytes at which the follower has only its reserve left."""
     without_extra: int
-    """The same as of the last report at which the follower held neither a snapshot nor garbage."""
+    """Value of `full_at` at the last report at which the follower held neither a snapshot nor garbage."""
     valid_until_s: float
 
 

@@ -86,8 +86,7 @@ def spare_address_space() -> None:
     memory, but they count for `ulimit -d` and `-v`, and Python's small objects cannot use them. A node that
     has once held 300 MB of long lists would stay nearly full after they are deleted.
     """
-    limits = (resource.getrlimit(each)[0] for each in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
-    if any(limit != resource.RLIM_INFINITY for limit in limits):
+    if _limits().keys() & {"VmSize", "VmData"}:
         with contextlib.suppress(AttributeError):  # another C library
             ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, MAPPED_FROM)
 
