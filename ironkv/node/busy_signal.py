@@ -2,7 +2,7 @@
 
 `replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
 The node then sends its peers a busy heartbeat. It ends any read that has blocked it for too long, or that is
-taking the last of its free memory.
+taking the last of its free memory. If other requests block it, the next ones wait for the Raft timer.
 A leader also ends a write on a draft that exceeds its limits (`server.trials`).
 """
 
@@ -31,6 +31,7 @@ class BusySignal:
     def __init__(self, server: Server, runner: Runner) -> None:
         self._group = server.group
         self._reads = server.reads
+        self._loop = server.loop
         self._admission = server.admission
         self._blocked = server.blocked
         self._runner = runner
@@ -70,6 +71,7 @@ class BusySignal:
         if reader is not None and (script is None or self._runner.running is not None):
             self._on_read(frame, reader, elapsed_s)
             return
+        self._loop.hold(frame)
         # Every other leader would have to check and apply the same write, so an election would only do
         # harm. Other work, such as parsing a huge request, gets as much time as a read.
         is_writing = self._group.keyspace.applying or (script is not None and script.has_written)

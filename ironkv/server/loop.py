@@ -6,6 +6,10 @@
 A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
 Features may also wrap a step (`server.step_table`).
 
+A request that is refused has no estimate and no entry, so nothing of its own limits its time. A pipeline of
+such requests could keep the node from its heartbeats. So `RequestLoop.hold` stops all requests, whatever
+makes them slow, until the Raft timer has run.
+
 An exception in a gate or a step concerns only that request (`RequestLoop._recover`). The loop is often called
 by the driver, whose guard would end the process, and then the next leader would get the same request.
 """
@@ -14,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from types import FrameType
 from typing import TypeAlias
 
 from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
@@ -61,7 +66,8 @@ class RequestLoop:
         self._keyspace = clients.group.keyspace
         self._limits = writes.admission.limits
         self._budget = Budget(clients.group)
-        """Budget of the LOCAL commands that have an estimate."""
+        """Budget of the LOCAL commands that have an estimate. While it is held, all requests wait for it."""
+        self._cron.every(0.0, self._after_raft_timer)
         by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
         self.commands = commands = every()
         """All rows of the command table."""
@@ -106,6 +112,7 @@ class RequestLoop:
         count = confirmed
         pending = client.pending
         steps = self.steps
+        budget = self._budget
         if client.queue_bytes > CHUNK_MAX and not confirmed:
             count = self._backpressure.share_of(client)
         size = client.bytes_of(count) if count else client.queue_bytes
@@ -113,6 +120,9 @@ class RequestLoop:
         client.is_confirmed = confirmed > 0
         client.is_current = confirmed > 0
         for args in client.turn(count):
+            if budget.is_held and self.waits_for_budget(client):
+                client.put_back(args)
+                break
             # 1. The command exists, and has a valid number of arguments.
             command = command_named(args[0])
             if command is None or command.subcommands or not command.minimum <= len(args) <= command.maximum:
@@ -153,6 +163,20 @@ class RequestLoop:
         client.is_running = False
         if client.pending > pending:
             self._backpressure.add(client, size)
+
+    def hold(self, frame: FrameType | None) -> None:
+        """Let no further request begin until the Raft timer has run, if `frame` belongs to a request.
+
+        A signal handler calls this while the event loop is blocked.
+        """
+        while frame is not None and frame.f_code is not RequestLoop.run.__code__:
+            frame = frame.f_back
+        if frame is not None:
+            self._budget.hold()
+
+    def _after_raft_timer(self) -> None:
+        if self._budget.is_held:
+            self._budget.release()
 
     def preview(
         self, client: Client, args: Args, accepts: Callable[[Command], bool], up_to: Gate | None = None
@@ -231,7 +255,7 @@ class RequestLoop:
         return True
 
     def waits_for_budget(self, client: Client) -> bool:
-        """Return whether a LOCAL command with an estimate must wait for a turn. If so, suspend its client."""
+        """Return whether the loop's budget is spent. If so, suspend the client until it is renewed."""
         if not self._budget.is_spent:
             return False
         client.suspend(self._budget)

@@ -1587,6 +1587,20 @@ PLANTS: Final = (
         LONG_READS[:1],
     ),
     Plant(
+        "a pipeline of slow refusals does not wait for the Raft timer",
+        "node/busy_signal.py",
+        "        self._loop.hold(frame)\n",
+        "",
+        ("tests/server/test_unmeasured_work.py",),
+    ),
+    Plant(
+        "a full leader counts its keys for each refused write",
+        "features/memory/memory.py",
+        "applied == self._rechecked_index and began_s < self._rechecks_from_s",
+        "False",
+        ("tests/features/memory/test_eviction.py",),
+    ),
+    Plant(
         "U2: a read is interrupted amid a change",
         "interruption.py",
         "    if unfinished is None:\n        raise error",

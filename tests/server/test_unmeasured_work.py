@@ -5,11 +5,13 @@ None of it may grow with the product of two numbers that clients choose.
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 from unittest import mock
 
 import pytest
 
+from ironkv.errors import OUT_OF_MEMORY, NoRoom
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.transactions import watched_keys
 from ironkv.modules.search.state import indexer
@@ -174,3 +176,21 @@ def test_restore_makes_no_block_in_which_a_plain_xdel_would_be_slow(
     client.ask("CONFIG SET stream-node-max-entries 5")
     assert "20 entries, and at most 10" in client.call(b"RESTORE", b"refused", b"0", dumped)
     assert client.ask("EXISTS refused") == [0]
+
+
+def test_a_pipeline_of_slow_refusals_waits_for_the_raft_timer(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A refusal has no estimate and no entry, so only the signal of the blocked event loop notices it."""
+    times = []
+
+    def refuse_slowly(*_: object) -> NoRoom:
+        node.busy_signal.on_blocked(sys._getframe(), 0.3, 0.1)
+        times.append(node.group.cron.now_s)
+        return OUT_OF_MEMORY
+
+    monkeypatch.setattr(node.server.admission, "admit", refuse_slowly)
+    client = node.client().send(*["SET k v"] * 5, "PING")
+    node.cluster.advance(1_000)
+    assert client.take() == [f"-{OUT_OF_MEMORY}"] * 5 + [b"PONG"]
+    assert len(set(times)) == 5

@@ -23,10 +23,10 @@ from ironkv.server.admission import MemoryRoom
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
-from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.commands.admin.process_memory import URGENT, process_memory
 from ironkv.state.commands.table import Args
 from ironkv.state.types.packing import shared_copy
-from ironkv.system import units
+from ironkv.system import clock, units
 
 log = logging.getLogger(__name__)
 
@@ -60,6 +60,9 @@ class NodeMemory(Feature):
         self._admission.memory.provide(self)
         self._judged_limit = 0
         """Value of `limits.maxmemory` that `_warn_of_small_limit` has last seen."""
+        self._rechecked_index = 0
+        self._rechecks_from_s = 0.0
+        """Time of the stopwatch before which `recheck` waits for an entry beyond `_rechecked_index`."""
         self.counted = CountedMemory(
             self.keyspace, lambda: buffers.log_bytes(group), lambda: buffers.client_bytes(server.clients)
         )
@@ -139,8 +142,16 @@ class NodeMemory(Feature):
         self._admission.renew_no_room()
 
     def recheck(self) -> None:
+        # A check visits all slots, which takes a hundred times as long as a refusal. Without a new entry
+        # little can have been freed, so a pipeline of refused writes does not repeat it for each one.
+        applied = self.group.machine.applied
+        began_s = clock.stopwatch_s()
+        if applied == self._rechecked_index and began_s < self._rechecks_from_s:
+            return
         self.eviction.look_again()
         self.check(urgent=True)
+        self._rechecked_index = applied
+        self._rechecks_from_s = began_s + (clock.stopwatch_s() - began_s) / URGENT
 
     def room(self, admitted: int) -> MemoryRoom:
         room = self.for_writes.room(admitted, evicts=self.eviction.is_active)

@@ -237,11 +237,28 @@ function strings.rep(...)
   return repeated(text, times)
 end
 
--- C handles each byte by itself, which is slow. So scripts with long strings need a look for each call.
-for _, name in ipairs({ "format", "lower", "reverse", "upper" }) do
+local BYTEWISE_MAX = 32 * 2 ^ 20 -- bytes that C copies one by one in about a third of a second
+
+local function first_length(text) return type(text) == "string" and #text or 0 end
+
+local function formatted_length(form, ...) -- `%s` copies a long string at once, and `%q` makes up to four bytes of one
+  local length = first_length(form)
+  if length == 0 or length > BYTEWISE_MAX then return length end
+  if find(form, "q", 1, true) and find(form, "%%[-+ #.%d]*q") then
+    for _, argument in next, { ... } do length = length + 4 * first_length(argument) end
+  end
+  return length
+end
+
+-- C handles each byte by itself, which is slow. So scripts with long strings need a look for each call, and one
+-- call has a limit. Otherwise the crash reporter would take it for a hang, and end the node.
+for name, length_of in next, {
+  format = formatted_length, lower = first_length, reverse = first_length, upper = first_length,
+} do
   local f = string[name]
   strings[name] = function(...)
     S.look()
+    if length_of(...) > BYTEWISE_MAX then raise_at("resulting string too large", 2, name) end
     return checked(name, pcall(f, ...))
   end
 end

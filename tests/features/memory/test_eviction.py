@@ -105,6 +105,25 @@ def fill(client: Client, count: int, prefix: str = "k", *, options: str = "", st
     return replies
 
 
+def test_a_full_leader_does_not_count_its_keys_for_each_refused_write(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limit(cluster, "noeviction")
+    client = leader.client()
+    fill(client, 2 * KEYS)
+    cluster.advance(1_000)
+    counts = []
+
+    def count_slowly(memory: counted_memory.CountedMemory) -> None:
+        counts.append(memory)
+        cluster.clock.ns += 1_000_000
+
+    monkeypatch.setattr(counted_memory.CountedMemory, "_keys_bytes", count_slowly)
+    assert client.ask(*["SET k v"] * 100) == [OOM] * 100
+    assert len(counts) <= 5
+    assert client.ask("FLUSHALL", "SET k v") == [b"OK", b"OK"]
+
+
 def test_leader_makes_room_and_all_replicas_stay_equal(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge
 ) -> None:

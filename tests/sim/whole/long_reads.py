@@ -2,6 +2,7 @@
 
 No time passes meanwhile. Most signals only make further reads wait for the Raft timer. In runs with scenes,
 some also say that the read has taken a part of the leader's limit, or all of it. Then the read must end.
+A signal may also arrive as any request begins, and then makes all further requests wait.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from unittest import mock
 from ironkv.interruption import reader_of
 from ironkv.resp.replies import Reply
 from ironkv.server.reads import Reads
+from ironkv.state.commands.table import Command, command_named
 from ironkv.state.keyspace.draft import DraftDatabase
 from ironkv.state.keyspace.keyspace import Database
 from tests.server.long_reads import is_ended, signal
@@ -34,6 +36,10 @@ class LongReads:
         self._chance = cluster.knobs.chance("long reads")
         self._share = 0.0 if cluster.seed in seeds.UNMARKED else self._chance.choice((0.0, 0.02, 0.1))
         """Share of the lookups that get a signal."""
+        self._beginnings = cluster.knobs.chance("slow requests")
+        is_held = cluster.seed not in seeds.NEVER_HELD
+        self._share_of_requests = self._beginnings.choice((0.0, 0.002, 0.01)) if is_held else 0.0
+        """Share of the requests that get a signal when they begin."""
         self._must_end = False
         """Whether the running read has used up the whole time of a leader."""
 
@@ -50,6 +56,13 @@ class LongReads:
         is_delivered = signal(process, frame, part * timer.limit_s)
         if is_delivered and part == 1.0 and timer.is_replaceable and not is_script_on_loop:
             self._must_end = True
+
+    def _begin_request(self, name: bytes) -> Command | None:
+        cluster = self._cluster
+        process = cluster.world.turn_of and cluster.world.turn_of.process
+        if cluster.stormy and process and self._beginnings.random() < self._share_of_requests:
+            signal(process, sys._getframe(), 0.0)
+        return command_named(name)
 
     def _signalled(self, find: Callable[..., Any]) -> Callable[..., Any]:
         def signalled(*args: Any, **named: Any) -> Any:
@@ -71,6 +84,8 @@ class LongReads:
             return reply
 
         with contextlib.ExitStack() as stack:
+            if self._share_of_requests:
+                stack.enter_context(mock.patch("ironkv.server.loop.command_named", self._begin_request))
             if self._share:
                 stack.enter_context(mock.patch.object(Reads, "execute", checked))
                 for kind in (Database, DraftDatabase):

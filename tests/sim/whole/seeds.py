@@ -39,3 +39,5 @@ WITHOUT_FILTERS: Final = frozenset(FAILED[: FAILED.index(9300005) + 1])
 """Seeds that failed before runs had the clients of `filters` and `restores`, and drew `knobs.LIMITS`."""
 WITHOUT_MEMORY_LIMITS: Final = frozenset(FAILED[: FAILED.index(960729271054) + 1])
 """Seeds that failed before runs had nodes with limited memory."""
+NEVER_HELD: Final = frozenset(FAILED[: FAILED.index(12000113) + 1])
+"""Seeds that failed before a signal could arrive outside of a read, and hold the request loop."""

@@ -217,6 +217,27 @@ def test_long_parameter_lists_are_found_only_in_code(text: bytes, is_long: bool)
     assert _has_long_parameters(text) is is_long
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        "long:upper()",
+        "long:lower()",
+        "long:reverse()",
+        "long:format()",
+        "('%q'):format(long:sub(1, 9e6))",
+        "('%-5q'):rep(3):format(third, third, third)",
+    ],
+)
+def test_c_does_not_copy_huge_strings_byte_by_byte(call: str) -> None:
+    """Such a call cannot be interrupted, and the crash reporter would end the node."""
+    script = f"local long, third = ('x'):rep(2^25 + 1), ('x'):rep(3e6) local text = {call}"
+    assert "resulting string too large" in str(run(interpreter, script))
+
+
+def test_a_huge_string_may_be_formatted_without_quotes() -> None:
+    assert run(interpreter, "return #('queue:%s'):format(('x'):rep(9e6))") == 9_000_006
+
+
 @pytest.mark.speed
 def test_a_long_script_compiles_fast() -> None:
     began = time.process_time()
