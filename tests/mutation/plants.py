@@ -1594,6 +1594,13 @@ PLANTS: Final = (
         ("tests/server/test_unmeasured_work.py",),
     ),
     Plant(
+        "a script begins with an old limit of memory",
+        "features/scripts/runner.py",
+        "if now_s >= self._limited_until_s:",
+        "if False:",
+        ("tests/features/scripts/test_scripts.py",),
+    ),
+    Plant(
         "a full leader counts its keys for each refused write",
         "features/memory/memory.py",
         "applied == self._rechecked_index and began_s < self._rechecks_from_s",

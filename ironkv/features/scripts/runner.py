@@ -20,6 +20,7 @@ from typing import Final
 
 from ironkv.errors import MACHINE_IS_FULL, CommandError, NotAvailable, ReplyError, internal_error
 from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.memory import machine_memory
 from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
@@ -59,6 +60,8 @@ from ironkv.system.threads import interrupt_thread, take_interruption
 
 WATCH_S: Final = 0.01
 """Seconds between two looks at the command that a script is running in its thread."""
+LIMIT_AGE_S: Final = 0.01
+"""Seconds after which Lua's memory limit is renewed before a call. The process can grow by 1 GB a second."""
 LONG_ARGUMENTS: Final = 1 << 20
 """Bytes of a script's arguments from which their copies may exceed the memory that a node keeps free."""
 ARGUMENT_COPIES: Final = 8
@@ -169,6 +172,8 @@ class Runner:
         self._pubsub = pubsub
         self._monitors = monitors
         self.lua = LuaState()
+        self._limited_until_s = 0.0
+        """Time of the stopwatch until which the memory limit of Lua counts as current."""
         self._slice_ends_ns = 0
         """Time of `clock.stopwatch_ns` at which the current call must leave the event loop."""
         self.budget = Budget(server.group)
@@ -204,6 +209,12 @@ class Runner:
         """Whether the call on the event loop has used up its time there."""
         return clock.stopwatch_ns() > self._slice_ends_ns
 
+    def limit_lua(self) -> None:
+        """Keep scripts from taking the memory that this node needs to apply entries."""
+        if self.lua.is_built and self.running is None:
+            self.lua.interpreter.fit_into(machine_memory.below_limits())
+            self._limited_until_s = clock.stopwatch_s() + LIMIT_AGE_S
+
     # -- on a draft
 
     def prepare(self, call: ScriptCall, draft: Draft, database: int) -> Outcome:
@@ -238,6 +249,7 @@ class Runner:
         assert self.running is None, "one run at a time"
         clients = self._server.clients
         scheduler = self._group.scheduler
+        self.limit_lua()
         busy = self.running = BusyScript(call.command, call.request)
         context = busy.context = self._context(call, busy.poll, busy.calls)
         context.is_in_thread = True
@@ -310,7 +322,7 @@ class Runner:
     def _holds_arguments(self, call: ScriptCall) -> bool:
         """Return whether the machine has room for the copies of a script's arguments.
 
-        Lua's own limit may be a second old, and a failed allocation for an argument ends the process.
+        Lua's own limit does not cover them all, and a failed allocation for an argument ends the process.
         """
         if isinstance(call.original, Transaction):
             scripts = [part for part in call.original.parts if type(part) is list and find(part).runs_lua]
@@ -326,7 +338,10 @@ class Runner:
 
     def _context(self, call: ScriptCall, poll: Callable[[], None], calls: CallStats) -> Context:
         admission = self._admission
-        context = Context(self._activity, calls, poll, clock.stopwatch_s() + redis_call.POLL_S, self.lua)
+        now_s = clock.stopwatch_s()
+        if now_s >= self._limited_until_s:
+            self.limit_lua()
+        context = Context(self._activity, calls, poll, now_s + redis_call.POLL_S, self.lua)
         context.no_room = admission.confirmed_no_room()
         context.env = self
         context.client = call.client

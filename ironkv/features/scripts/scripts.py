@@ -14,7 +14,6 @@ from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.features.acl.authorization import Authorizer
-from ironkv.features.memory import machine_memory
 from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
@@ -69,18 +68,12 @@ class Scripts(Feature):
         server.clients.refused.subscribe(self._on_refusal)
         self.route(self._run_writing, lambda command: command.runs_lua and command.route is WRITE)
         self.route(self._run_read_only, lambda command: command.runs_lua and command.route is READ)
-        self.group.cron.every(1.0, self._limit_lua)
+        self.group.cron.every(1.0, self.runner.limit_lua)
 
     @reports("health")
     def _info(self) -> Fields:
         if self.running is not None and self.running.refuses:
             yield "busy_script_milliseconds", self.running.took_ms
-
-    def _limit_lua(self) -> None:
-        """Keep scripts from taking the memory that this node needs to apply entries."""
-        lua = self.runner.lua
-        if lua.is_built and self.running is None:
-            lua.interpreter.fit_into(machine_memory.below_limits())
 
     @property
     def running(self) -> BusyScript | None:

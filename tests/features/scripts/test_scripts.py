@@ -492,6 +492,26 @@ def test_memory_of_lua_follows_the_limit_of_the_process(
     assert set(limits) == {100 << 20}
 
 
+@pytest.mark.parametrize("is_long", [False, True])
+def test_script_does_not_begin_with_an_old_limit(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_long: bool
+) -> None:
+    """In a series of long scripts, the node is never idle when its timer wants to renew the limit."""
+    limits: list[int] = []
+    client = leader.client()
+    assert client.ask("EVAL return(1) 0") == [1]
+    monkeypatch.setattr(leader.features.scripts.runner.lua.interpreter, "fit_into", limits.append)
+    monkeypatch.setattr(machine_memory, "below_limits", lambda: 100 << 20)
+    if is_long:
+        monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
+        monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.POLL_S", 0)
+    cluster.clock.ns += 20_000_000
+    client.send("EVAL return(redis.call('incr','a')) 0")
+    cluster.advance(200)
+    assert client.take() == [1]
+    assert limits == [100 << 20] * (2 if is_long else 1), "once on the event loop, and again for the thread"
+
+
 @pytest.mark.parametrize(("free", "is_answered"), [(1 << 30, True), (1 << 20, False)])
 def test_follower_measures_its_memory_for_the_replies_of_a_transaction(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, free: int, is_answered: bool
