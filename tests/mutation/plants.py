@@ -3339,7 +3339,14 @@ PLANTS: Final = (
     Plant(
         "free memory: the gaps of one follower stop all writes",
         "features/memory/free_memory.py",
-        "free = max(free, without_gaps() - GAPS_MAX)",
+        "free = max(free, without_gaps(GAPS_MAX))",
+        "pass",
+        FREE_MEMORY,
+    ),
+    Plant(
+        "free memory: a follower in a container offers the pages of its gaps",
+        "features/memory/machine_memory.py",
+        "free = min(free, container - process_memory.own_bytes())",
         "pass",
         FREE_MEMORY,
     ),

@@ -31,10 +31,10 @@ REPORT_S: Final = 1.0
 VALID_S: Final = 4.0
 """Seconds for which a report counts. A follower that freezes while it is full must not stop all writes."""
 GAPS_MAX: Final = 128 << 20
-"""Most bytes of a follower's gaps that count as used.
+"""Most bytes of the gaps in a follower's addresses that count against `ulimit`.
 
 New data may or may not fit into gaps, and no delete closes them. A follower that has loaded a snapshot beside
-its old keys has as much in gaps as in data. If all of that counted, even an empty cluster could refuse every
+its old keys keeps the addresses of both. If all of that counted, even an empty cluster could refuse every
 write. With this limit, gaps alone cause no refusal below half of 512 MB. At worst, that follower ends.
 """
 SMALL_ENTRIES: Final = RESERVE // 2
@@ -110,7 +110,7 @@ class FreeMemory:
         free = below_limits()
         if leader is None or not group.links.online(leader) or free >= UNLIMITED // 2:
             return
-        free = max(free, without_gaps() - GAPS_MAX)
+        free = max(free, without_gaps(GAPS_MAX))
         has_extra = holds_extra(group.keyspace)
         group.channel.send(leader, [messages.FREE_MEMORY, group.machine.applied, free, has_extra])
 

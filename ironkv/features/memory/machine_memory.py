@@ -64,9 +64,15 @@ def below_limits() -> int:
     return min(free, default=UNLIMITED) - RESERVE
 
 
-def without_gaps() -> int:
-    """Return what `below_limits` would be if the process had only the memory that its objects take."""
-    return min(_limits().values(), default=UNLIMITED) - process_memory.bytes() - RESERVE
+def without_gaps(counted: int) -> int:
+    """Return what `below_limits` would be if gaps took only `counted` bytes of the addresses under `ulimit`.
+
+    Gaps in a container always count. They are pages in use, and no large value fits into them.
+    """
+    free = min(_limits().values(), default=UNLIMITED) - process_memory.bytes() - counted
+    if (container := _container_limit()) is not None:
+        free = min(free, container - process_memory.own_bytes())
+    return free - RESERVE
 
 
 def _limits() -> dict[str, int]:

@@ -38,7 +38,7 @@ def process(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> SimpleNames
     monkeypatch.setattr(process_memory, "own_bytes", lambda: process.size)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 1 << 40)
     monkeypatch.setattr(free_memory, "below_limits", lambda: process.free)
-    monkeypatch.setattr(free_memory, "without_gaps", lambda: process.free + process.gaps)
+    monkeypatch.setattr(free_memory, "without_gaps", lambda counted: process.free + process.gaps - counted)
     return process
 
 
@@ -93,6 +93,17 @@ def test_large_gaps_of_a_follower_count_only_in_part(
     process.gaps = free_memory.GAPS_MAX + 100 * MB
     cluster.advance(1_500)
     assert leader.features.memory.free.for_writes() == 60 * MB
+
+
+@pytest.mark.parametrize(("container", "free"), [(None, 188 * MB), (480 * MB, 116 * MB)])
+def test_gaps_count_fully_against_a_container(
+    monkeypatch: pytest.MonkeyPatch, container: int | None, free: int
+) -> None:
+    monkeypatch.setattr(machine_memory, "_limits", lambda: {"VmData": 480 * MB})
+    monkeypatch.setattr(machine_memory, "_container_limit", lambda: container)
+    monkeypatch.setattr(process_memory, "own_bytes", lambda: 300 * MB)
+    monkeypatch.setattr(process_memory, "bytes", lambda *_: 100 * MB)
+    assert machine_memory.without_gaps(128 * MB) == free
 
 
 def test_new_leader_learns_of_its_followers_at_once(

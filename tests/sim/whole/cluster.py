@@ -643,7 +643,7 @@ class Cluster:
             lifecycle.applied(),
             mock.patch.object(pressure, "_has_room_for_snapshot", has_room_for_snapshot),
             mock.patch.object(free_memory, "below_limits", below_limits),
-            mock.patch.object(free_memory, "without_gaps", return_value=0),
+            mock.patch.object(free_memory, "without_gaps", return_value=-free_memory.GAPS_MAX),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),
         ):
             try:
