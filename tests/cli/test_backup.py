@@ -204,7 +204,7 @@ def test_every_flipped_or_missing_byte_is_detected(file: Path, tmp_path: Path) -
             damaged.write_bytes(spoiled)
             with pytest.raises(Fault), opened(damaged) as reader:
                 list(reader.records())
-    for place in range(len(data)):
+    for place in range(len(data.rstrip(b"\0"))):  # the last checksum may end in zeros by itself
         damaged.write_bytes(data[:place] + bytes(len(data) - place))
         assert main(["backup", str(damaged), "--verify"]) == 70, "zeros to the end"
     damaged.write_bytes(data + b"x")
