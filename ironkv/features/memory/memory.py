@@ -142,7 +142,7 @@ class NodeMemory(Feature):
         self._admission.renew_no_room()
 
     def recheck(self) -> None:
-        # A check visits all slots, which takes a hundred times as long as a refusal. Without a new entry
+        # A check visits all slots, which takes far longer than a refusal. Without a new entry
         # little can have been freed, so a pipeline of refused writes does not repeat it for each one.
         applied = self.group.machine.applied
         began_s = clock.stopwatch_s()

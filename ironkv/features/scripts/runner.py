@@ -61,7 +61,7 @@ from ironkv.system.threads import interrupt_thread, take_interruption
 WATCH_S: Final = 0.01
 """Seconds between two looks at the command that a script is running in its thread."""
 LIMIT_AGE_S: Final = 0.01
-"""Seconds after which Lua's memory limit is renewed before a call. The process can grow by 1 GB a second."""
+"""Seconds after which Lua's memory limit is renewed before a call. Reading the limits takes time."""
 LONG_ARGUMENTS: Final = 1 << 20
 """Bytes of a script's arguments from which their copies may exceed the memory that a node keeps free."""
 ARGUMENT_COPIES: Final = 8
