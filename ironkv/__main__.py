@@ -181,9 +181,11 @@ def _serve(settings: Settings) -> int:
         check_unlocked(data_dir)
         script_activity = start_reporter(data_dir, settings.node.id)
         # Imported late, to keep the crash reporter's process small: it is a fork of this one.
+        from ironkv.features.memory.allocator import configure_allocator
         from ironkv.node.http.node_adapter import open_http
         from ironkv.node.node import Node
 
+        configure_allocator()
         with _free_ports(settings):
             node = Node(settings, script_activity, open_http)  # locks the data directory
             with _pidfile(settings.node.pidfile):

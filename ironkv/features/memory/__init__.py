@@ -10,5 +10,5 @@ Read in this order:
     counted_memory   what counts against the limit; `buffers` do not
     eviction         which keys the leader deletes, and when
     pressure         how garbage and snapshots give way to entries, on every node
-    machine_memory, lazy_free, cycles, defragmenter, huge_pages    the process and the operating system
+    machine_memory, allocator, lazy_free, cycles, defragmenter, huge_pages    the process and the system
 """

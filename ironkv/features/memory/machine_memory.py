@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import resource
 from functools import cache
 from pathlib import Path
@@ -20,9 +18,6 @@ RESERVE: Final = 64 << 20
 """Bytes that stay free for the log's caches, for snapshots and for deletes."""
 QUERY_RESERVE_SHARE: Final = 0.5
 """Share of that reserve that a read may take. It gives the memory back, and must work on a full node."""
-M_MMAP_THRESHOLD: Final = -3
-"""Parameter of glibc's `mallopt`: the size from which a block gets a mapping of its own."""
-MAPPED_FROM: Final = 128 << 10
 OTHERS_IN_CONTAINER: Final = 32 << 20
 """Bytes of a container that are not the node's: the crash reporter, and the kernel's page tables.
 
@@ -85,16 +80,9 @@ def _limits() -> dict[str, int]:
     return {field: limit for field, limit in limits.items() if limit and limit != resource.RLIM_INFINITY}
 
 
-def spare_address_space() -> None:
-    """Let large blocks give their addresses back when they are freed, if `ulimit` counts addresses.
-
-    glibc soon takes blocks of up to 32 MB from its heap, which shrinks only at its end. The gaps take no
-    memory, but they count for `ulimit -d` and `-v`, and Python's small objects cannot use them. A node that
-    has once held 300 MB of long lists would stay nearly full after they are deleted.
-    """
-    if _limits().keys() & {"VmSize", "VmData"}:
-        with contextlib.suppress(AttributeError):  # another C library
-            ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, MAPPED_FROM)
+def has_limit_on_addresses() -> bool:
+    """Return whether `ulimit` limits this process. It also counts pages that were returned."""
+    return bool(_limits().keys() & {"VmSize", "VmData"})
 
 
 def _fields(path: str) -> dict[str, int]:

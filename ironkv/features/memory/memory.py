@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom, NotAvailable
-from ironkv.features.memory import buffers, cycles, machine_memory
+from ironkv.features.memory import buffers, cycles
 from ironkv.features.memory.counted_memory import CountedMemory
 from ironkv.features.memory.defragmenter import Defragmenter
 from ironkv.features.memory.eviction import SETTINGS, Eviction
@@ -55,7 +55,6 @@ class NodeMemory(Feature):
         super().__init__(server)
         group = self.group
         cron = self.group.cron
-        machine_memory.spare_address_space()
         self._admission = server.admission
         self._admission.memory.provide(self)
         self._judged_limit = 0

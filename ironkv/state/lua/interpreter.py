@@ -41,6 +41,8 @@ MEMORY_MIN: Final = 24 << 20
 """Lowest limit that `Interpreter.fit_into` sets in place of `MEMORY_BYTES`."""
 SPARE_BYTES: Final = 128 << 20
 """Bytes kept free for lupa, where a failed allocation hangs the process. The table of strings may double."""
+GARBAGE_BYTES: Final = 256 << 10
+"""Bytes by which a script may leave Lua's memory larger than twice what the last collection has kept."""
 LONG_BYTES: Final = 64 << 10
 """Bytes of a reply after which Lua measures its memory at once."""
 VALUE_BYTES: Final = 80
@@ -131,6 +133,9 @@ class Interpreter:
         self._run = self._sandbox[b"run"]
         self._run_short = self._sandbox[b"run_short"]
         self._to_lua = ToLua(self._table, self._sandbox[b"keyed"]).value
+        self._collects_above = 0
+        """Bytes of Lua's memory above which garbage is collected at the end of a script."""
+        self._collect()
 
     def fit_into(self, free: int) -> None:
         """Limit the memory of the next scripts, because the process can get only `free` further bytes.
@@ -140,6 +145,7 @@ class Interpreter:
         limit = max(MEMORY_MIN, min(MEMORY_BYTES, (self._used() + free) // 2))
         if limit != self._limit:
             self._limit = limit
+            self._collects_above = min(self._collects_above, limit // 2)
             self._tidy()  # first, because lupa must never be without memory
             self._lua.set_max_memory(limit + min(SPARE_BYTES, limit // 2))
             self._sandbox[b"limit_kb"] = limit >> 10
@@ -221,7 +227,7 @@ class Interpreter:
             result = self._enter(self._run_short, (function, len(keys), *args))
         else:
             result = self._enter(self._run, (function, self._table(keys), self._table(argv)))
-        if self._log or 2 * self._used() > self._limit:
+        if self._log or self._used() > self._collects_above:
             self._tidy()
         if type(result) is not tuple:
             return OK if type(result) is float else result
@@ -281,9 +287,23 @@ class Interpreter:
         for level, text in self._log:
             log.log(level, "script: %s", text.decode("utf-8", "backslashreplace"))
         self._log.clear()
-        if not self._has_room(self._limit // 2):
+        if self._used() > self._collects_above:
+            self._collect()
+        if self._used() > self._limit // 2:
             self._forget()
+            self._collect()
+
+    def _collect(self) -> None:
+        """Free all garbage, which would otherwise count against `maxmemory` until scripts have made more.
+
+        One collection only halves Lua's buffer for concatenations, its stack and its table of strings.
+        """
+        while True:
+            before = self._used()
             self._lua.gccollect()
+            if before - self._used() < GARBAGE_BYTES:
+                break
+        self._collects_above = min(2 * self._used() + GARBAGE_BYTES, self._limit // 2)
 
     def _forget(self) -> None:
         """Drop everything that scripts have left in the state. Libraries will be loaded again."""

@@ -20,6 +20,8 @@ RUN_S: Final = 0.3
 MEMORY: Final = 3 << 30
 RESIDENT_KB: Final = 1_400_000
 """Maximum resident memory of a process that runs a hostile script: twice the limit of the Lua state."""
+LEFT_KB: Final = 1_500
+"""Maximum memory of the Lua state after a hostile script. It counts against `maxmemory`."""
 
 _SPARSE = "local t = {} for i = 0, 30 do t[2^i] = 1 end "
 _LONG = "local s = ('1'):rep(1e8) "
@@ -117,6 +119,9 @@ def main(name: str) -> None:
     except CommandError as error:
         outcome = str(error)
     took = time.process_time() - began
+    left_kb = run(interpreter, "return collectgarbage('count')")
+    assert isinstance(left_kb, int)
+    assert left_kb < LEFT_KB, f"{left_kb} KB of garbage are left"
     assert run(interpreter, "local t = {} for i = 1, 1e4 do t[i] = {i} end return #t") == 10_000
     # `ru_maxrss` would include the memory of the process that has started this one.
     resident_kb = int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])

@@ -96,7 +96,6 @@ def test_a_run_takes_no_more_memory_than_the_process_can_get() -> None:
     growing = "local t = {} for i = 1, 60 do t[i] = i .. ('x'):rep(2^20) end return #t"
     assert run(limited, growing) == 60
     limited.fit_into(0)
-    limited.fit_into(0)  # the garbage of that run has counted the first time
     with pytest.raises(CommandError, match="not enough memory"):
         run(limited, growing)
     with pytest.raises(CommandError, match="not enough memory"):

@@ -1,0 +1,48 @@
+"""A node must be able to return the memory that it has freed. Each test needs a new process."""
+
+from __future__ import annotations
+
+import platform
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = [pytest.mark.system, pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")]
+
+UNDER_ULIMIT = """
+import resource
+from ironkv.features.memory import allocator, machine_memory
+
+resource.setrlimit(resource.RLIMIT_DATA, (512 << 20, 512 << 20))
+allocator.configure_allocator()
+before = machine_memory.below_limits()
+bytes(8 << 20)  # once such a block is freed, glibc takes smaller ones from its heap
+blocks = [bytes(1 << 20) for _ in range(100)]
+del blocks[:-1]
+print((before - machine_memory.below_limits()) >> 20)
+"""
+IN_A_THREAD = """
+from concurrent.futures import ThreadPoolExecutor
+from ironkv.features.memory import allocator
+from ironkv.state.commands.admin.process_memory import process_memory
+
+allocator.configure_allocator()
+before = process_memory.own_bytes()
+bytes(30 << 20)
+ThreadPoolExecutor().submit(lambda: len(b"x" * (29 << 20))).result()
+process_memory.return_pages()
+print((process_memory.own_bytes() - before) >> 20)
+"""
+
+
+def megabytes_kept_by(program: str) -> int:
+    return int(subprocess.check_output([sys.executable, "-c", program]))
+
+
+def test_freed_blocks_no_longer_count_for_ulimit() -> None:
+    assert megabytes_kept_by(UNDER_ULIMIT) < 10
+
+
+def test_the_pages_that_a_thread_has_freed_are_returned() -> None:
+    assert megabytes_kept_by(IN_A_THREAD) < 10
