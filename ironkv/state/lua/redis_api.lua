@@ -1,7 +1,7 @@
 -- The table `redis` for scripts.
 
 local S = ...
-local host, stop, catchable, protected, is_text = S.host, S.stop, S.catchable, S.protected, S.is_text
+local host, stop, protected, is_text = S.host, S.stop, S.protected, S.is_text
 local error, modf, rawget, select, tonumber, type = error, math.modf, rawget, select, tonumber, type
 local concat, find, reverse, sub = table.concat, string.find, string.reverse, string.sub
 
@@ -44,11 +44,20 @@ local SMALL_KB = 32 * 1024 -- with more memory in use, all are: that way checks 
 local NONE = "Please specify at least one argument for this redis lib call"
 local NOT_TEXT = "Lua redis lib command arguments must be strings or integers"
 
--- Return the arguments as a table, or nil if one is neither a string nor a number. Their text must fit into memory.
+-- Return the arguments as a table, or nil if one is neither a string nor a number. The host copies each of them, even
+-- if all are the same string, and the effects hold another copy. So their text must fit into memory twice.
 local function listed(...)
-  local args = { ... }
-  local ok, problem = pcall(concat, args, "", 1, select("#", ...))
-  return ok and args or catchable(problem) and nil
+  local args, size = { ... }, 0
+  for i = 1, select("#", ...) do
+    local kind = type(args[i])
+    if kind == "string" then
+      size = size + #args[i]
+    elseif kind ~= "number" then
+      return nil
+    end
+  end
+  S.need(2 * size / 1024)
+  return args
 end
 
 local call, memory_kb = host.call, gcinfo

@@ -162,6 +162,21 @@ def test_host_copies_no_more_arguments_than_fit_into_lua(source: str) -> None:
         run(Interpreter("7.2.4"), script, caller=Large(60))
 
 
+def test_the_size_of_arguments_is_found_without_joining_them() -> None:
+    """Nothing can interrupt a join, which takes seconds for the longest arguments."""
+    script = """
+        local words = {}
+        for i = 1, 40 do words[i] = ARGV[1] end
+        local before = collectgarbage('count')
+        return {redis.call(unpack(words)), collectgarbage('count') - before}"""
+    reply = run(Interpreter("7.2.4"), script, b"x" * 500_000, caller=Large(60))
+    assert isinstance(reply, list)
+    size, growth_kb = reply
+    assert size == 40 * 500_000
+    assert isinstance(growth_kb, int)
+    assert growth_kb < 100
+
+
 @pytest.mark.speed
 @pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
 def test_hook_runs_more_often_after_a_large_reply(source: str) -> None:
