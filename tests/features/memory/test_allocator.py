@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import platform
+import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
+
+from ironkv.testing import Cluster
 
 pytestmark = [pytest.mark.system, pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")]
 
@@ -46,3 +50,14 @@ def test_freed_blocks_no_longer_count_for_ulimit() -> None:
 
 def test_the_pages_that_a_thread_has_freed_are_returned() -> None:
     assert megabytes_kept_by(IN_A_THREAD) < 10
+
+
+def test_no_thread_of_a_node_has_a_heap_of_its_own() -> None:
+    """Such a heap reserves 64 MB of addresses, which are inaccessible until it needs them."""
+    with Cluster(1) as cluster:
+        cluster.write("SET", "key", "x" * 10_000)
+        process = cluster.nodes[0].process()
+        assert process is not None
+        maps = Path(f"/proc/{process.pid}/maps").read_text()
+    reserved = re.findall(r"^(\w+)-(\w+) ---p 0+ 00:00 0 *$", maps, re.MULTILINE)
+    assert sum(int(end, 16) - int(begin, 16) for begin, end in reserved) < 32 << 20
