@@ -257,14 +257,18 @@ class RaftCore:
             raise NotLeader(self.leader)
         self._lead.change(wanted, now)
 
+    def can_install(self, index: int) -> bool:
+        """Return whether a snapshot at `index` is of use: this node does not lead, and has committed less."""
+        return index > self._log.commit and self._lead is None
+
     def install(self, index: int, term: int, now: float, configuration: Configuration | None = None) -> bool:
         """Continue from a snapshot on this node's disk: the committed state at entry (`index`, `term`).
 
-        Returns False, and changes nothing, if this node leads or its log is already committed up to there.
+        Returns False, and changes nothing, unless `can_install`.
         Otherwise entries up to `index` are not returned as committed any more, and `Persist.reset` may tell
         the journal to start anew.
         """
-        if index <= self._log.commit or self._lead is not None:
+        if not self.can_install(index):
             return False
         committed = self._log.commit
         replaced = self._log.install(index, term)

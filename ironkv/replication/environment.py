@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from ironkv.errors import Fault, NotAvailable
 from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.keyspace.observers import Cause
 from ironkv.system import clock
 
@@ -91,6 +92,18 @@ class Environment:
 
         index, configuration = manifest.membership
         return group.driver.install(manifest.index, manifest.term, configuration if index else None, adopt)
+
+    def discard_keys(self, index: int) -> bool:
+        group = self._group
+        if not (group.driver.core.can_install(index) and any(map(len, group.keyspace.used()))):
+            return False
+        if not self.may_apply():  # a thread reads the keys, and could answer that they are missing
+            group.end_hold(group.redirects.no_quorum())
+            return False
+        log.warning("snapshot %d does not fit beside the old keys: pausing until it has replaced them", index)
+        group.keyspace.discard_keys()
+        process_memory.return_pages()  # the new keys may not fit into the gaps
+        return True
 
     # -- the journal
 

@@ -93,6 +93,9 @@ class PersistenceEnv(Protocol):
     def install(self, manifest: Manifest, keyspace: Keyspace) -> bool:
         """Continue from this state and its entry. Return False if the log has caught up meanwhile."""
 
+    def discard_keys(self, index: int) -> bool:
+        """See `TransferEnv.discard_keys`."""
+
 
 class Persistence:
     """Persistence of one node. Implements `WriterEnv`, `TransferEnv` and `RefetchEnv` for its parts."""
@@ -227,8 +230,9 @@ class Persistence:
         self._trim_limits.append(last_unneeded)
 
     def limit_snapshots(self, has_room: Callable[[int], bool]) -> None:
-        """Let snapshots and checks ask a function before they take some bytes for a copy."""
+        """Let snapshots and checks ask a function before they take some bytes beside the state."""
         self._snapshotting.has_room = has_room
+        self._receiving.has_room = has_room
 
     def give_up_snapshot(self) -> None:
         """End a snapshot or a check that holds old values, to free their memory. It is repeated later."""
@@ -455,6 +459,9 @@ class Persistence:
         else:
             keyspace.close()
         self.in_thread(lambda: self.snapshots.prune(self._snapshotting.keep, transfer.LATEST), _ignore)
+
+    def discard_keys(self, index: int) -> bool:
+        return self._env.discard_keys(index)
 
     def send_snapshot_part(self, peer: str, part: list[object]) -> None:
         self._env.links.send_snapshot_part(peer, part)

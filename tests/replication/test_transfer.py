@@ -31,6 +31,7 @@ class World:
         self.now = 0.0
         self.sent: deque[list[Any]] = deque()
         self.timers: deque[Callable[[], None]] = deque()
+        self.has_keys = True
 
     def steady_ms(self) -> float:
         self.now += 0.1
@@ -48,7 +49,13 @@ class World:
             self.timers.append(lambda: done(None))
 
     def run_later(self, ms: float, work: Callable[[], None]) -> None:
+        assert self.has_keys, "the event loop must not see a state without its keys"
         self.timers.append(work)
+
+    def discard_keys(self, index: int) -> bool:
+        assert self.has_keys
+        self.has_keys = False
+        return True
 
 
 class Pair:
@@ -335,6 +342,30 @@ def test_follower_without_memory_for_two_states_restarts_with_the_new_one(
     monkeypatch.undo()
     pair.follower = pair.follower.recovered()
     assert pair.follower.digest() == pair.leader.digest()
+
+
+@pytest.mark.parametrize("records", [0, 20])
+def test_old_keys_give_way_when_memory_gets_short(pair: Pair, records: int) -> None:
+    answers = iter([True] * records + [False])
+    pair.receiving.has_room = lambda size: next(answers)
+    pair.turn()
+    assert not pair.down.has_keys
+    check(pair)
+
+
+def test_follower_that_has_freed_its_keys_in_vain_restarts_with_them(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def load(manifest: Manifest, keyspace: Keyspace) -> Iterator[float]:
+        yield 0.5
+        raise Damaged("a value cannot be decoded")
+
+    monkeypatch.setattr(pair.follower.snapshots, "load", load)
+    pair.receiving.has_room = lambda size: False
+    with pytest.raises(Fault, match="has freed its old keys"):
+        pair.turn()
+    assert pair.follower.snapshots.newest is None
+    assert not pair.installed
 
 
 def test_snapshot_stays_pinned_while_the_follower_loads_it(pair: Pair) -> None:

@@ -133,6 +133,33 @@ def test_followers_survive_a_leader_with_more_memory(tmp_path: Path, fill: Calla
         assert all(node.process() for node in cluster.nodes)
 
 
+@pytest.mark.parametrize("fill", [add_strings_until_refused, grow_a_set])
+def test_a_full_follower_survives_the_snapshot_of_a_full_leader(
+    tmp_path: Path, fill: Callable[[Client], None]
+) -> None:
+    short_log = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
+    cluster = Cluster(3, parent=tmp_path, settings={"snapshot": short_log})
+    for node in cluster.nodes:
+        node.command = sys.executable, "-m", "tests.cluster.limited_node", f"memory={MEMORY_MB}"
+    with cluster:
+        leader = cluster.wait_for_leader(TIMEOUT_S)
+        follower = cluster.followers(leader)[0]
+        with leader.connect(TIMEOUT_S) as client:
+            fill(client)
+            cluster.wait_until_level(TIMEOUT_S)
+            follower.stop()  # after a kill, it would not know that its entries are committed
+            missed = int(info(client.call("INFO", "raft"))["raft_last_index"]) + 2
+
+            def is_trimmed() -> bool:
+                client.pipeline([("DEL", "missing"), ("SAVE",)])
+                return int(info(client.call("INFO", "persistence"))["ironkv_journal_first_index"]) > missed
+
+            wait_for(is_trimmed, "the leader has trimmed its log", TIMEOUT_S, 1.0)
+        follower.start()
+        cluster.wait_until_level(TIMEOUT_S)
+        assert "does not fit beside the old keys" in follower.log_tail()
+
+
 @pytest.mark.parametrize("has_tls", [False, True])
 @pytest.mark.parametrize(
     "head", [("XADD", "key", "*", "f"), ("EVAL", "redis.call('xadd', KEYS[1], '*', 'f', ARGV[1])", 1, "key")]

@@ -4,7 +4,8 @@ When a node applies an entry, it may hold much more than the leader did: a flush
 has freed long ago, or the old values that its own snapshot keeps. That node cannot refuse the entry, and its
 reports come too late (`free_memory`). So every node checks its memory between two entries while it holds
 anything of that kind, and lets go of it if memory is short. None of this is state, so the result of an entry
-stays the same (decision 69).
+stays the same (decision 69). In the same way, old keys give way to the snapshot that replaces them
+(`storage.snapshots.transfer`).
 """
 
 from __future__ import annotations

@@ -250,6 +250,12 @@ class Keyspace:
         other.close()
         self.report_new_state(cause)
 
+    def discard_keys(self) -> None:
+        """Free all keys at once, and tell no observer. Nothing may use this keyspace until `adopt`."""
+        for database in self.used():
+            database.drop_keys()
+        self.free_at_once()
+
     def close(self) -> None:
         """Let go of the state. This keyspace must not be used any more.
 

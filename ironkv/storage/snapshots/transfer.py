@@ -13,9 +13,12 @@ connection:
 The follower stores what it fetches in its own images table, as an incomplete snapshot (S3), so a crash leaves
 nothing to repair. When all records are there, it verifies all digests, and only then the snapshot becomes
 current on disk. The follower loads it into a separate keyspace, which replaces the state, and the log
-continues after it. The old and the new state may not fit into memory together. That is why the snapshot
-becomes current before it is loaded: a node that runs out of memory restarts with only the new state. In the
-other order, it would load the old state and run out of memory again at each start.
+continues after it.
+
+The old and the new state may not fit into memory together. If memory gets short, the follower discards its
+old keys and loads the rest at once. Its event loop stands still meanwhile, so nothing can see or change the
+state without keys. A node that runs out of memory even so restarts with only the new state, because the
+snapshot has become current before it is loaded.
 """
 
 from __future__ import annotations
@@ -50,6 +53,8 @@ RETRY_MS: Final = 1_000.0
 If heartbeats arrive in time, so do snapshot parts.
 """
 LOAD_SLICE_MS: Final = 5.0
+LOAD_ROOM: Final = 96 << 20
+"""Bytes that must stay free while a snapshot is loaded beside the old keys: a record may end a huge value."""
 LATEST: Final = 1 << 63
 
 OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED = range(8)
@@ -68,6 +73,12 @@ class TransferEnv(Protocol):
         """Run `work` outside the event loop, in order. `done` is then called on the loop."""
 
     def run_later(self, ms: float, work: Callable[[], None]) -> None: ...
+
+    def discard_keys(self, index: int) -> bool:
+        """Free all keys of the state if a snapshot at `index` can replace it now, and return whether it can.
+
+        After True, the caller must install that snapshot before it returns to the event loop.
+        """
 
 
 @dataclass(slots=True)
@@ -243,6 +254,8 @@ class SnapshotReceiver:
         self._asked_at = 0.0
         self._loading = False
         self.bytes = 0
+        self.has_room: Callable[[int], bool] = lambda size: True
+        """Returns whether so many bytes of memory are free."""
 
     @property
     def active(self) -> bool:
@@ -355,6 +368,15 @@ class SnapshotReceiver:
 
     def _load(self, manifest: Manifest) -> None:
         keyspace = Keyspace()
+        has_discarded = False
+
+        def steps() -> Iterator[float]:
+            nonlocal has_discarded
+            for done in self._snapshots.load(manifest, keyspace):
+                if not has_discarded and not self.has_room(LOAD_ROOM):
+                    has_discarded = self._env.discard_keys(manifest.index)
+                if not has_discarded:
+                    yield done
 
         def install() -> None:
             self.abandon()
@@ -363,11 +385,17 @@ class SnapshotReceiver:
         def forget() -> None:
             """Delete the snapshot, because a restart could not load it either."""
             keyspace.close()
+            if has_discarded:
+                self._snapshots.forget_above(manifest.index - 1)
+                raise Fault(
+                    f"snapshot {manifest.index} cannot be loaded, and this node has freed its old keys. "
+                    "Start the node again: it then loads them from its disk"
+                )
             self._env.in_thread(
                 lambda: self._snapshots.forget_above(manifest.index - 1), lambda error: self.abandon()
             )
 
-        self._in_slices(manifest, self._snapshots.load(manifest, keyspace), install, forget)
+        self._in_slices(manifest, steps(), install, forget)
 
     def _in_slices(
         self, manifest: Manifest, steps: Iterator[float], done: Callable[[], None], failed: Callable[[], None]

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from ironkv.errors import NotAvailable
 from ironkv.features.memory import lazy_free, machine_memory, pressure
 from ironkv.message_pack import ReusablePacker, pack
 from ironkv.state.commands.admin.process_memory import process_memory
@@ -15,7 +16,8 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots import capture, writer
 from ironkv.storage.snapshots.capture import Capture
-from tests.node.virtual import Cluster, VirtualNode
+from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.replication.test_recovery import TAIL
 
 PLENTY = 1 << 40
 
@@ -145,3 +147,36 @@ def test_a_container_keeps_room_for_its_other_processes(monkeypatch: pytest.Monk
     monkeypatch.setattr(machine_memory, "_container_limit", machine_memory._container_limit.__wrapped__)
     monkeypatch.setattr(machine_memory, "_fields", lambda path: {"RssAnon": 480 << 20})
     assert machine_memory.below_limits() == -machine_memory.RESERVE
+
+
+def test_old_keys_give_way_to_the_snapshot_of_the_leader(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(3, snapshot=TAIL).boot()
+    leader = cluster.elect()
+    follower = cluster.followers()[0]
+    client = leader.client()
+    assert client.ask("SET old v", "SET kept v") == [b"OK"] * 2
+    cluster.advance(100)
+    cluster.isolate(follower.id)
+    for _ in range(50):
+        client.ask("DEL old", "INCR n")
+    assert leader.persistence.begin()
+    cluster.advance(2_000)
+    database = follower.keyspace.database(0)
+    sizes: list[int] = []
+    monkeypatch.setattr(process_memory, "return_pages", lambda: sizes.append(len(database)))
+    leave(monkeypatch, 0)
+
+    with monkeypatch.context() as reading:
+        aborts: list[NotAvailable] = []
+        reading.setattr(follower.group, "abort_hold", aborts.append)
+        assert not follower.persistence.discard_keys(leader.state_machine.applied), "a thread reads the keys"
+        assert aborts
+    assert not follower.persistence.discard_keys(follower.core.commit), "that snapshot would not be installed"
+    assert len(database) == 2
+
+    cluster.heal(lose=True)
+    cluster.advance(5_000)
+    assert sizes == [0]
+    assert slot_codec.digest_of_keyspace(follower.keyspace) == slot_codec.digest_of_keyspace(leader.keyspace)

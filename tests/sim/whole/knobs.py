@@ -196,6 +196,8 @@ CONSTANTS: Final[Table] = {
         300,
         2_000,
     ),  # not PART_BYTES: parts need a network that keeps the order
+    "storage.snapshots.transfer.LOAD_ROOM": (0, 1 << 50),
+    "storage.snapshots.transfer.LOAD_SLICE_MS": (0.0,),
     "replication.comparison.REPORT_EVERY_MS": (50.0, 500.0),
     "replication.comparison.SUSPECT_MS": (700.0,),
     "replication.comparison.RETRY_MS": (100.0, 300.0),
