@@ -2137,6 +2137,20 @@ PLANTS: Final = (
         TRANSFER,
     ),
     Plant(
+        "a follower that has freed its keys for a snapshot goes on serving",
+        "storage/snapshots/transfer.py",
+        "                if not has_discarded:\n                    yield done",
+        "                if True:\n                    yield done",
+        TRANSFER,
+    ),
+    Plant(
+        "a follower frees its keys for a snapshot that its log has overtaken",
+        "replication/environment.py",
+        "group.driver.core.can_install(index) and ",
+        "",
+        ("tests/features/memory/test_pressure.py",),
+    ),
+    Plant(
         "a snapshot is loaded without its digest being compared",
         "storage/snapshots/store.py",
         "if slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:",
