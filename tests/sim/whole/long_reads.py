@@ -60,7 +60,9 @@ class LongReads:
     def _begin_request(self, name: bytes) -> Command | None:
         cluster = self._cluster
         process = cluster.world.turn_of and cluster.world.turn_of.process
-        if cluster.stormy and process and self._beginnings.random() < self._share_of_requests:
+        if not process or process.group.loading:  # the timer that sends the signal starts after the recovery
+            return command_named(name)
+        if cluster.stormy and self._beginnings.random() < self._share_of_requests:
             signal(process, sys._getframe(), 0.0)
         return command_named(name)
 
