@@ -19,6 +19,12 @@ if TYPE_CHECKING:
 
 STAGES: Final = 4
 """Number of scenes that run at the same time."""
+BACKLOG_MAX: Final = 100
+"""Batches that may wait on a leader when a scene begins.
+
+Actors do not wait for replies. With one command in each entry, they send more than a cluster can commit, and
+the queue would grow until every client times out.
+"""
 TIGHT_SETTINGS: Final = {"limits.max_write_work_ms": 1, "limits.max_read_work_ms": 1}
 TIGHT_CONSTANTS: Final = {"features.memory.room.MARGIN_MIN": 3_000}
 TIGHT_MACHINE_BYTES: Final = 4 << 20
@@ -256,12 +262,16 @@ class Stage:
                 actor.hang_up()
             if cluster.world.now > cluster.calm_from + 1500:
                 return
-            if cluster.leaders() or chance.random() < 0.1:
+            if (cluster.leaders() or chance.random() < 0.1) and not self._has_backlog():
                 self._begin()
         for step in self._steps.pop(0).split(" & ") if self._steps else ():
             if step.strip():
                 self._play(step.strip()[0], step.strip()[2:].strip())
         cluster.world.after(chance.expovariate(1 / self._pause_ms), self.go_on)
+
+    def _has_backlog(self) -> bool:
+        leaders = (leader.process for leader in self._cluster.leaders())
+        return any(len(each.group.proposals.closed) > BACKLOG_MAX for each in leaders if each is not None)
 
     def _begin(self) -> None:
         cluster = self._cluster
