@@ -1,6 +1,6 @@
 -- Lua's own functions as scripts see them. Most are C functions. The others replace unsafe ones. With those, a script
--- could change what other scripts use, or catch the error that ends it. It could also work for long inside C, where no hook
--- runs.
+-- could change what other scripts use, or catch the error that ends it. It could also work for long inside C, where no
+-- hook runs.
 
 local S = ...
 local catchable, need, resume, compile = S.catchable, S.need, S.resume, S.compile
@@ -21,10 +21,13 @@ local function raise_at(message, level, name)
   error(message, level + 1)
 end
 
+-- Return whether an error may be a message of Lua. A script may raise a string that C would scan for seconds.
+local function is_message(problem) return type(problem) == "string" and #problem < 2 ^ 16 end
+
 -- Raise the error of a C function again, with the script's line and the name that the script called.
 local function blame(name, problem, level)
   problem = catchable(problem)
-  if type(problem) ~= "string" or find(problem, "^attempt to") or find(problem, "^table index")
+  if not is_message(problem) or find(problem, "^attempt to") or find(problem, "^table index")
     or find(problem, "^invalid key") then error(problem, 0) end -- raised by the virtual machine, which adds no position
   raise_at((gsub(problem, "'%?'", "'" .. name .. "'", 1)), level + 1, name)
 end
@@ -157,11 +160,16 @@ local function plain_outcome(ok, ...)
   return ok, ...
 end
 
+-- Return whether a hook may have raised this error. No hook would run in its handler, so nothing could end that.
+local function is_of_hook(problem)
+  return S.stopped() or is_message(problem) and find(problem, "stack overflow$")
+end
+
 function globals.xpcall(...)
   local f, handler = ...
   if select("#", ...) < 2 then checked("xpcall", pcall(xpcall, ...)) end
   return plain_outcome(xpcall(f, function(problem)
-    if S.stopped() then return problem end -- hooks do not run in the handler of an error that a hook raised
+    if is_of_hook(problem) then return problem end
     return handler(problem)
   end))
 end
@@ -266,22 +274,60 @@ end
 local tables = {}
 for name, f in next, table do tables[name] = f end
 
--- C moves all elements behind a place. A sparse table may seem to have 2^30 of them.
+local MOVED = 2 ^ 18 -- elements that C may move at once: in a sparse table, each can take a microsecond
+
+local SLOWLY = { -- the same as C does, but a hook can end it
+  insert = function(t, place, value)
+    for i = #t, place, -1 do rawset(t, i + 1, rawget(t, i)) end
+    rawset(t, place, value)
+  end,
+  remove = function(t, place)
+    if place < 1 then return end
+    local value, last = rawget(t, place), #t
+    for i = place, last - 1 do rawset(t, i, rawget(t, i + 1)) end
+    rawset(t, last, nil)
+    return value
+  end,
+}
+
+-- Both move all elements behind a place. A sparse table may seem to have 2^30 of them.
 for _, name in ipairs({ "insert", "remove" }) do
   local f = table[name]
   tables[name] = function(...)
-    local t, place = ...
+    local t, place, value = ...
     if behind[t] and name == "insert" then error(READONLY, 0) end
-    local moves = place and (name == "remove" or select("#", ...) == 3)
-    if moves and type(t) == "table" and #t - int(place) > 2 ^ 25 then raise_at("table is too sparse", 2, name) end
+    if place and type(t) == "table" and (name == "remove" or select("#", ...) == 3) and tonumber(place) then
+      local moves = #t - int(place)
+      if moves > 2 ^ 25 then raise_at("table is too sparse", 2, name) end
+      if moves > MOVED then return SLOWLY[name](t, int(place), value) end
+      if moves > MANY / 16 then S.look() end
+    end
     return checked(name, pcall(f, ...))
   end
 end
 
+local JOINED = 256 -- elements that C joins between two looks: it needs a microsecond or more for a number
+
+local function joined(t, separator, from, to)
+  local parts = {}
+  for at = from, to, JOINED do
+    S.look()
+    local ok, part = pcall(table.concat, t, separator, at, math.min(at + JOINED - 1, to))
+    if not ok then error(part, 0) end
+    parts[#parts + 1] = part
+  end
+  return table.concat(parts, separator)
+end
+
+local function is_index(value) return value == nil or tonumber(value) end
+
 function tables.concat(...)
-  local t, separator = ...
-  if type(t) == "table" and type(separator) == "string" and #t * #separator > 1e8 then -- C copies it byte by byte
-    raise_at("resulting string too large", 2, "concat")
+  local t, separator, from, to = ...
+  if type(t) == "table" and (separator == nil or is_text(separator)) and is_index(from) and is_index(to) then
+    from, to = from and int(from) or 1, to and int(to) or #t
+    local separators = (to - from) * first_length(separator)
+    if separators > BYTEWISE_MAX then raise_at("resulting string too large", 2, "concat") end
+    if to - from >= JOINED or separators > MANY then return checked("concat", pcall(joined, t, separator, from, to)) end
   end
   return checked("concat", pcall(table.concat, ...))
 end
@@ -299,7 +345,7 @@ function tables.sort(...)
   local ok, problem = pcall(table.sort, t, order)
   if ok then return end
   problem = catchable(problem)
-  if type(problem) == "string" then problem = gsub(problem, "^base:%d+: ", "") end
+  if is_message(problem) then problem = gsub(problem, "^base:%d+: ", "") end
   if type(problem) == "string" and (find(problem, "^invalid order") or find(problem, "^bad argument")) then
     blame("sort", problem, 2)
   end
@@ -330,7 +376,9 @@ local null = newproxy(true) -- cjson.null, in Redis a pointer
 getmetatable(null).__tostring = function() return "userdata: (nil)" end
 behind[null] = {}
 
-for _, name in ipairs({ "assert", "error", "gcinfo", "ipairs", "rawequal", "select", "tonumber", "tostring", "type" }) do
+for _, name in ipairs({
+  "assert", "error", "gcinfo", "ipairs", "rawequal", "select", "tonumber", "tostring", "type",
+}) do
   globals[name] = _G[name]
 end
 globals._G, globals._VERSION = G, _VERSION
@@ -349,5 +397,5 @@ function S.library(functions)
 end
 
 S.checked, S.is_text, S.RESULTS = checked, is_text, 7000 -- values that a library can return
-S.number_argument, S.text_argument, S.int = number_argument, text_argument, int
+S.number_argument, S.text_argument, S.int, S.raise_at = number_argument, text_argument, int, raise_at
 getmetatable("").__index = strings

@@ -56,6 +56,7 @@ end
 local ARRAY = S.protected({ __is_cjson_array = true })
 
 local out, size
+S.on_release(function() out = nil end)
 
 local function put(text)
   size = size + 1
@@ -143,9 +144,10 @@ local function is_invalid_number(text, at)
   return find(word, "^%+") or find(word, "^%-?0[x%d]") or find(word, "^%-?inf") or find(word, "^%-?nan")
 end
 
-local function decoder(config)
-  local text, at, begin, depth
+local text, at, begin, depth
+S.on_release(function() text = nil end)
 
+local function decoder(config)
   -- Return the next token: its first character and, for a value, the value. A string is returned as `"`, a number as
   -- `0`, a boolean as `t`, null as `n`, and an error as its text.
   local function token()
@@ -314,9 +316,9 @@ local function module(config)
     if select("#", ...) ~= 1 then error("bad argument #1 to 'encode' (expected 1 argument)", 0) end
     out, size = {}, 0
     write((...), config, 0)
-    local text = concat(out)
+    local encoded = concat(out)
     out = nil
-    return text
+    return encoded
   end
   for name, fields in next, SETTINGS do
     cjson[name] = function(...)

@@ -98,6 +98,7 @@ end
 -- -- reading
 
 local text, at, last, value
+S.on_release(function() text = nil end)
 
 local function too_short() error("Missing bytes in input.", 0) end
 

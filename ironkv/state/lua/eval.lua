@@ -2,11 +2,14 @@
 
 local S = ...
 local globals, behind, reply_of, compile, is_text = S.globals, S.behind, S.reply_of, S.compile, S.is_text
-local getinfo, pcall, rawget, rawset, select, tostring, type, xpcall =
-  debug.getinfo, pcall, rawget, rawset, select, tostring, type, xpcall
+local getinfo, pcall, rawget, rawset, select, sub, tostring, type, xpcall =
+  debug.getinfo, pcall, rawget, rawset, select, string.sub, tostring, type, xpcall
 
 local FAILED, STOPPED, MALFORMED = 1, 2, 3 -- as in interpreter.py
 local OUT_OF_MEMORY = "not enough memory"
+
+-- Return the part of an error's text that the host gets. Decoding a longer one could take seconds.
+local function cut(text) return sub(text, 1, 2 ^ 20) end
 
 -- Add the position of an error, as Redis does. After `return redis.call(...)`, a tail call, Lua does not know the line
 -- any more and returns -1. The host then looks for it.
@@ -37,11 +40,13 @@ local function run(f, keys, argv)
     if ok then return value end
   end
   if S.stopped() or value == OUT_OF_MEMORY then return "", STOPPED end
-  if type(value) ~= "table" then return "ERR " .. tostring(value), FAILED end
+  if type(value) ~= "table" then return "ERR " .. cut(tostring(value)), FAILED end
   local text, source, line = rawget(value, "err"), rawget(value, "source"), rawget(value, "line")
-  text = is_text(text) and text or "ERR unknown error"
-  return text, FAILED, is_text(source) and is_text(line) and source .. ":" .. line or nil
+  text = is_text(text) and cut(text) or "ERR unknown error"
+  return text, FAILED, is_text(source) and is_text(line) and cut(source) .. ":" .. cut(line) or nil
 end
+
+S.on_release(function() globals.KEYS, globals.ARGV = nil, nil end)
 
 -- Like `run`, with a few keys and arguments passed one by one.
 local function run_short(f, count, ...) return run(f, { unpack({ ... }, 1, count) }, { select(count + 1, ...) }) end

@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 ARGUMENT_BYTES: Final = 64 << 20
 """Maximum bytes of the keys and arguments of a script call, for which Lua must have memory."""
 SCRIPT_BYTES: Final = 4 << 20
-"""Maximum bytes of a script or library. The caller checks it."""
+"""Maximum bytes of a script, of a library, and of a text that a script compiles."""
 MEMORY_BYTES: Final = 512 << 20
 """Memory of the Lua state in bytes, garbage included, above which a script cannot continue."""
 MEMORY_MIN: Final = 24 << 20
@@ -53,8 +53,11 @@ LOG_LINES: Final = 1_000
 """Maximum number of log lines of one script call."""
 SHORT: Final = 64
 """Maximum number of keys and arguments that are passed one by one, which is faster than two tables."""
-PIECE: Final = 4_096
-"""Values that are passed between two polls."""
+PIECE: Final = 32
+"""Values that are passed between two polls.
+
+One string can take a millisecond: Lua hashes only some of its bytes, and compares it with all that collide.
+"""
 
 _NO_MEMORY: Final = "ERR script ended: not enough memory"
 
@@ -146,9 +149,8 @@ class Interpreter:
         if limit != self._limit:
             self._limit = limit
             self._collects_above = min(self._collects_above, limit // 2)
-            self._tidy()  # first, because lupa must never be without memory
-            self._lua.set_max_memory(limit + min(SPARE_BYTES, limit // 2))
             self._sandbox[b"limit_kb"] = limit >> 10
+            self._tidy()
 
     def compile(self, sha: bytes, source: bytes, caller: Caller) -> None:
         """Check that the script compiles. Raises CommandError, and what `caller.poll` raises."""
@@ -201,6 +203,7 @@ class Interpreter:
         result = self._enter(self._sandbox[b"load_script"], (source,))
         if type(result) is tuple:
             value, kind = result
+            self._tidy()
             raise self._error(b"ERR Error compiling script (new function): " + value, kind)
         self._scripts[sha] = result
         return result
@@ -210,6 +213,7 @@ class Interpreter:
             self._forget()
         value, kind, *_ = self._enter(self._sandbox[b"load_library"], (sha, source))
         if kind != _WRITTEN:
+            self._tidy()
             doing = b"compiling function" if kind == _MALFORMED else b"registering functions"
             raise self._error(b"ERR Error %b: %b" % (doing, value), kind)
         self._libraries[sha] = {}
@@ -287,17 +291,22 @@ class Interpreter:
         for level, text in self._log:
             log.log(level, "script: %s", text.decode("utf-8", "backslashreplace"))
         self._log.clear()
-        if self._used() > self._collects_above:
-            self._collect()
-        if self._used() > self._limit // 2:
-            self._forget()
-            self._collect()
+        self._lua.set_max_memory(0)  # the script may have left none, and lupa must never be without memory
+        try:
+            if self._used() > self._collects_above:
+                self._collect()
+            if self._used() > self._limit // 2:
+                self._forget()
+                self._collect()
+        finally:
+            self._lua.set_max_memory(self._limit + min(SPARE_BYTES, self._limit // 2))
 
     def _collect(self) -> None:
         """Free all garbage, which would otherwise count against `maxmemory` until scripts have made more.
 
         One collection only halves Lua's buffer for concatenations, its stack and its table of strings.
         """
+        self._unpolled(b"release")
         while True:
             before = self._used()
             self._lua.gccollect()
@@ -342,6 +351,7 @@ class Interpreter:
             b"bytes_integer": _bytes_integer,
             b"float_bytes": _float_bytes,
             b"bytes_float": lambda code, data: struct.unpack(code, data)[0],
+            b"script_bytes": SCRIPT_BYTES,
             b"version": version.encode(),
             b"version_number": major << 16 | minor << 8 | patch,
         }
@@ -460,7 +470,13 @@ def _has_long_parameters(text: bytes) -> bool:
     """
     for escape in (b"\\\\", b'\\"', b"\\'"):
         text = text.replace(escape, b"__")
-    return any(head[1] for head in _function_heads(_blanks_and_strings.sub(b" ", text)))
+    code = bytearray()  # `re.sub` would keep all pieces, which can take ninety times the text
+    end = 0
+    for skipped in _blanks_and_strings.finditer(text):
+        code += text[end : skipped.start()] + b" "
+        end = skipped.end()
+    code += text[end:]
+    return any(head[1] for head in _function_heads(code))
 
 
 def _no_attribute(obj: object, name: object, is_setting: bool) -> object:

@@ -125,6 +125,7 @@ local PIECE = 16 * 1024
 -- The parser of Lua 5.1 does not protect the chunk's name from the garbage collector (CVE-2025-49844). Here `name`
 -- protects it, because Lua stores equal strings only once, and the parser's name ends at the first NUL.
 local function compile(text, name)
+  if #text > host.script_bytes then return nil, "source text is too long" end
   name = name:sub(1, (name:find("\0", 1, true) or 0) - 1)
   if text:byte() == 27 then
     local _, problem = loadstring("\1" .. text:sub(2, 100), name)
@@ -146,7 +147,18 @@ local function compile(text, name)
 end
 
 S.look, S.stop, S.need, S.catchable, S.resume, S.compile = look, stop, need, catchable, resume, compile
+S.poll = poll
 function S.stopped() return stopped end
+
+local releases = {}
+
+-- Register a function that clears what a file remembers of the last script call.
+function S.on_release(release) releases[#releases + 1] = release end
+
+-- Let go of all values of the last script call, so that a collection frees them.
+function S.release()
+  for i = 1, #releases do releases[i]() end
+end
 
 local changed, has_changed = {}, false
 

@@ -12,18 +12,24 @@ local error, pcall, select, type, unpack = error, pcall, select, type, unpack
 local raw = { find = string.find, match = string.match, gmatch = string.gmatch, gsub = string.gsub }
 
 local FEW = 50000 -- steps that C may take: half a millisecond
+local LONGEST = 8 * 2 ^ 20 -- bytes of a pattern or a replacement, which C scans in about a third of a second
 local SPECIAL = "[%^%$%*%+%?%.%(%[%%%-]"
 local CAPTURES = 32
 local UNCLOSED, POSITION = -1, -2 -- in place of a capture's length
 
 -- Return whether C needs few steps at most. Each repeat may try every length, and an unanchored pattern every start.
 local function is_quick(text, pattern)
-  if not find(pattern, SPECIAL) then return (#text + 1) * (#pattern + 16) / 16 <= FEW end
+  if #pattern > FEW then
+    S.poll() -- whatever happens next scans the whole pattern
+    return false
+  end
+  local is_one_pass_quick = (#text + 1) * (#pattern + 16) / 16 <= FEW
+  if not find(pattern, SPECIAL) then return is_one_pass_quick end
   local _, repeats = raw.gsub(pattern, "[*+?-]", "")
   local _, others = raw.gsub(pattern, "%%[bf%d]", "")
   local power, is_anchored = repeats + others, byte(pattern) == 94
   if power == 1 and not is_anchored and find(pattern, "^%(?[^%(%)]-[*+-]%)?$") then
-    return #text + #pattern <= FEW -- a repeat at the end takes everything and never has to backtrack
+    return is_one_pass_quick -- a repeat at the end takes everything and never has to backtrack
   end
   return (#text + 1) ^ (is_anchored and power or power + 1) * (#pattern + 1) / 4 <= FEW
 end
@@ -165,7 +171,8 @@ end
 -- -- the functions
 
 -- Return the text and the pattern among the arguments, or nil if C will reject them.
-local function texts(text, pattern)
+local function texts(name, text, pattern)
+  if type(pattern) == "string" and #pattern > LONGEST then S.raise_at("pattern is too long", 3, name) end
   if is_text(text) and is_text(pattern) then return text .. "", pattern .. "" end
 end
 
@@ -197,7 +204,7 @@ end
 for _, name in ipairs({ "find", "match" }) do
   local is_find = name == "find"
   strings[name] = function(...)
-    local text, pattern = texts(...)
+    local text, pattern = texts(name, ...)
     if not text or is_quick(text, pattern) then return checked(name, pcall(raw[name], ...)) end
     local init, plain = select(3, ...)
     if is_find and (plain or not find(pattern, SPECIAL)) then return find_plain(text, pattern, init) end
@@ -206,7 +213,7 @@ for _, name in ipairs({ "find", "match" }) do
 end
 
 function strings.gmatch(...)
-  local text, pattern = texts(...)
+  local text, pattern = texts("gmatch", ...)
   if not text or is_quick(text, pattern) then return checked("gmatch", pcall(raw.gmatch, ...)) end
   local m, at = new_matcher(text, pattern), 1
   local function next_match()
@@ -230,9 +237,8 @@ local function replaced(text, pattern, replacement, most)
       local value
       if kind == "function" then
         value = replacement(m.captures(s, stop, 1))
-      elseif kind == "table" then
-        value = replacement[m.captured(1, s, stop)]
       else
+        S.look()
         value = raw.gsub(replacement, "%%(.?)", function(sign)
           if sign == "0" then return sub(text, s, stop - 1) end
           return find(sign, "%d") and m.captured(tonumber(sign), s, stop) or sign
@@ -255,7 +261,7 @@ local function replaced(text, pattern, replacement, most)
 end
 
 function strings.gsub(...)
-  local text, pattern = texts(...)
+  local text, pattern = texts("gsub", ...)
   local _, _, replacement, most = ...
   local is_callable = type(replacement) == "table" or type(replacement) == "function"
   if not text or not (is_text(replacement) or is_callable) or (most ~= nil and not tonumber(most)) then
@@ -263,6 +269,13 @@ function strings.gsub(...)
   end
   most = most and tonumber(most) or #text + 1
   local substitute = is_quick(text, pattern) and raw.gsub or replaced
+  if type(replacement) == "table" then -- its values may be long, and a hook runs only in a function
+    local values = replacement
+    replacement = function(key) return values[key] end
+  end
   if is_callable then return substitute(text, pattern, replacement, most) end -- errors of a callback stay unchanged
-  return checked("gsub", pcall(substitute, text, pattern, replacement .. "", most))
+  replacement = replacement .. ""
+  if #replacement > LONGEST then S.raise_at("resulting string too large", 2, "gsub") end
+  if (#text + 1) * #replacement > 16 * FEW then substitute = replaced end -- C copies it byte by byte for each match
+  return checked("gsub", pcall(substitute, text, pattern, replacement, most))
 end

@@ -40,7 +40,6 @@ local function raise(text) error(failure(text), 0) end
 
 local OK, ABORTED, BAD_ARGUMENT, ERROR, LONG, ARRAY = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5 -- as in interpreter.py
 local INLINE = 24 -- more arguments are passed as one table, because lupa copies them all for each of them
-local SMALL_KB = 32 * 1024 -- with more memory in use, all are: that way checks the room for arguments and reply
 local NONE = "Please specify at least one argument for this redis lib call"
 local NOT_TEXT = "Lua redis lib command arguments must be strings or integers"
 
@@ -86,7 +85,11 @@ local function caller(finish)
     return (finish(UNUSUAL[reply](...)))
   end
   return function(...)
-    return (result((select("#", ...) <= INLINE and memory_kb() < SMALL_KB and call or call_many)(...)))
+    -- Only `call_many` checks the room for arguments and reply. There is room if Lua's whole memory would pass as
+    -- each argument.
+    local count = select("#", ...)
+    local fits = count <= INLINE and 2 * count * memory_kb() < S.limit_kb
+    return (result((fits and call or call_many)(...)))
   end
 end
 
@@ -120,6 +123,8 @@ function redis.sha1hex(...)
   return host.sha1(is_text(...) and ... .. "" or "")
 end
 
+local LOG_BYTES = 1024
+
 function redis.log(...)
   local given = select("#", ...)
   if given < 2 then raise("redis.log() requires two arguments or more.") end
@@ -130,9 +135,9 @@ function redis.log(...)
   local words = {}
   for i = 2, given do
     local word = select(i, ...)
-    if is_text(word) then words[#words + 1] = word end
+    if is_text(word) then words[#words + 1] = sub(word, 1, LOG_BYTES) end
   end
-  host.log(level, sub(concat(words, " "), 1, 1024))
+  host.log(level, sub(concat(words, " "), 1, LOG_BYTES))
 end
 
 function redis.setresp(...)

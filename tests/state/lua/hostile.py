@@ -40,6 +40,9 @@ SCRIPTS: Final = {
     "random": "return math.random(0/0, 1/0)",
     "tohex (CVE-2024-31449)": "return bit.tohex(65535, -2147483648)",
     # tables whose length is a billion
+    "insert far below the first element": "local t = {} while true do table.insert(t, 1e4 - 2^25, 1) end",
+    "remove, less sparse": "local t = {} for i = 24, 0, -1 do t[2^i] = 1 end "
+    "while true do table.remove(t, 1) end",
     "insert, sparse": _SPARSE + "table.insert(t, 1, 1)",
     "remove, sparse": _SPARSE + "table.remove(t, 1)",
     "concat, sparse": _SPARSE + "table.concat(t)",
@@ -56,6 +59,17 @@ SCRIPTS: Final = {
     "upper of too much": _LONG + "while true do s:upper() end",
     "concat with long separators": "local s, t = ('x'):rep(1e6), {} for i = 1, 500 do t[i] = '' end "
     "while true do pcall(table.concat, t, s) end",
+    "concat with separators below zero": "local t = {} for i = 1, 1000 do t[-i] = '' end "
+    "return table.concat(t, ('x'):rep(1e6), -1000, -1)",
+    "concat of numbers": "local t = {} for i = 1, 2^20 do t[i] = 1e308 end while true do table.concat(t) end",
+    "gsub with many copies": "return ('a'):rep(2e4):gsub('', ('%0'):rep(1e6))",
+    "gsub with a long value": "return #('a'):rep(4e4):gsub('a', {a = ('b'):rep(1e4)})",
+    "a long class": "local s, p = ('a'):rep(24000), '[' .. ('b'):rep(24000) .. ']+' "
+    "while true do s:find(p) end",
+    "a long pattern": "return string.find('a', ('*'):rep(2^27))",
+    "a long error": "error({err = ('\\255'):rep(8e7)})",
+    "a long line for the log": "local x, t = ('x'):rep(2^20), {} for i = 1, 7900 do t[i] = x end "
+    "redis.log(0, unpack(t))",
     "format with quotes": "local s = ('\\0'):rep(8e6) while true do string.format('%q', s) end",
     "format with too many quotes": "local s = ('\\0'):rep(3e7) while true do string.format('%q', s) end",
     "reverse": "local s = ('x'):rep(1e7) while true do s:reverse() end",
@@ -65,6 +79,9 @@ SCRIPTS: Final = {
     "while true do redis.call(unpack(t)) end",
     "a few long arguments": "local x, t = ('x'):rep(7e7), {} for i = 1, 24 do t[i] = x end "
     "while true do redis.call(unpack(t)) end",
+    "some arguments of middle length": "local s = ('x'):rep(1e7) while true do redis.call('g'"
+    + ", s" * 23
+    + ") end",
     "arrays in MessagePack": "local s = '\\220\\3\\252' .. ('\\144'):rep(1018) "
     "while true do cmsgpack.unpack(s) end",
     "long formats": "while true do string.format('%99.99f', 1e308) end",
@@ -78,6 +95,10 @@ SCRIPTS: Final = {
     # memory
     "double a text": "while true do pcall(function() local s = 'x' while true do s = s .. s end end) end",
     "tables": "local t = {} while true do t[#t + 1] = {} end",
+    "fill ARGV": "for i = 1, 1e8 do ARGV[i] = {i, i, i, i, i, i, i, i} end",
+    "fill the buffer of cjson": "local x, t = ('x'):rep(1e5), {} for i = 1, 1e4 do t[i] = x end "
+    "cjson.encode(t)",
+    "texts of the decoders": "cjson.decode('1' .. (' '):rep(4e6)) cmsgpack.unpack_one(('x'):rep(4e6))",
     "fill, then call": "local x, t = ('x'):rep(2^20), {} for i = 1, 505 do t[i] = x .. i end "
     "while true do t[#t + 1] = redis.call('g', #t) end",
     "fill, then pass tables": "local x, t = ('x'):rep(2^18), {} for i = 1, 1e9 do t[i] = x .. i "
@@ -86,6 +107,8 @@ SCRIPTS: Final = {
     # recursion
     "recursion": "local function f() return 1 + f() end return f()",
     "pcall in pcall": "local function f() return pcall(f) end return f()",
+    "a handler of the hook's overflow": "local function f() for i = 1, 3000 do end "
+    "xpcall(f, function() while true do end end) end f()",
     "gsub in gsub": "local function f() return (('x'):gsub('x', f)) end return f()",
     "coroutine in coroutine": "local function f() return coroutine.wrap(f)() end return f()",
     "a table in itself": "local t = {} t[1], t[2] = t, t return t",
@@ -95,13 +118,15 @@ SCRIPTS: Final = {
     # compiling
     "parameters before ... (CVE-2014-5461)": "local p = {} for i = 1, 190 do p[i] = 'p' .. i end "
     "assert(loadstring('local function f(' .. table.concat(p, ',') .. ',...) return ... end return f()'))()",
-    "functions without parameters": "return (loadstring('...' .. ('function '):rep(5e5)))",
+    "functions without parameters": "return (loadstring('...' .. ('function '):rep(4e5)))",
     "brackets before parameters": "return (loadstring('...' .. ('[='):rep(2e6)))",
+    "words before parameters": "return (loadstring('--...\\n' .. ('a '):rep(2e6)))",
+    "too many words": "return (loadstring('--...\\n' .. ('a '):rep(7e6)))",
     "quotes before parameters": "return (loadstring('...' .. ('\"\\\\'):rep(2e6)))",
     "names of chunks (CVE-2025-49844)": "for i = 1, 1e9 do loadstring('return ' .. i, 'n\\0' .. i) end",
     "long brackets (CVE-2025-46819)": "return (loadstring('return [' .. ('='):rep(4e6)))",
     "byte code (CVE-2015-4335)": "return (loadstring('\\27Lua'))",
-    "elseif": "loadstring('local a if a then ' .. ('elseif a then '):rep(300000) .. 'end')",
+    "elseif": "loadstring('local a if a then ' .. ('elseif a then '):rep(290000) .. 'end')",
     "and": "loadstring('local a return a ' .. (' and a'):rep(600000))",
     "parentheses": "return (loadstring(('('):rep(1e6)))",
 }

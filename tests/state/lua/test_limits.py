@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,6 @@ from ironkv.resp.replies import Reply
 from ironkv.state.lua.interpreter import (
     ARGUMENT_BYTES,
     MEMORY_BYTES,
-    PIECE,
     Interpreter,
     _has_long_parameters,
 )
@@ -81,7 +81,7 @@ def test_the_conversion_of_a_large_reply_is_polled(name: bytes) -> None:
     """Lua may need long for strings whose hashes collide."""
     caller = Echo()
     assert run(interpreter, b"return #redis.call('%b')" % name, caller=caller) == 50_000
-    assert caller.polls >= 50_000 // PIECE
+    assert caller.polls >= 1_000
 
 
 def test_a_run_without_memory_is_an_error() -> None:
@@ -133,10 +133,35 @@ def fill_memory() -> None:
     assert run(Interpreter("7.2.4"), script, caller=NewStrings(60)) == 1
 
 
+def least_memory() -> Interpreter:
+    """Return an interpreter of a full node."""
+    limited = Interpreter("7.2.4")
+    limited.fit_into(0)
+    return limited
+
+
+def fill_least_memory_with_replies() -> None:
+    script = "local t = {} for i = 1, 1e6 do t[i] = redis.call('new') end"
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(least_memory(), script, caller=NewStrings())
+
+
+def fill_least_memory_by_argv() -> None:
+    """Fill a table that outlives its script, and may so leave no memory even for a collection."""
+    limited = least_memory()
+    for width in range(1, 20, 3):
+        with pytest.raises(CommandError, match="not enough memory"):
+            run(limited, f"for i = 1, 1e8 do ARGV[i] = {{{'i, ' * width}}} end")
+        limited.fit_into(width << 22)
+        limited.fit_into(0)
+        assert run(limited, "return #ARGV", b"x") == 1
+
+
 @pytest.mark.system
 @pytest.mark.slow
-def test_new_strings_in_a_full_memory_do_not_hang_the_process() -> None:
-    code = f"from {__name__} import fill_memory; fill_memory()"
+@pytest.mark.parametrize("fill", [fill_memory, fill_least_memory_with_replies, fill_least_memory_by_argv])
+def test_a_full_memory_does_not_hang_or_end_the_process(fill: Callable[[], None]) -> None:
+    code = f"from {__name__} import {fill.__name__} as fill; fill()"
     subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[3], timeout=60, check=True)
 
 
@@ -160,6 +185,50 @@ def test_host_copies_no_more_arguments_than_fit_into_lua(source: str) -> None:
     script = f"local s = {source} return redis.call('EXISTS'{', s' * 10})"
     with pytest.raises(CommandError, match="not enough memory"):
         run(Interpreter("7.2.4"), script, caller=Large(60))
+
+
+@pytest.mark.parametrize("count", [2, 23, 24, 25])
+def test_few_arguments_must_fit_into_memory_too(count: int) -> None:
+    script = f"return redis.call('EXISTS'{', ARGV[1]' * (count - 1)})"
+    assert run(least_memory(), script, b"x" * 100_000, caller=Large(60)) == 6 + 100_000 * (count - 1)
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(least_memory(), script, b"x" * (20_000_000 // (count - 1)), caller=Large(60))
+
+
+def test_a_long_argument_is_freed_after_its_script() -> None:
+    fresh = Interpreter("7.2.4")
+    assert run(fresh, "return #ARGV[1]", b"x" * (20 << 20)) == 20 << 20
+    assert run(fresh, "return collectgarbage('count') < 1500") == 1
+
+
+def test_concat_of_many_numbers_is_polled() -> None:
+    caller = Echo()
+    fill = "local t = {} for i = 1, 2e5 do t[i] = 1e308 end "
+    run(interpreter, fill, caller=caller)
+    polls = caller.polls
+    assert run(interpreter, fill + "return #table.concat(t)", caller=caller) == 6 * 200_000
+    assert caller.polls - polls > polls + 20
+
+
+@pytest.mark.parametrize("size", [255, 256, 257, 512, 513, 1_000])
+def test_concat_in_slices_has_the_result_of_one_call(size: int) -> None:
+    fill = f"local t = {{}} for i = -1, {size} do t[i] = i end "
+    numbers = [b"%d" % number for number in range(-1, size + 1)]
+    assert run(interpreter, fill + "return table.concat(t, ', ')") == b", ".join(numbers[2:])
+    assert run(interpreter, fill + "return table.concat(t, 0, -1, #t - 1)") == b"0".join(numbers[:-1])
+    error = run(interpreter, fill + "local s = table.concat(t, '', 1, #t + 1)")
+    assert f"user_script:1: invalid value (nil) at index {size + 1} in table for 'concat'" in str(error)
+
+
+def test_insert_and_remove_move_all_elements_of_a_large_table() -> None:
+    script = """
+        local t = {}
+        for i = 1, 3e5 do t[i] = i end
+        table.insert(t, 2, 'new')
+        local seen = {#t, t[1], t[2], t[3], t[#t]}
+        return {seen, table.remove(t, 1), select('#', table.remove(t, -1)), #t, t[1], t[2], t[#t]}"""
+    inserted = [300_001, 1, b"new", 2, 300_000]
+    assert run(interpreter, script) == [inserted, 1, 0, 300_000, b"new", 2, 300_000]
 
 
 def test_the_size_of_arguments_is_found_without_joining_them() -> None:
