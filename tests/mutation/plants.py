@@ -2120,8 +2120,8 @@ PLANTS: Final = (
     Plant(
         "an old snapshot is installed over a newer state",
         "raft/core.py",
-        "if index <= self._log.commit or self._lead is not None:",
-        "if self._lead is not None:",
+        "return index > self._log.commit and self._lead is None",
+        "return self._lead is None",
     ),
     Plant(
         "a snapshot is taken to fit a log of another term",

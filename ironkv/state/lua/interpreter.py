@@ -310,7 +310,8 @@ class Interpreter:
         while True:
             before = self._used()
             self._lua.gccollect()
-            if before - self._used() < GARBAGE_BYTES:
+            is_mostly_alive = self._used() > self._limit // 2  # a second pass over it would take long
+            if is_mostly_alive or before - self._used() < GARBAGE_BYTES:
                 break
         self._collects_above = min(2 * self._used() + GARBAGE_BYTES, self._limit // 2)
 
