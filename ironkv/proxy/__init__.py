@@ -51,6 +51,7 @@ What all clients share:
     frontend            lets a module take the connections of clients
     process             serves the ports, and handles TLS and signals
     departed_clients    frees the memory of clients that have left
+    free_pages          returns free memory to the system
     sockets             opens the listening sockets, or inherits them
     socket_handover     passes them to the proxy that replaces this one
     http                serves probes and metrics

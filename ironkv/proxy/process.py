@@ -19,6 +19,7 @@ from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
 from ironkv.proxy.client_socket import ClientSocket, SocketOwner, tune
 from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.departed_clients import DepartedClients
+from ironkv.proxy.free_pages import return_free_pages
 from ironkv.proxy.frontend import Frontend, MakeFrontend
 from ironkv.proxy.link import NodeAddress
 from ironkv.proxy.sockets import ListeningSockets
@@ -236,6 +237,7 @@ class _ProxyProcess:
     async def run(self) -> None:
         self._watch_signals_and_files()
         self._stack.callback(self._proxy.stop)
+        self._stack.callback(asyncio.create_task(return_free_pages()).cancel)
         name = socket_handover.handover_name(self._ports.address)
         predecessor = socket_handover.Predecessor.find(name) if self._ports.replaces else None
         self._has_predecessor = predecessor is not None
