@@ -17,6 +17,7 @@ from tests.write_load import WriteLoad
 pytestmark = pytest.mark.system
 
 NO_MEMBER = "CLUSTERDOWN this node is not a member of the cluster"
+NO_LEADER = "CLUSTERDOWN no leader is known: an election is under way or too few nodes are up"
 
 
 @pytest.fixture
@@ -88,10 +89,8 @@ def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluste
     for node in stay:
         wait_for(lambda node=node: voters(node) == {each.id for each in stay}, f"three voters on {node.id}")
     for gone in (first, leaves):
-        wait_for(
-            lambda gone=gone: says(gone) == "CLUSTERDOWN this node is not a member of the cluster",
-            "it says so",
-        )
+        # A node that lags when its removal is committed never learns of it, and only misses its leader.
+        wait_for(lambda gone=gone: says(gone) in (NO_MEMBER, NO_LEADER), f"{gone.id} serves nothing")
         gone.stop()
     cluster.nodes = stay
     cluster.kill_all()
