@@ -220,8 +220,9 @@ class Served:
         client = self._node.client()
         for name in self._node.keyspace.tables.indexes.definitions:  # other rows would pay for their slices
             client.call(b"FT.DROPINDEX", name)
-        if client.ask("SET number 5", "PING") != [b"OK", b"PONG"] or self._node.stopping:
-            assert "admin" in row.flags
+        replies = client.ask("SET number 5", "PING")
+        if replies != [b"OK", b"PONG"] or self._node.stopping:
+            assert "admin" in row.flags, f"after {row.name}, the node answers {replies}"
             self._cluster.crash(self._node.id)
             self._boot()
         client.vanish()
