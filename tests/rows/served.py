@@ -202,8 +202,9 @@ class Served:
         client.raw(wire)
         self._cluster.settle()
         took_ns = self.stopwatch_ns() - began
-        if self._node.features.scripts.running is not None:
-            self._cluster.advance(self._node.script_ms)
+        for _ in carriers:  # each may leave the event loop, and would then delay the requests that follow
+            if self._node.features.scripts.running is not None:
+                self._cluster.advance(self._node.script_ms + 1)
         client.vanish()
         self._cluster.settle()
         for error in self._errors.caught:
