@@ -58,6 +58,8 @@ PIECE: Final = 32
 
 One string can take a millisecond: Lua hashes only some of its bytes, and compares it with all that collide.
 """
+WORDS_PER_POLL: Final = 2_000
+"""Words of a source text that are scanned between two polls."""
 
 _NO_MEMORY: Final = "ERR script ended: not enough memory"
 
@@ -344,7 +346,7 @@ class Interpreter:
             b"place_of_return": self._place_of_return,
             b"set_resp": partial(setattr, self, "_proto"),
             b"sha1": lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode(),
-            b"has_long_parameters": _has_long_parameters,
+            b"has_long_parameters": lambda text: _has_long_parameters(text, self._poll),
             b"seed": lambda: randbits(32),
             b"log": self._add_line,
             b"bits": _bits,
@@ -463,8 +465,8 @@ def _returned_calls(source: bytes) -> list[re.Match[bytes]]:
     return list(islice(_returned_call.finditer(source), 1_000))
 
 
-def _has_long_parameters(text: bytes) -> bool:
-    """Return whether a function has more than 3 parameters before `...`.
+def _has_long_parameters(text: bytes, must_end: Callable[[], bool] = lambda: False) -> bool | None:
+    """Return whether a function has more than 3 parameters before `...`, or None once the script must end.
 
     Lua 5.1 reserves no stack for them. A call that omits them writes beyond the stack (CVE-2014-5461). Three
     fit. The patterns take linear time for any text.
@@ -473,7 +475,9 @@ def _has_long_parameters(text: bytes) -> bool:
         text = text.replace(escape, b"__")
     code = bytearray()  # `re.sub` would keep all pieces, which can take ninety times the text
     end = 0
-    for skipped in _blanks_and_strings.finditer(text):
+    for count, skipped in enumerate(_blanks_and_strings.finditer(text), 1):
+        if count % WORDS_PER_POLL == 0 and must_end():
+            return None
         code += text[end : skipped.start()] + b" "
         end = skipped.end()
     code += text[end:]

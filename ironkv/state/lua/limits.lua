@@ -132,8 +132,10 @@ local function compile(text, name)
     return nil, (problem:gsub("\1", "\27"):gsub("char%(1%)", "char(27)"))
   end
   need(#text / 1024 * 32)
-  if text:find("...", 1, true) and host.has_long_parameters(text) then
-    return nil, "more than 3 parameters before '...' are not supported"
+  if text:find("...", 1, true) then
+    local has_long_parameters = host.has_long_parameters(text)
+    if has_long_parameters == nil then stop() end
+    if has_long_parameters then return nil, "more than 3 parameters before '...' are not supported" end
   end
   local at = 1
   local f, problem = load(function()

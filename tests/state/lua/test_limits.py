@@ -201,6 +201,17 @@ def test_a_long_argument_is_freed_after_its_script() -> None:
     assert run(fresh, "return collectgarbage('count') < 1500") == 1
 
 
+def test_the_search_for_long_parameters_is_polled() -> None:
+    script = "return loadstring(ARGV[1]) == nil"
+    text = b"--...\n" + b"a " * 200_000
+    caller = Echo()
+    assert run(interpreter, script, text, caller=caller) == 1
+    assert caller.polls >= 100
+    with pytest.raises(Ended):
+        run(interpreter, script, text, caller=Echo(0.01))
+    assert run(interpreter, "return 1") == 1
+
+
 def test_concat_of_many_numbers_is_polled() -> None:
     caller = Echo()
     fill = "local t = {} for i = 1, 2e5 do t[i] = 1e308 end "
