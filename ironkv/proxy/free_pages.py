@@ -7,15 +7,15 @@ so double the size of a proxy for good.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 from typing import Final
+
+from ironkv.system import heap
 
 INTERVAL_S: Final = 2.0
 
 
 async def return_free_pages() -> None:
     """Return free pages to the system at intervals, until the task is cancelled."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    while trim is not None:  # other C libraries lack the function
+    while True:
         await asyncio.sleep(INTERVAL_S)
-        trim(0)
+        heap.trim()

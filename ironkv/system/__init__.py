@@ -11,7 +11,8 @@ The modules know nothing of Raft or Redis, and can be read in any order:
 - `hangup`: whether the peer of a socket has closed it, even behind unread bytes.
 - `threads`: ends the work of another thread with an exception.
 - `systemd`: notifications for the service manager.
-- `cgroups`: the memory that a container or a service manager allows.
+- `cgroups`: the memory that a container or a service manager allows. `heap` returns free pages to
+  the system.
 - `process_info`: command lines of processes, and which one listens on a port.
 - `log_format`: log lines as text or JSON. `units` and `progress` put numbers into words, for logs and tools.
 - `redaction`: keeps passwords out of error messages.

@@ -26,7 +26,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
-from ironkv.system import clock
+from ironkv.system import clock, heap
 
 _STATM: Final = "/proc/self/statm"
 """Pages: address space, resident, resident and backed by files, and more."""
@@ -61,7 +61,6 @@ class _Allocators:
         self._mallinfo.restype = _Mallinfo2
         libc.open_memstream.restype = ctypes.c_void_p
         libc.fclose.argtypes = libc.free.argtypes = (ctypes.c_void_p,)
-        self.trim: Any = libc.malloc_trim
         self._pymalloc: Any = ctypes.pythonapi._PyObject_DebugMallocStats
         self._pymalloc.argtypes = (ctypes.c_void_p,)
 
@@ -142,10 +141,10 @@ class _ProcessMemory:
             self.return_pages()
 
     def return_pages(self) -> None:
-        """Return free pages to the system: about 0.15 s for each GB of them."""
+        """Return free pages to the system, and measure what remains unused."""
         if self._allocators is not None:
             self.returns += 1
-            self._allocators.trim(0)
+            heap.trim()
             self.forget()
             self.bytes()
             self._left = self.unused
