@@ -32,6 +32,9 @@ CONSTANTS: Final[Table] = {
     "server.budget.TURN_NS": (40 * MS, 60 * MS),  # not below SLICE_NS
     "state.commands.scripting.call_stats.RECENT_MAX": (0, 2),
     "state.commands.scripting.read_keys.BYTES_MAX": (0, 150),
+    "state.lua.interpreter.GARBAGE_BYTES": (1, 4_000),
+    "state.lua.interpreter.LONG_BYTES": (1, 20),
+    "state.lua.interpreter.SHORT": (0, 2),
     # batches and entries
     "replication.proposals.ENTRY_COMMANDS": (1, 2, 3, 8),
     "replication.proposals.ENTRY_BYTES": (1, 60, 400),
