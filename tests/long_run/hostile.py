@@ -18,8 +18,11 @@ from tests.long_run.deployment import Deployment
 from tests.long_run.recording import ATTACK, Recorder
 from tests.sim.checks import Violation
 
-REST_S: Final = 3.0
-"""Seconds between two attacks. The rule for growth uses only the samples of this time."""
+REST_S: Final = 6.0
+"""Seconds between two attacks. The rule for growth uses only the samples of this time.
+
+On a busy machine, a quarter of an hour has only 25 attacks, and a node may be down or lead in half of them.
+"""
 FREEING_S: Final = 1.0
 """Seconds that the nodes get to free large values, which they do in slices."""
 
