@@ -154,6 +154,7 @@ def test_unknown_and_incomplete_arguments(name: str, run: Run, port: int) -> Non
             assert run(*name.split())[0] == exit_status.USAGE
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize(
     "reply",
@@ -189,6 +190,7 @@ def test_a_server_that_is_no_node(reply: bytes, run: Run) -> None:
             serving.join()
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize(
     ("words", "status", "text"),

@@ -416,6 +416,7 @@ def test_commands_work_on_a_cluster_with_a_password(with_password: Script) -> No
     assert script.run("test", password="tahini").returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
     mine = Authority(tmp_path / "authority").files("node1")

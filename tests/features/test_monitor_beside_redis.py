@@ -61,6 +61,7 @@ STORIES = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("story", STORIES)
 def test_monitor_shows_the_same_lines_as_redis(oracle: Oracle, make: Maker, story: str) -> None:
     leader = make(1).boot().elect()

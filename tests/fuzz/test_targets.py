@@ -18,6 +18,7 @@ def test_valid_bytes_are_accepted(target: str) -> None:
         TARGETS[target](data)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("target", TARGETS)
 @settings(max_examples=200)
 @given(data=st.data())

@@ -70,6 +70,7 @@ def commands(chance: random.Random) -> Iterator[bytes]:
         )
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(EXAMPLES))
 def test_encodings_match_redis(oracle: Oracle, seed: int) -> None:
     chance = random.Random(seed)

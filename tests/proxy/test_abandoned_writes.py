@@ -10,6 +10,7 @@ from tests.node.virtual import Cluster
 from tests.proxy.virtual import Application, VirtualProxy
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("leave", ["close", "vanish"])
 @pytest.mark.parametrize(
     ("requests", "count"),

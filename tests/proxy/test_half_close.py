@@ -15,6 +15,7 @@ PIPELINES = [
 ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("node", ["node1", "node2"], ids=["leader", "follower"])
 @pytest.mark.parametrize(("requests", "replies"), PIPELINES)
 def test_a_node_sends_the_earlier_replies(
@@ -132,6 +133,7 @@ def test_a_link_with_tls_loses_no_element(
     assert proxy.cluster.leader().client().ask("RPUSH l b", "LLEN l") == [1, 1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("text", ["CLUSTERDOWN mine", "NOTLEADER mine", "MOVED 1 a:1", UNKNOWN])
 @pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
 def test_the_error_of_a_script_is_passed_on(app: Application, command: str, text: str) -> None:

@@ -223,6 +223,7 @@ def test_no_command_is_left_out() -> None:
     assert all(may_wait(find(each.encode().split()), each.encode().split()) for each in BLOCKING)
 
 
+@pytest.mark.sweep
 def test_nothing_runs_behind_a_refused_setting(way: Way) -> None:
     for name, obstacle in OBSTACLES.items():
         for setting in SETTINGS:
@@ -245,6 +246,7 @@ def test_no_transaction_runs_behind_a_refused_watch(way: Way, is_pipeline: bool)
         assert caller.ask("WATCH a", *transaction, ms=50) == [OK, OK, QUEUED, [count]], name
 
 
+@pytest.mark.sweep
 def test_nothing_runs_behind_a_refused_transaction_with_a_setting(way: Way) -> None:
     requests = ["MULTI", "INCR a", "AUTH default x", "DECR a", "EXEC"]
     for name, obstacle in OBSTACLES.items():
@@ -257,6 +259,7 @@ def test_nothing_runs_behind_a_refused_transaction_with_a_setting(way: Way) -> N
     assert way.ask_leader("EXISTS a {a}later") == [0]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("setting", ["SELECT 0", "AUTH default x"])
 def test_nothing_runs_behind_a_setting_that_fails_within_its_transaction(way: Way, setting: str) -> None:
     for obstacle in failing_handler, spent_meter:
@@ -337,6 +340,7 @@ MISTAKES = (
 """Requests on which later ones would rely, and whose errors are the client's own fault."""
 
 
+@pytest.mark.sweep
 def test_the_reasons_of_redis_have_the_consequences_of_redis(way: Way) -> None:
     caller = way.caller()
     for refused in MISTAKES:
@@ -464,6 +468,7 @@ def client_of_lagging_node(make_cluster: Maker, grant: str, *, has_noticed: bool
     return client
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", GRANTS)
 def test_a_node_that_lags_unnoticed_catches_up_before_it_denies(make_cluster: Maker, name: str) -> None:
     grant, request = GRANTS[name]
@@ -475,6 +480,7 @@ def test_a_node_that_lags_unnoticed_catches_up_before_it_denies(make_cluster: Ma
     assert [*map(is_error, client.take())] == [False]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", GRANTS)
 def test_nothing_relies_on_the_denial_of_a_node_without_a_leader(make_cluster: Maker, name: str) -> None:
     grant, request = GRANTS[name]
@@ -541,6 +547,7 @@ def test_exec_refuses_keys_beside_a_watch_from_before_the_shards(shards: Shards)
     assert "CROSSSLOT" in caller.ask("EXEC", ms=100)[0]
 
 
+@pytest.mark.sweep
 def test_exec_checks_users_and_limits_again(way: Way) -> None:
     admin = way.caller()
     assert admin.ask("ACL SETUSER u on >p +@all ~*", ms=300) == [OK]
@@ -564,6 +571,7 @@ BETWEEN_WRITES = (
 """Requests that end a request group, or that wait for the writes in front of them."""
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [BrokenPipeError(), None], ids=["reset", "TLS"])
 def test_a_pipeline_runs_to_its_end_although_its_client_has_left(way: Way, error: Exception | None) -> None:
     def clients() -> list[int]:
@@ -654,6 +662,7 @@ def links(request: pytest.FixtureRequest, way: Way, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(End, "can_write_eof", lambda end: request.param == "plain")
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("links")
 @pytest.mark.parametrize("earlier", [[], ["LREM {a}busy 1 job"]], ids=["alone", "behind a write"])
 def test_a_worker_that_leaves_during_a_pause_takes_no_job(way: Way, earlier: list[str]) -> None:
@@ -667,6 +676,7 @@ def test_a_worker_that_leaves_during_a_pause_takes_no_job(way: Way, earlier: lis
     check_that_no_job_is_taken(workers, way.cluster, len(earlier))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("earlier", [[], ["LREM {a}busy 1 job"]], ids=["alone", "behind a write"])
 def test_a_worker_that_has_left_before_its_request_is_read_takes_no_job(way: Way, earlier: list[str]) -> None:
     """That is how a node or a proxy finds its sockets after it was stopped for a while."""
@@ -677,6 +687,7 @@ def test_a_worker_that_has_left_before_its_request_is_read_takes_no_job(way: Way
     check_that_no_job_is_taken(workers, way.cluster, len(earlier))
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("links")
 def test_a_worker_that_leaves_while_the_leader_is_stopped_takes_no_job(way: Way) -> None:
     """The leader keeps its term, and finds the request and the notice of its end together."""
@@ -729,6 +740,7 @@ def test_a_job_for_a_newcomer_goes_only_to_a_worker_that_may_have_it(
         newcomer.vanish()
 
 
+@pytest.mark.sweep
 def test_a_client_that_leaves_during_wait_is_closed(way: Way) -> None:
     caller = way.caller()
     caller.send_and_close("INCR a", "WAIT 9 0", "INCR a")
@@ -755,6 +767,7 @@ def test_a_worker_that_leaves_during_a_move_takes_no_job(shards: Shards, is_canc
     check_that_no_job_is_taken(workers, stage.second if is_cancelled else stage.first, 0)
 
 
+@pytest.mark.sweep
 def test_a_half_closed_client_gets_the_job_that_its_command_has_taken(way: Way) -> None:
     caller = way.caller()
     way.ask_leader("RPUSH {a}list 1 2")

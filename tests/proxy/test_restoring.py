@@ -232,6 +232,7 @@ def test_subscriptions_of_several_users_get_new_links(
 # -- deadlines
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("first", [b"", b"*2\r\n"], ids=["nothing", "a part of the request"])
 def test_an_idle_connection_has_the_whole_timeout(cluster: Cluster, first: bytes) -> None:
     proxy = VirtualProxy(cluster, failover_timeout_s=2.0)

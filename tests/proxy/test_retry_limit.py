@@ -43,6 +43,7 @@ def _pause_writes(cluster: Cluster, ms: int) -> None:
         node.client().ask(f"CLIENT PAUSE {ms} WRITE")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("requests", "replies"),
     [

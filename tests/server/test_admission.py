@@ -92,6 +92,7 @@ def test_transaction_or_script_without_room_changes_nothing(leader: VirtualNode,
     assert ask(client, "DBSIZE") == [0]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("write", ["EXPIRE a 100", "RENAME a b", "GETEX a EX 100", "SMOVE s t 1"])
 def test_write_that_redis_never_refuses_works_until_the_margin_ends(
     leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch, write: str
@@ -147,6 +148,7 @@ def test_machine_limits_writes_without_maxmemory(
     assert others == [b"OK", 1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "pair",
     [
@@ -317,6 +319,7 @@ def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gaug
 LONG_NUMBERS = ["INCRBYFLOAT {} 1e4900", "INCREX {} BYFLOAT 0x1p16000"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("write", LONG_NUMBERS)
 def test_numbers_with_thousands_of_digits_count_as_memory(
     leader: VirtualNode, gauge: Gauge, write: str
@@ -406,6 +409,7 @@ def test_leader_sends_busy_heartbeats_while_a_draft_runs_a_write(
     assert heartbeats
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fill", "pop"),
     [

@@ -108,6 +108,7 @@ def test_a_node_that_nobody_could_replace_gives_a_read_more_time(
         assert node.client().ask(SLOW) == [PLACE]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("growth", "free"), [(1 << 20, -1), (0, -1), (1 << 20, 0)])
 def test_every_node_ends_a_read_that_takes_the_last_memory(
     any_node: VirtualNode, monkeypatch: pytest.MonkeyPatch, growth: int, free: int
@@ -289,6 +290,7 @@ def test_a_reply_that_was_encoded_early_follows_a_later_change_of_protocol(leade
     assert b"~300\r\n" in client.transport.sent
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("request_", "function"),
     [

@@ -61,6 +61,7 @@ def test_transaction_does_not_run_after_its_watch_was_refused(cluster: Cluster, 
         assert client.ask("MULTI", "SET a 1", "EXEC")[-1] is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", HOLDING)
 def test_names_of_all_clients_count_for_their_limit(leader: VirtualNode, kind: str) -> None:
     clients = [leader.client() for _ in range(20)]

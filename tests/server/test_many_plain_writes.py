@@ -148,6 +148,7 @@ def change_full_hashes(node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: 
     return node.client().ask(*(f"HGET {number} {field}" for number in range(HASHES))).count(b"1")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ["HSET", "HINCRBYFLOAT"])
 @pytest.mark.parametrize("way", ["transaction", "script", "pipeline", "clients"])
 def test_values_that_outgrow_their_packed_form_need_room(

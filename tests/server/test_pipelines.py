@@ -297,6 +297,7 @@ def test_a_follower_serves_no_key_after_its_deadline(cluster: Cluster) -> None:
 # -- connections that end, and protocol errors
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("last", ["PING", "GET a", "SET b 1", "QUIT", "WAIT 0 0", "HELLO 2", "NOSUCH"])
 def test_a_half_closed_client_gets_all_replies(client: Client, last: str) -> None:
     client.send("SET a 1", "GET a", last, "SET a 2", last)

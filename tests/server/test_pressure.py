@@ -43,6 +43,7 @@ def drain(client: Client) -> None:
     client.node.cluster.settle()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("command", ["GET big", "MGET big", "GETRANGE big 0 -1", "MGET big big big big"])
 def test_unread_large_replies_pause_reading_from_the_client(client: Client, command: str) -> None:
     """A few kilobytes of requests may ask for gigabytes. The node copies only what the socket takes."""

@@ -54,6 +54,7 @@ def faulty(node: VirtualNode, fault: str) -> Callable[[Database, Args, int], Rep
     return handler
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("fault", ERRORS)
 def test_faulty_write_is_never_logged(

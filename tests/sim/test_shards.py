@@ -37,7 +37,7 @@ def test_seeds_that_failed_before() -> None:
 
 @pytest.mark.smoke
 def test_a_few_seeds_have_no_violation() -> None:
-    simulate("--first", "1", "--seeds", "3")
+    simulate("--first", "1", "--seeds", str(scaled(3, in_ci=2)))
 
 
 @pytest.mark.system

@@ -120,6 +120,7 @@ def reload(local: Local) -> None:
     decode_slot(local.db, SLOT, image)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", REQUESTS)
 def test_results_do_not_depend_on_snapshots(kind: str) -> None:
     applied = Local()

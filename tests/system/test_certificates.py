@@ -93,6 +93,7 @@ def test_files_behind_swapped_links_are_loaded_once_they_rest(tmp_path: Path) ->
     assert (server.expiry_after(30), server.installed) == (second, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [

@@ -427,6 +427,7 @@ def test_the_next_blocked_client_is_served_after_a_transaction(leader: VirtualNo
     assert other.take() == [[b"q", b"1"]]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("in_transaction", [False, True])
 @pytest.mark.parametrize("is_forwarded", [False, True])
 def test_user_cannot_create_itself_behind_its_deletion(

@@ -302,6 +302,7 @@ def test_valid_users_outlast_a_lost_majority_and_an_election(make_cluster: Maker
     assert operator.ask("GET a") == [b"new"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("reads", ["lease", "read_index"])
 @pytest.mark.parametrize("node", ["node1", "node2"])
 def test_new_connection_outlives_the_change_of_its_own_password(

@@ -90,6 +90,7 @@ def counted(ask: Callable[[list[bytes]], bytes], commands: str) -> dict[str, int
     return found
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("commands", [*SAME, *DIFFERENT])
 def test_counters_are_those_of_redis(session: Session, oracle: Oracle, commands: str) -> None:
     ours = counted(session.ask, commands)

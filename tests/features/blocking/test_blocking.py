@@ -170,6 +170,7 @@ VAIN = [
 ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "second", ["BLPOP a 0", "BRPOP a b 0", "BLMOVE a c LEFT LEFT 0", "BLMPOP 0 1 a RIGHT"]
 )
@@ -262,6 +263,7 @@ def test_random_steps_match_redis(oracle: Oracle, make: Maker, steps: list[tuple
 # -- CLIENT UNBLOCK and PAUSE
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("line", ["BLPOP k 0", "BRPOPLPUSH k l 0", "XREAD BLOCK 0 STREAMS k $", "WAIT 9 0"])
 def test_client_unblock_wakes_blocked_clients(leader: VirtualNode, line: str) -> None:
     client = leader.client()
@@ -423,6 +425,7 @@ def served(client: Client) -> list[bytes]:
     return [reply[1] for reply in client.replies if isinstance(reply, list)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(12))
 def test_no_element_is_lost_or_given_twice(make_cluster: Maker, seed: int) -> None:
     """Leaders crash and step down while clients push and block.
@@ -507,6 +510,7 @@ def test_attempt_for_a_draft_is_cancelled_when_its_client_leaves(
     assert leader.proposals.idle
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "write",
     ["ZADD z NX CH", f"MOVE k {'1' * 5000}", f"SWAPDB 0 {'1' * 5000}", f"COPY k l DB {'1' * 5000}"],

@@ -227,6 +227,7 @@ def test_sentinel_events_use_announced_names(make_cluster: Maker, monkeypatch: p
     ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("line", "slot"),
     [

@@ -51,6 +51,7 @@ def _release_writes(cluster: Cluster) -> None:
     cluster.advance(100)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("requests", "replies"),
     [

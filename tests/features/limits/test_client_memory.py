@@ -86,6 +86,7 @@ def test_a_slow_reader_gets_all_replies_behind_a_write(
     assert read_slowly(cluster, [client], 61) == [1, *[reply] * 60]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("shape", ["x", "{{x}}", "{map={a=x}}", "{ok=x}", "{err=x}"])
 def test_an_entry_holds_few_large_replies_of_scripts(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, shape: str

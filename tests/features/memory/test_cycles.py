@@ -54,6 +54,7 @@ def test_young_cycles_are_collected_once_the_memory_has_grown(monkeypatch: pytes
     assert loop() is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ["node1", "node2"], ids=["leader", "follower"])
 @pytest.mark.parametrize(
     "requests",

@@ -194,6 +194,7 @@ def fill(client: Client, kind: str, process: SimpleNamespace) -> None:
     client.node.cluster.advance(2_500)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("large_tables")
 @pytest.mark.parametrize(("kind", "write"), [(kind, write) for kind in ADDING for write in ADDING[kind]])
 def test_addition_needs_room_for_the_next_table(

@@ -142,6 +142,7 @@ def _command(chance: random.Random) -> list[bytes]:
     )  # fmt: skip
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(12))
 def test_random_commands_of_several_clients(cluster: Cluster, oracle: Oracle, seed: int) -> None:
     chance = random.Random(seed)

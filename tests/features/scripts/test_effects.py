@@ -117,6 +117,7 @@ def test_logged_form_has_the_options_that_the_handler_has_parsed(
     assert all_equal(cluster)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [ZeroDivisionError(), CommandError("ERR too late")])
 @pytest.mark.parametrize("form", ["script", "script in MULTI", "beside a script in MULTI"])
 def test_exception_after_a_change_voids_the_run(

@@ -747,6 +747,7 @@ def test_a_pipeline_of_short_scripts_lets_timers_run(
     assert all_equal(cluster)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("on_leader", "lines"),
     [

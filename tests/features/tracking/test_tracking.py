@@ -140,6 +140,7 @@ def test_all_keys_are_invalidated_behind_the_kept_reply_of_a_script(cluster: Clu
     assert client.take()[-2:] == [[1, b"1"], ALL]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ["node1", "node2"])
 @pytest.mark.parametrize("in_script", [False, True])
 @pytest.mark.parametrize("in_transaction", [False, True])

@@ -283,6 +283,7 @@ def _command(chance: random.Random) -> str:
     ).format(*keys, *keys, *keys)  # fmt: skip
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(8))
 def test_random_commands(both: Both, seed: int) -> None:
     chance = random.Random(seed)

@@ -207,6 +207,7 @@ def test_change_of_a_watched_key_aborts_exec(leader: VirtualNode, line: str) -> 
     assert transaction(client) == [b"OK"], "only the next EXEC is concerned"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("line", SPARES)
 def test_commands_without_a_change_do_not_abort_exec(leader: VirtualNode, line: str) -> None:
     client = leader.client()

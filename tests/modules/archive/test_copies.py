@@ -265,6 +265,7 @@ def test_refused_copy_does_not_mark_the_folder_as_encrypted(shop: Shop) -> None:
     shop.upload()
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("writes", [3, 10], ids=["trimmed just to the end", "trimmed beyond the end"])
 def test_copy_that_cannot_be_compared_gets_a_history_of_its_own(shop: Shop, writes: int) -> None:
@@ -389,6 +390,7 @@ def mix(shop: Shop, kind: str, running: Uploader | None = None) -> None:
     shutil.copytree(staging, shop.path / "archive", dirs_exist_ok=True)
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("kind", ["after a gap", "overtaken", "shorter", "longer"])
 def test_mixture_is_reported_and_restored_only_by_choice(shop: Shop, kind: str) -> None:

@@ -131,6 +131,7 @@ NOT_NEEDED: dict[str, Callable[[Sample], str]] = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("damage", NEEDED)
 def test_needed_object_is_named_and_nothing_is_restored(sample: Sample, tmp_path: Path, damage: str) -> None:
@@ -143,6 +144,7 @@ def test_needed_object_is_named_and_nothing_is_restored(sample: Sample, tmp_path
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("damage", NOT_NEEDED)
 def test_other_object_is_named_and_the_newest_point_is_right(sample: Sample, damage: str) -> None:

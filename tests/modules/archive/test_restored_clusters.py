@@ -106,6 +106,7 @@ def test_restore_takes_the_history_that_was_in_use(original: Pair, url: str, tmp
     assert ironkv("archive", "verify", url, "-q").out.count(": ok;") == 2
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("is_idle", [True, False])
 def test_histories_side_by_side_need_a_choice(

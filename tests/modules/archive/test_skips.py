@@ -14,6 +14,7 @@ from tests.modules.archive.test_copies import Shop, make, shop  # noqa: F401
 pytestmark = pytest.mark.system
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("is_last", [True, False], ids=["at the archive's end", "before it"])
 @pytest.mark.parametrize(("options", "expected"), [((), b"common"), (("--item", 2), b"common1")])

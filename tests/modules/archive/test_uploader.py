@@ -583,6 +583,7 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
     assert not catalog_of(url).snapshots
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize(
     ("failure", "knows_conditions"),

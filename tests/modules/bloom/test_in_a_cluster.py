@@ -37,6 +37,7 @@ def test_no_item_is_lost_by_a_failover_or_a_restart(cluster: Cluster) -> None:
         assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "line",
     [

@@ -157,6 +157,7 @@ def recorded() -> Recorded:
     return Recorded()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_trap_3_a_copy_from_the_records_equals_the_store(recorded: Recorded, row: Command) -> None:
     count = 0

@@ -402,6 +402,7 @@ def test_restore_refuses_other_data(version: int, data: bytes) -> None:
         payload.load(dumped(version, data))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("number", [b"1e308", b"-1.5E+0300 ", b"2.4703282292062327209e-324", b"-1e-400"])
 def test_numbers_with_large_exponents_avoid_the_slow_way_of_msgspec(
     number: bytes, monkeypatch: pytest.MonkeyPatch

@@ -34,6 +34,7 @@ def _little_effort(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(effort, "WORK_FLOOR_NS", 5_000_000)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("limit_ms", [0, 3_000])
 @pytest.mark.parametrize("path", HOSTILE_PATHS)
 def test_a_hostile_path_is_refused_on_every_way(leader: VirtualNode, path: str, limit_ms: int) -> None:

@@ -137,6 +137,7 @@ def test_failed_handshakes_keep_no_probe_out(
         assert probe(port, contexts[1]) == b"HTTP/1.1 200 OK"
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_connections_are_freed_without_the_cycle_collector(

@@ -78,6 +78,7 @@ def test_effects_give_the_keyspace_the_state_of_the_draft(steps: tuple[list[Args
     effects_suffice(*steps)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("before", "scripted"),
     [

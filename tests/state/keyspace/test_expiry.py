@@ -193,6 +193,7 @@ def test_a_dropped_part_can_return_while_its_bucket_is_taken() -> None:
     assert expiry_index.due(5_000, 10) == ONE_PART[2:4]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("count", [4_000, 5_000], ids=["whole", "crowded"])
 @pytest.mark.parametrize("staying", [0, 1])
 def test_renewed_deadlines_leave_no_memory_behind(count: int, staying: int) -> None:

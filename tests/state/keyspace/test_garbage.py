@@ -68,6 +68,7 @@ def test_a_value_of_each_type_is_freed_in_slices(name: bytes) -> None:
     assert local.keyspace.counters.swept == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "commands",
     [

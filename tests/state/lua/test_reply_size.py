@@ -11,6 +11,7 @@ interpreter = Interpreter("7.2.4")
 REPEATED = "local s, t = string.rep('x', 2^21), {} for i = 1, %d do t[i] = %s end return %s"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "script",
     [

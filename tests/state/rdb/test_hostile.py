@@ -59,6 +59,7 @@ def _bodies() -> Iterator[bytes]:
                 yield encode(local.db.find(b"k"), version)[:250]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("body", sorted(set(_bodies())), ids=lambda body: f"{body[0]}-{crc64(body) % 9973}")
 def test_flipped_or_missing_bytes_are_harmless(body: bytes) -> None:
     for place in range(len(body)):
@@ -67,6 +68,7 @@ def test_flipped_or_missing_bytes_are_harmless(body: bytes) -> None:
         _restored(body[:place])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", range(256))
 def test_very_short_values_of_every_type_are_harmless(kind: int) -> None:
     for body in (

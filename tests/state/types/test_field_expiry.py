@@ -53,6 +53,7 @@ def run(database: Database, *words: bytes) -> Any:
     return find([*words]).handler(database, [*words], database.keyspace.now_ms)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("command", "reply"),
     [

@@ -393,6 +393,7 @@ def take_steps(actions: list[Step], taken: list[tuple[int, int, int]], value: An
     assert held(value) == held(copy)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(size=st.integers(1, 30), generations=generations)
@@ -417,6 +418,7 @@ def test_indexes_of_a_list_do_not_depend_on_its_copies() -> None:
         assert [copy[place] for place in range(40)] == [*copy]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=EXAMPLES // 5, deadline=None)
 @given(size=st.sampled_from([1, 127, 128, 129, 512, 513, 1024, 1025, 3000]), generations=generations)

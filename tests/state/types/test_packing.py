@@ -216,6 +216,7 @@ def _elements(command: str, key: int) -> Iterator[str]:
         )
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("command", "maximum"), [("HSET", 450), ("SADD", 300), ("ZADD", 700), ("RPUSH", 550)]
 )

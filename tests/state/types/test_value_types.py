@@ -149,6 +149,7 @@ def test_the_length_counts_elements_and_the_weight_bytes(local: Local, name: byt
         assert 0 < len(value) <= max(count, count * size // 1_024)  # elements, or chunks of bytes
 
 
+@pytest.mark.sweep
 @each_type
 @pytest.mark.parametrize("shape", ["many elements", "long elements"])
 @pytest.mark.parametrize("samples", [0, 5])
@@ -192,6 +193,7 @@ def test_a_fork_changes_like_the_original_and_without_it(local: Local, name: byt
     assert image(local) == image(draft)
 
 
+@pytest.mark.sweep
 @each_type
 @each_shape
 def test_a_snapshot_keeps_the_value_and_the_digest_shows_a_change(local: Local, name: bytes) -> None:
@@ -249,6 +251,7 @@ def test_a_half_arrived_value_survives_a_snapshot(name: bytes, monkeypatch: pyte
 # -- RDB
 
 
+@pytest.mark.sweep
 @each_type
 @each_shape
 def test_dump_and_restore_keep_the_value(local: Local, shape: str) -> None:
@@ -322,6 +325,7 @@ class LocalCluster:
         return [reply.text.decode() if isinstance(reply, Status) else reply for reply in found]
 
 
+@pytest.mark.sweep
 @each_type
 def test_an_import_above_the_limit_of_one_command_keeps_the_value(name: bytes) -> None:
     local = holding(name, 90, import_target.WHOLE_MAX // 85)

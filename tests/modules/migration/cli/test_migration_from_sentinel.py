@@ -151,6 +151,7 @@ def know_the_leader(source: WatchedSource) -> bool:
     return all("slave_priority:0" in repr(each) for each in source.tell_sentinels("INFO-CACHE", MASTER))
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_the_guide(source: WatchedSource, cluster: Cluster) -> None:
     first, *others = source.servers

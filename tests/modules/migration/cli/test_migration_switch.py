@@ -482,6 +482,7 @@ def test_scan_keeps_the_functions_of_the_cluster_and_an_abort_deletes_those_of_t
     assert ours.call("FUNCTION", "LIST") == []
 
 
+@pytest.mark.sweep
 @pytest.mark.smoke
 @pytest.mark.parametrize("mode", ["replica", "scan"])
 def test_abort_without_the_password_of_the_source_is_refused_during_a_switch(

@@ -210,6 +210,7 @@ def test_an_idle_cursor_ends(leader: Client, cluster: Cluster, monkeypatch: pyte
     assert (info(leader)["search_cursors"], info(leader)["search_used_memory_cursors"]) == ("0", "0")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("limit", ["CURSORS_MAX", "BYTES_MAX", "MAXMEMORY_SHARE"])
 def test_one_user_gets_half_of_each_limit(
     limit: str, leader: Client, cluster: Cluster, monkeypatch: pytest.MonkeyPatch

@@ -16,6 +16,7 @@ SEEDS = int(os.environ.get("IRONKV_EXAMPLES", "120")) // 6
 KEYS = [f"key{number}" for number in range(24)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_random_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = Random(seed)

@@ -303,6 +303,7 @@ def test_shard_rejoins_only_with_the_slots_that_the_cluster_expects(pair: Pair) 
     assert rejoined(imported, moving.cancelled([])) == imported.with_map(moving.cancelled([]))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("key", [b"plain", b"{tag}key", b"{}", b"a}b", b""])
 def test_large_key_of_an_import_is_built_in_its_own_slot(key: bytes) -> None:
     assert slot_of(temporary_name(key)) == slot_of(key)

@@ -298,6 +298,7 @@ def test_a_member_that_is_loading_is_passed_over(cluster: ShardedCluster) -> Non
         serving.join()
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_other_subcommands_know_of_the_other_shards(ctl: Ctl, cluster: ShardedCluster) -> None:
     at = ("-p", cluster.nodes[-1].port)

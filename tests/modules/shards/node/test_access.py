@@ -120,6 +120,7 @@ def test_shard_that_has_skipped_a_deletion_closes_the_connections_of_that_user(
     assert bob.ask("PING") == [b"PONG"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "change", ["ACL DELUSER ada", "ACL SETUSER ada resetpass", "CONFIG SET requirepass pw"]
 )

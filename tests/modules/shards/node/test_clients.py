@@ -38,6 +38,7 @@ def test_requests_are_redirected_as_in_redis_cluster(first: Shard, second: Shard
     assert second.followers()[0].client().ask("SET a 1", "GET b") == [there, moved_to(first, slot_of(b"b"))]
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("halves")
 @pytest.mark.parametrize(
     ("command", "error"),

@@ -96,6 +96,7 @@ def test_first_shard_that_was_set_back_stops_until_it_has_its_volumes_again(
     assert first.ask("GET a") == [b"acknowledged"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("past_maps", [1_000, 1])
 def test_map_that_was_set_back_and_has_the_higher_version_deletes_nothing(
     shards: Shards, first: Shard, second: Shard, past_maps: int, monkeypatch: pytest.MonkeyPatch
@@ -192,6 +193,7 @@ def test_each_rejoin_has_a_later_place_and_may_be_repeated(
     assert "cancel them first" in str(first.ask(b"SHARDS REJOIN shard2 %b 1" % second.token)[0])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_majority", [True, False])
 def test_old_history_is_refused_and_stops_at_any_other_shard(
     shards: Shards, first: Shard, second: Shard, has_majority: bool

@@ -109,6 +109,7 @@ def test_value_arrives_in_small_parts_and_survives_a_restart_halfway(shards: Sha
     assert max(sizes) < 2.5 * PIECE_BYTES
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("write", ["LPOP a", "DEL a", "SET a short", "RENAME a {a}b"])
 def test_value_that_changes_halfway_is_copied_again_before_the_freeze(
     shards: Shards, first: Shard, second: Shard, write: str
