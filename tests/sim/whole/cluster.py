@@ -62,6 +62,8 @@ from tests.sim.whole.world import Memory, World
 
 HEARTBEAT_MS = 50
 TIMEOUT_MS = 300
+MACHINE_BYTES = 1 << 40
+"""Free memory of a machine that is not tight."""
 STORM_MS = 5000.0
 CALM_MS = 3000.0
 CLIENTS = 6
@@ -617,8 +619,11 @@ class Cluster:
             return threads.Worker(turn())
 
         def has_room_for_snapshot(size: int) -> bool:
-            """Let the shortage of `REFERENCE_BYTES` end with the storm: a member may wait for a snapshot."""
-            return not self.stormy or has_room(size)
+            """Let the shortage of `REFERENCE_BYTES` end with the storm: a member may wait for a snapshot.
+
+            A drawn `LOAD_ROOM` never fits. Otherwise no node would free its keys for a snapshot afterwards.
+            """
+            return has_room(size) if self.stormy else size <= MACHINE_BYTES
 
         def below_limits() -> int:
             """Let each node have a limit. In the storm it is sometimes nearly reached, or exceeded."""
@@ -630,7 +635,7 @@ class Cluster:
 
         limits = self.knobs.chance("free memory")
         has_room = pressure._has_room_for_snapshot
-        memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else 1 << 40)
+        memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else MACHINE_BYTES)
         with (
             self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, memory),
             self.knobs.applied(),
