@@ -21,7 +21,7 @@ from tests.sim.checks import Violation
 REST_S: Final = 6.0
 """Seconds between two attacks. The rule for growth uses only the samples of this time.
 
-On a busy machine, a quarter of an hour has only 25 attacks, and a node may be down or lead in half of them.
+On a busy machine, a quarter of an hour has had only 26 attacks, and a node may be down or lead in half.
 """
 FREEING_S: Final = 1.0
 """Seconds that the nodes get to free large values, which they do in slices."""
