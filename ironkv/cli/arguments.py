@@ -103,6 +103,17 @@ def commentary(options: argparse.Namespace) -> contextlib.AbstractContextManager
     return contextlib.redirect_stdout(sys.stderr if options.json else sys.stdout)
 
 
+def add_last_entry(parser: argparse.ArgumentParser) -> None:
+    """Add the options that choose how much of a directory's log is applied."""
+    up_to = parser.add_mutually_exclusive_group()
+    up_to.add_argument("--at", type=index, metavar="INDEX", help="the state as of this entry of the log")
+    up_to.add_argument(
+        "--certain",
+        action="store_true",
+        help="only entries known to be committed: the last acknowledged writes may be missing",
+    )
+
+
 def add_quiet(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-q", "--quiet", action="store_true", help="do not show progress")
 

@@ -133,3 +133,8 @@ def shown(data: bytes, maximum: int = 0) -> str:
         return f"{quoted(data[:maximum])}… ({len(data):,} bytes)"
     plain = data and all(0x21 <= byte < 0x7F and byte not in b"\"'\\" for byte in data)
     return data.decode() if plain else quoted(data)
+
+
+def warn(text: str) -> None:
+    """Print a warning on standard error, where it does not mix with the data."""
+    print(f"warning: {text}", file=sys.stderr)

@@ -295,6 +295,10 @@ class RaftCore:
         elif self.role is CANDIDATE and self._hard.durable:
             self._count_vote(self._me, self._hard.recovering, now)
 
+    def store_commit(self) -> None:
+        """Let `ready` ask for a journal write even if only the commit index has changed."""
+        self._hard.written = False
+
     def silent(self, now: float) -> tuple[str, ...]:
         """Return silent peers that may soon cause an election: the leader, or this leader's followers."""
         since = now - SILENT_HEARTBEATS * self._config.heartbeat_ms

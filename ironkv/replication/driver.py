@@ -45,6 +45,8 @@ TICK_LEEWAY_MS: Final = 5.0
 """Time in ms by which a tick may be early or late, so that it shares a wake-up with a heartbeat."""
 TICK_AGAIN_MS: Final = 25.0
 """Interval in ms while ticks are needed. Each frees only 1,000 keys, and a million may have expired."""
+STORE_COMMIT_MS: Final = 1_000.0
+"""Time in ms for which the commit index must stand still before it gets a journal write of its own."""
 
 
 class Driver:
@@ -85,6 +87,9 @@ class Driver:
         self._seen: tuple[Role, int, str | None] = (FOLLOWER, 0, None)
         self._members_seen = (core.configuration, machine.membership)
         self._tick_at = 0.0
+        self._commit_seen = core.commit
+        self._store_commit_at = inf
+        """Steady time in ms at which `_commit_seen` is written to the journal; inf once that is done."""
         self._progress_at = -inf
         """Steady time in ms up to which this follower knows, or assumes, that its leader was making progress.
 
@@ -251,6 +256,7 @@ class Driver:
         self.core.tick(now)
         self.proposals.in_flight.expire(now)
         self._transfer.log_progress(is_writing=self._writing)
+        self._store_idle_commit(now)
         if now >= self._tick_at - TICK_LEEWAY_MS:
             self._tick_at = now + TICK_EVERY_MS
             self._pace_clock(now)
@@ -261,6 +267,19 @@ class Driver:
             return max(1.0, min(self.core.next_wakeup() - now, TICK_EVERY_MS))
         tick_at = self._tick_at + TICK_LEEWAY_MS
         return max(1.0, min(self.core.next_wakeup() - now, TICK_EVERY_MS / 2, tick_at - now))
+
+    def _store_idle_commit(self, now: float) -> None:
+        """Store the commit index when writes pause.
+
+        Otherwise it reaches the disk only with later entries. After a crash, the offline tools would then
+        take the last entries for unconfirmed, however old they are.
+        """
+        if self.core.commit != self._commit_seen:
+            self._commit_seen = self.core.commit
+            self._store_commit_at = now + STORE_COMMIT_MS
+        elif now >= self._store_commit_at and not self._writing:
+            self._store_commit_at = inf
+            self.core.store_commit()
 
     def _pace_clock(self, now: float) -> None:
         """Let a leader's clock run slowly while it is ahead of most voters."""

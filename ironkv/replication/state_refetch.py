@@ -17,14 +17,13 @@ from typing import Final, Protocol
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.storage.directory import replacing
+from ironkv.storage.directory import REFETCH_FILE, replacing
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots.store import Manifest, SnapshotStore
 
 log = logging.getLogger(__name__)
 
-FILE: Final = "refetch"
 SLICE_MS: Final = 5.0
 PAUSE_MS: Final = 10.0
 """Time in ms until this node checks again for entries that are not on its disk yet."""
@@ -69,7 +68,7 @@ class StateRefetch:
         self._journal = journal
         self._snapshots = snapshots
         self._machine = machine
-        self._file = directory / FILE
+        self._file = directory / REFETCH_FILE
         self._difference = _difference_in(self._file)
         """Index of the entry at which the state differed; 0 once a later snapshot is on this disk."""
         self._copy: StateMachine | None = None

@@ -12,6 +12,7 @@ DIR/origins    JSON: the points from which the cluster was restored (`storage.or
 DIR/skips      the entries and items that `ironkv skip` has removed (`storage.skips`); optional
 DIR/last-backup  empty; its time is that of the last backup from this node; optional
 DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional
+DIR/refetch    the entry at which the state has differed from others (`replication.state_refetch`); optional
 DIR/stopped    JSON: why a node of a shard has stopped serving (`modules.shards.node.histories`); optional
 DIR/snapshots/ LMDB environment of the snapshots
 """
@@ -39,6 +40,7 @@ from ironkv.storage.flush import flush, sync_directory, sync_own_name
 log = logging.getLogger(__name__)
 
 FORMAT: Final = 3
+REFETCH_FILE: Final = "refetch"
 
 
 class DataDirectory:

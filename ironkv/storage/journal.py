@@ -474,13 +474,13 @@ class Journal:
         self._mark.write(self._wal.identity, self._wal.number)
 
     def _hard_of(self, persist: Persist, version: int) -> bytes:
-        """Return the record of the hard state. It is empty if at most the commit hint has changed."""
+        """Return the record of the hard state. Most writes of entries need none, and get b""."""
         promise = (persist.term, persist.voted_for, persist.recovering)
         # Store the first commit of a term at once, because it may commit the entry with the cluster's id. A
         # node that restarted without knowing its id would pass for a member of any cluster with this name,
         # such as a shard that has replaced its own.
         is_first_commit = self._early_hint is not None and persist.commit > self._early_hint
-        is_hint_due = is_first_commit or self._hint_age >= HINT_EVERY
+        is_hint_due = is_first_commit or self._hint_age >= HINT_EVERY or not persist.entries
         if promise == self._promise and not is_hint_due and persist.reset is None:
             self._hint_age += 1
             return b""

@@ -156,8 +156,8 @@ def _write_journal(path: Path, node: OfflineNode, index: int) -> None:
         journal.hard = hard
         journal.continue_after(*node.journal.position)
         journal.reset(index, _term(node, index), recovering=hard is None or hard.recovering)
-        while hard is not None and index < node.journal.last_index:
-            batch = tuple(node.journal.entries(index + 1, node.journal.last_index, BATCH_BYTES))
+        while hard is not None and index < node.last:
+            batch = tuple(node.journal.entries(index + 1, node.last, BATCH_BYTES))
             index = batch[-1].index
             mark = WriteId(1, hard.term, index)
             commit = min(node.committed, index)

@@ -3,8 +3,8 @@
 Only a tool that asks for a writable journal changes it. The lock keeps a node from starting meanwhile.
 
 Every committed entry is visible here, but only a running cluster knows which entries are committed. The
-journal holds a commit hint, which the node updates every few writes. Entries after the hint may or may not
-have been acknowledged. The tools mark them as unsure.
+journal holds a commit hint, which the node updates every few writes, and when writes pause. Entries after the
+hint are *unconfirmed*: they may or may not have been acknowledged.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ from typing import Any, Self
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
 from ironkv.cli.files import must_exist
-from ironkv.cli.output import Report
+from ironkv.cli.output import Report, warn
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.storage.directory import FORMAT, first_of, locked, release
+from ironkv.state.tables.feature_level import TooOld
+from ironkv.storage.directory import FORMAT, REFETCH_FILE, first_of, locked, release
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import AFTER_A_LOSS, Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id
@@ -32,6 +33,14 @@ from ironkv.storage.snapshots.store import Manifest, SnapshotStore
 
 def _silent(doing: str, done: float | None) -> None:
     pass
+
+
+class CannotApply(Fault):
+    """Error: the entry with this `index` is intact, but the state machine fails on it."""
+
+    def __init__(self, index: int, reason: Exception) -> None:
+        super().__init__(f"entry {index} cannot be applied: {str(reason) or repr(reason)}")
+        self.index = index
 
 
 class OfflineNode:
@@ -47,6 +56,8 @@ class OfflineNode:
             why = f"{path} is not the data directory of an IronKV node: it has no identity file"
             if (path / "journal").exists() or (path / "snapshots").exists():
                 raise Fault(why)
+            if inner := sorted([*path.glob("*/identity"), *path.glob("data/*/identity")]):
+                why += f". Try {' or '.join(str(each.parent) for each in inner[:3])}"
             raise Refused(why, exit_status.NO_INPUT)
         self.identity = _identity(path / "identity")
         self.first = first_of(self.identity)
@@ -107,15 +118,21 @@ class OfflineNode:
 
     @property
     def last(self) -> int:
-        """Index of the last entry, committed or not."""
+        """Index of the last entry that a restart would keep, committed or not."""
+        if self.manifests:
+            newest = self.manifests[-1]
+            is_held = self._joins(newest) and newest.index <= self.journal.last_index
+            # The node has ended after it received this snapshot, and before it emptied its journal.
+            if is_held and self.journal.term(newest.index) != newest.term:
+                return newest.index
         return max(self.committed, self.journal.last_index)
 
     @property
     def last_term(self) -> int:
         """Term of the last entry. §5.4.1: the log with the higher last term is newer, even if shorter."""
-        newest = self.manifests[-1].term if self.manifests else 0
-        last = self.journal.term(self.journal.last_index) if self.journal.last_index else 0
-        return max(newest, last)
+        if self.manifests and self.manifests[-1].index == self.last:
+            return self.manifests[-1].term
+        return self.journal.term(self.last)
 
     @property
     def reach(self) -> tuple[int, int]:
@@ -125,18 +142,34 @@ class OfflineNode:
             return self.journal.first_index - 1, self.last
         return min(joined), self.last
 
-    def must_reach(self, index: int | None) -> None:
-        """Raise Refused if the user has named an entry at which the state cannot be rebuilt."""
+    def chosen_index(self, at: int | None, *, certain: bool) -> int:
+        """Return the last entry to apply for `--at` and `--certain`; without them, that of the whole log.
+
+        Raises Refused if the state at the named entry cannot be rebuilt.
+        """
+        if at is None:
+            return self.committed if certain else self.last
         first, last = self.reach
-        if index not in (None, *(each.index for each in self.manifests)) and index not in range(
-            first, last + 1
-        ):
-            raise Refused(f"--at {index} is out of reach: {self.path} has the states from {first} to {last}")
+        if not first <= at <= last and all(each.index != at for each in self.manifests):
+            raise Refused(f"--at {at} is out of reach: {self.path} has the states from {first} to {last}")
+        return at
 
     def must_be_complete(self) -> None:
         """Raise Refused if the node has lost its data, and has not fetched all of it again."""
         if self.journal.hard is not None and self.journal.hard.recovering:
             raise Refused(f"{self.path} is recovering and lacks entries: use another node's directory")
+
+    def warn_of_doubts(self, shown: StateMachine) -> None:
+        """Say on standard error why the cluster may serve something else than this state of the directory."""
+        unconfirmed = shown.applied - self.committed
+        # A single server commits its whole log when it starts.
+        if unconfirmed > 0 and (self.first.voters or shown.membership[1].voters):
+            entries = "entry is" if unconfirmed == 1 else f"{unconfirmed:,} entries are"
+            warn(f"the last {entries} unconfirmed, and may never take effect. --certain omits such entries")
+        if self.journal.hard is not None and self.journal.hard.recovering:
+            warn(f"{self.path} is recovering, and may lack entries that the other nodes have")
+        if (self.path / REFETCH_FILE).exists():
+            warn(f"the state of {self.path} has differed from that of the other nodes")
 
     def must_be_owner(self) -> None:
         """Raise Refused if root is about to change the directory of another user's node.
@@ -158,6 +191,7 @@ class OfflineNode:
 
     def entries(self, first: int = 0, last: int = 1 << 62) -> Iterator[Entry]:
         """Yield the journal's entries from `first` to `last`, each verified as it is read."""
+        last = min(last, self.last)
         for entry in self.journal.replay(first):
             if entry.index > last:
                 return
@@ -178,7 +212,13 @@ class OfflineNode:
                 machine.membership = begin.membership
         first = machine.applied + 1
         for entry in self.entries(first, index):
-            machine.apply(entry)
+            try:
+                machine.apply(entry)
+            except TooOld:
+                raise
+            except (Fault, MemoryError) as error:
+                machine.keyspace.close()
+                raise CannotApply(entry.index, error) from error
             progress("replaying the journal", (entry.index + 1 - first) / max(index + 1 - first, 1))
         if machine.applied != index:
             raise Fault(f"{self.path} ends at entry {machine.applied}: entry {index} does not exist")

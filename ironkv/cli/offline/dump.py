@@ -17,10 +17,11 @@ from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
-from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
 from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.offline.state_listing import StateListing
 from ironkv.cli.output import as_json, out, quoted, shown, styled, table
+from ironkv.errors import Fault
 from ironkv.modules.registry import provided
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
@@ -44,8 +45,9 @@ examples:
   ironkv dump data/node1 --key user:7 --at 900  # the key as of entry 900
   ironkv dump data/node1 --format resp | redis-cli -p 6390 --pipe    # copy everything into another server
 
-The node must be stopped. The tool changes nothing. `?` marks entries that may not have been committed: only
-the running cluster knows. By default the state is that of the last entry known to be committed (see --at)."""
+The node must be stopped. The tool changes nothing. The state is that of the whole log, so it has every write
+that this node has acknowledged. In the log, `?` marks unconfirmed entries: only the running cluster knows
+whether they were committed."""
 
 _LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
 _NOT_FOR_OTHERS: Final = {b"NOOP", b"TICK", b"MEMBERS"}.union(*(each.own_names for each in _LISTINGS))
@@ -67,7 +69,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--to", type=arguments.index, default=NO_LIMIT, dest="last", metavar="J", help="last entry of --log"
     )
-    parser.add_argument("--at", type=arguments.index, metavar="INDEX", help="the state as of this entry")
+    arguments.add_last_entry(parser)
     parser.add_argument(
         "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="only this database"
     )
@@ -104,7 +106,8 @@ def run(options: argparse.Namespace) -> int:
 
 def _log(node: OfflineNode, options: argparse.Namespace) -> None:
     writer = csv.writer(sys.stdout) if options.format == "csv" else None
-    for entry in node.entries(options.first, options.last):
+    last = min(options.last, node.committed) if options.certain else options.last
+    for entry in node.entries(options.first, last):
         sure = entry.index <= node.committed
         stamp_ms, lines = lines_of(entry)
         for database, words in lines:
@@ -179,10 +182,24 @@ def _time(ms: int) -> str:
 # -- the state
 
 
-def _state(node: OfflineNode, options: argparse.Namespace) -> None:
-    node.must_reach(options.at)
+def _chosen_state(node: OfflineNode, options: argparse.Namespace) -> StateMachine:
+    """Return the state to show. By default, it ends before an unconfirmed entry that cannot be applied."""
     with output.progress(options.quiet) as report:
-        machine = node.state(options.at, report)
+        try:
+            return node.state(node.chosen_index(options.at, certain=options.certain), report)
+        except CannotApply as failure:
+            before = failure.index - 1
+            if options.at is not None or failure.index <= node.committed:
+                raise Fault(f"{failure}. --at {before} shows the state before it") from failure
+            output.warn(f"{failure}. The dump stops before it, although the log ends at entry {node.last}")
+        return node.state(before, report)  # from the start, because the entry may be applied in part
+
+
+def _state(node: OfflineNode, options: argparse.Namespace) -> None:
+    if options.format == "resp" and options.key is None:
+        node.must_be_complete()  # this is an export, and not a look at the directory
+    machine = _chosen_state(node, options)
+    node.warn_of_doubts(machine)
     pattern = b"*" if options.keys is None else options.keys.encode("utf-8", "surrogateescape")
     if options.key is not None:
         name = options.key.encode("utf-8", "surrogateescape")
@@ -191,13 +208,6 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
             raise Refused(f"no key {shown(name)} at entry {machine.applied}")
         _values(found, options)
     elif options.format == "resp":
-        node.must_be_complete()  # this is an export, and not a look at the directory
-        if options.at is None and machine.applied < node.last:
-            print(
-                f"warning: the entries after {machine.applied} are not known to be committed, so the last "
-                f"writes may be missing. --at {node.last} includes them",
-                file=sys.stderr,
-            )
         if options.keys is None and options.db is None:
             for each in TABLES:
                 for command in each.as_commands(machine.keyspace.tables.contents(each)):
@@ -381,7 +391,7 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
         **{title: facts for each in _LISTINGS for title, facts in each.overview(machine.keyspace).items()},
         "journal": {
             "first entry": journal.first_index,
-            "last entry": journal.last_index,
+            "last entry": node.last,
             "last term": node.last_term,
             "committed up to": node.committed,
             "states available": f"{node.reach[0]} to {node.reach[1]}",

@@ -44,6 +44,7 @@ CONSTANTS: Final[Table] = {
     "replication.driver.APPLY_AT_ONCE": (1, 3),
     "replication.driver.SLICE_MS": (0.0,),
     "replication.driver.SLOW_COMMIT_MS": (0.0, 1.0, 200.0),
+    "replication.driver.STORE_COMMIT_MS": (0.0, 150.0),
     "replication.driver.WRITTEN_LATER_MAX": (1, 3),
     "replication.driver.WRITTEN_LATER_BYTES": (1, 300),
     "replication.peers.probes.LEADER_LIMIT_S": (0.2, 0.7),

@@ -49,15 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="file to write, such as dump.rdb; - for standard output",
     )
-    upto = parser.add_mutually_exclusive_group()
-    upto.add_argument(
-        "--at", type=arguments.index, metavar="INDEX", help="the state as of this entry of the log"
-    )
-    upto.add_argument(
-        "--certain",
-        action="store_true",
-        help="export only entries known to be committed: the last writes may be missing",
-    )
+    arguments.add_last_entry(parser)
     parser.add_argument("--force", action="store_true", help="replace the file if it exists")
     target = parser.add_mutually_exclusive_group()
     target.add_argument(
@@ -77,13 +69,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
-
-
-def _index(node: OfflineNode, options: argparse.Namespace) -> int:
-    if options.certain:
-        return node.committed
-    node.must_reach(options.at)
-    return node.last if options.at is None else int(options.at)
 
 
 def _version(keyspace: Keyspace, options: argparse.Namespace) -> int:
@@ -120,7 +105,8 @@ def run(options: argparse.Namespace) -> int:
     destination = Destination(options.file, force=options.force)
     with OfflineNode(options.directory) as node, output.progress(options.quiet) as report:
         node.must_be_complete()
-        machine = node.state(_index(node, options), report)
+        machine = node.state(node.chosen_index(options.at, certain=options.certain), report)
+        node.warn_of_doubts(machine)
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(time.time()))}
         aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
         libraries = [library.text for library in machine.keyspace.tables.libraries]
