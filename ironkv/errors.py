@@ -90,6 +90,8 @@ LOCAL_FAILURES: Final = (MemoryError, RecursionError, ImportError)
 SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
 LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")
 """Reply while the state is not loaded yet, or may differ from that of the other replicas."""
+WAITING: Final = "LOADING Redis is waiting for an operator: "
+"""Beginning of the reply that replaces `LOADING` if no time will end it. Proxies match its first words."""
 NO_PROXY: Final = CommandError(
     "ERR this cluster has shards, which the proxy does not support before version 0.4.0: upgrade it"
 )

@@ -68,6 +68,13 @@ _OF_THE_CORE: Final = (
     Subcommand(
         Heading.REPAIR, "skip", "ironkv.cli.offline.skip", "Find and skip a log entry that stops every node"
     ),
+    Subcommand(
+        Heading.REPAIR,
+        "relocate",
+        "ironkv.cli.offline.relocate",
+        "Continue after the addresses of all nodes have changed",
+        parses_itself=True,
+    ),
     Subcommand(Heading.SHELL, "completion", "ironkv.cli.completion", "Print a completion script for a shell"),
 )
 _ALL: Final[list[Subcommand]] = [*chain(_OF_THE_CORE, *provided(lambda module: module.subcommands))]

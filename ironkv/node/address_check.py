@@ -8,7 +8,8 @@ addresses in its log or in its map of shards, the original's nodes would take it
 redirect its own clients to them.
 
 Only the operator knows which of the two it is, and says so with `ironkv members add`. The members then call
-a node that was moved, but nobody calls a copy (docs/decisions/0071-copies.md).
+a node that was moved, but nobody calls a copy (docs/decisions/0071-copies.md). If no member can call because
+all have moved, the operator says so with `ironkv relocate` (`replication.relocation`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from typing import Final
 
 from ironkv.raft.configuration import Address
 from ironkv.replication.group import Group
+from ironkv.replication.relocation import HOW_TO_RELOCATE
 from ironkv.storage.directory import replacing
 from ironkv.system.systemd import sd_notify
 
@@ -44,7 +46,7 @@ class AddressCheck:
     @property
     def may_be_copy(self) -> bool:
         """Whether the address has changed without the cluster's knowledge, and the data has addresses."""
-        if self._previous in ("", self._address):
+        if self._previous in ("", self._address) or self._group.relocation.is_active:
             return False
         group = self._group
         _, members = group.persistence.members[-1]
@@ -66,19 +68,21 @@ class AddressCheck:
                 if is_stopping():
                     return False
                 await asyncio.sleep(POLL_S)
+            self._group.waits_for_operator = ""
         self.record()
         return True
 
     def _warn(self) -> None:
-        sd_notify("STATUS=Waiting for a member to call its new address")
+        sd_notify("STATUS=Waiting at a new address, for a member or for `ironkv relocate`")
         node = self._group.settings.node.id
         own = self._group.address_book.own
-        log.warning(
-            "%s last ran at %s, and waits until a member calls it at %s. If it was moved, run `ironkv "
-            "members add %s %s %d %d` at another member. If it is a copy, it would disturb the original: "
-            "make a cluster of its own from it. See docs/guides/members.md#change-the-address-of-a-node",
-            node, self._previous, self._address, node, *own,
-        )  # fmt: skip
+        self._group.waits_for_operator = (
+            f"{node} last ran at {self._previous}, and waits until a member calls it at {self._address}. "
+            f"{HOW_TO_RELOCATE}. If the cluster still has a leader, run `ironkv members add {node} "
+            f"{own.host} {own.port} {own.cluster_port}` there instead. If this is a copy, do neither, "
+            "because it would disturb the original (docs/guides/members.md#copy-a-cluster)"
+        )
+        log.warning("%s", self._group.waits_for_operator)
 
     def record(self) -> None:
         """Write the address for the next start. A failure is only logged, so a full disk stops no start."""

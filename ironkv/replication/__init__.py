@@ -17,4 +17,5 @@ Reading order
     recovery, persistence     the start of a node, and snapshots
     priority                  the preferred leader
     membership, comparison    changes of the members, and replicas that differ
+    address_book, relocation  where the members are, and how all of them can move
 """

@@ -6,6 +6,7 @@ addresses come from the settings. A member's TLS port comes from the member itse
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from ironkv.raft.configuration import Address, Configuration
@@ -24,16 +25,29 @@ class ClientPorts(NamedTuple):
         return self.tls if is_tls else self.plain
 
 
+class AddressSource(Enum):
+    """Source that decides about the addresses of members. `replication.relocation` chooses it."""
+
+    LOG = auto()
+    """The log, and the settings for members that have no address there."""
+    SETTINGS = auto()
+    """The settings and the reply to `join`, and the log for members that these lack."""
+    ONLY_SETTINGS = auto()
+    """The settings alone. A member that they lack is not dialled."""
+
+
 class AddressBook:
     """Addresses of the members. `clients` and `peers` change in place, so references to them stay current."""
 
     def __init__(self, settings: Settings) -> None:
         self._me = settings.node.id
         nodes = settings.cluster.nodes if settings.cluster.enabled else []
-        self._given = {node.id: Address(node.host, node.port, node.cluster_port) for node in nodes}
-        self._given.setdefault(
+        self.configured = {node.id: Address(node.host, node.port, node.cluster_port) for node in nodes}
+        """Addresses in the settings."""
+        self.configured.setdefault(
             self._me, Address(settings.server.host, settings.server.port, settings.cluster.port)
         )
+        self._given = self.configured
         self.own = self._given[self._me]
         """Address of this node according to its settings."""
         self._announced = {
@@ -59,15 +73,20 @@ class AddressBook:
         """Add the addresses that the members had when this node joined the cluster."""
         self._given = {**dict(first.addresses), **self._given}
 
-    def set_members(self, rules: Configuration, applied: Configuration) -> None:
+    def set_members(
+        self, rules: Configuration, applied: Configuration, source: AddressSource = AddressSource.LOG
+    ) -> None:
         """Take the members from `rules`, the newest configuration in the log, and from `applied`.
 
         A member that only `applied` has stays in `peers`, because it must still learn of its removal.
         """
         self.rules = rules
         self.applied = applied
+        self.source = source
         spoken_to = self._found(rules.everybody | applied.everybody)
-        founders = self._found(applied.former_founders - {self._me, *spoken_to})
+        # A relocation takes the addresses of former founders out of the log. No older source may return them.
+        located = applied.former_founders & dict(rules.addresses).keys()
+        founders = self._found(frozenset(located) - {self._me, *spoken_to})
         self.founders = {node: (where.host, where.cluster_port) for node, where in founders.items()}
         self.clients.clear()
         members = self._found(rules.everybody) or {self._me: self._given[self._me]}
@@ -83,7 +102,14 @@ class AddressBook:
         )
 
     def _found(self, members: frozenset[str]) -> dict[str, Address]:
-        known = {**self._given, **dict(self.applied.addresses), **dict(self.rules.addresses)}
+        logged = dict(self.applied.addresses + self.rules.addresses)
+        match self.source:
+            case AddressSource.LOG:
+                known = self._given | logged
+            case AddressSource.SETTINGS:
+                known = logged | self._given
+            case AddressSource.ONLY_SETTINGS:
+                known = self.configured
         return {node: known[node] for node in members if node in known}
 
     def learn_tls_port(self, node: str, port: int) -> None:

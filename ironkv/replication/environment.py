@@ -171,7 +171,7 @@ class Environment:
         core = group.driver.core
         index, applied = group.machine.membership
         was_removed = book.is_removed
-        book.set_members(core.configuration, applied)
+        book.set_members(core.configuration, applied, group.relocation.source)
         group.membership.poll()
         group.membership_record.update(core.configuration, recovering=core.recovering)
         group.links.cluster_id = applied.cluster_id

@@ -32,6 +32,7 @@ from ironkv.replication.proposals import Proposals
 from ironkv.replication.raft_core import build_core
 from ironkv.replication.read_index import ReadIndexQueue, mode_of
 from ironkv.replication.redirects import Redirects
+from ironkv.replication.relocation import Relocation
 from ironkv.replication.scheduler import Scheduler
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import Args
@@ -56,6 +57,7 @@ FRAME_MAX: Final = ITEM_MAX + (64 << 20)
 ASK_AGAIN_S: Final = 0.02
 """Seconds between a ReadIndex round that has failed and the next one."""
 STORAGE_INTERVAL_S: Final = 0.2
+RELOCATION_INTERVAL_S: Final = 0.2
 
 
 class Group:
@@ -88,6 +90,8 @@ class Group:
         """Whether this node accepts writes, because it leads as far as it knows."""
         self.loading = True
         """Whether the node still recovers its state from disk. Only `serve` ends this."""
+        self.waits_for_operator = ""
+        """Why `loading` continues although the state is recovered, and what the operator must do; or ""."""
         self.replayed = 1 << 63
         """Last journal index at the node's start. Entries up to it may have been applied before."""
         self._replayed_term = 0
@@ -110,6 +114,7 @@ class Group:
         self.environment = Environment(self, requests_seen)
         self.persistence = Persistence(settings, self.machine, self.environment, first)
         self.address_book = AddressBook(settings)
+        self.relocation = Relocation(self)
         self.membership_record = MembershipRecord(settings)
         self.redirects = Redirects(settings, self.address_book, self.leader)
         self.reads = ReadIndexQueue()
@@ -138,9 +143,11 @@ class Group:
         self.links.hosts[settings.node.id] = self.address_book.own.host
         self.channel = Channel(self.links, self.wake, settings.node.id)
         self._no_leader_warning = NoLeaderWarning(
-            lambda peer: self.links.online(peer), self.timeout_ms / 1000
+            lambda peer: self.links.online(peer), self.timeout_ms / 1000, self.relocation.advice
         )
         self.cron.every(STORAGE_INTERVAL_S, self._maintain_storage)
+        if settings.cluster.enabled:
+            self.cron.every(RELOCATION_INTERVAL_S, self.relocation.poll)
         self.cron.every(1.0, self._warn_without_leader)
 
     def start(self) -> None:

@@ -14,8 +14,12 @@ LONG_S: Final = 5.0
 class NoLeaderWarning:
     """Warning that is logged once per period without a leader. The node calls `check` about once a second."""
 
-    def __init__(self, reaches: Callable[[str], bool], timeout_s: float) -> None:
+    def __init__(
+        self, reaches: Callable[[str], bool], timeout_s: float, advice: Callable[[], str] = lambda: ""
+    ) -> None:
+        """`advice` returns a likely reason why nodes cannot be reached, with its remedy, or ""."""
         self._reaches = reaches
+        self._advice = advice
         self._after_s = max(LONG_S, timeout_s)
         self._since_s: float | None = None
         self._warned = False
@@ -33,8 +37,9 @@ class NoLeaderWarning:
     def _why(self, others: Iterable[str]) -> str:
         away = sorted(each for each in others if not self._reaches(each))
         if away:
-            return f"{', '.join(away)} cannot be reached"
+            advice = self._advice()
+            return f"{', '.join(away)} cannot be reached" + (f": {advice}" if advice else "")
         return (
             "the others can be reached, but no leader contacts this one. Was it removed from the cluster? "
-            "Then add it with `ironkv members add`, or with an empty data directory and cluster.join"
+            "Then add it with `ironkv members add`"
         )

@@ -74,6 +74,7 @@ class Recovery:
     def __init__(self, group: Group) -> None:
         self._settings = group.settings
         self._machine = group.machine
+        self._relocation = group.relocation
         self._persistence = persistence = group.persistence
         self._directory = persistence.directory
         self._journal = persistence.journal
@@ -168,6 +169,8 @@ class Recovery:
             return
         if self._directory.first.addresses and configured.voters:
             return  # the node joined a running cluster, so its settings need not name the other members
+        if self._relocation.is_active and active.voters and configured.voters:
+            return  # the settings may name members that were added while this node was down
         held, given = (sorted(each.everybody) for each in (active, configured))
         raise Fault(
             f"data directory {self._directory.path} belongs to members {held}, but the settings name "

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import LOADING
+from ironkv.errors import LOADING, WAITING, NotAvailable
 from ironkv.replication.catch_up import CatchUp
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
@@ -44,7 +44,10 @@ class LoadingGate(Gate):
         # The state may be back before the client's next request. So MULTI passes, and the transaction fails
         # as a whole. Otherwise its remaining commands would run one by one.
         is_served = command.name == "MULTI" or command.aborts_multi or _is_for_anybody(command)
-        return command if is_served else LOADING
+        if is_served:
+            return command
+        reason = self._clients.group.waits_for_operator
+        return NotAvailable(WAITING + reason) if reason else LOADING
 
 
 def _is_for_anybody(command: Command) -> bool:

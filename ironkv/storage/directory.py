@@ -6,6 +6,7 @@ DIR/identity   JSON: format, node, cluster, members, birth, and addresses if the
 DIR/journal/   LMDB environment of the log
 DIR/journal.mark  number of the journal's last write (`storage.high_water`)
 DIR/address    where the node last ran (`node.address_check`); optional
+DIR/relocation  JSON: written by `ironkv relocate` (`storage.relocation_record`); optional
 DIR/archives   JSON: how far each archive is uploaded (`storage.archive_marks`); optional
 DIR/archive-evidence  JSON: the proof that each archive holds this log (`storage.archive_evidence`); optional
 DIR/origins    JSON: the points from which the cluster was restored (`storage.origins`); optional

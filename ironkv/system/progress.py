@@ -23,6 +23,8 @@ def progress_of(info: Mapping[str, str]) -> str:
     """
     if info.get("loading") != "1":
         return ""
+    if "ironkv_waits_for_operator" in info:
+        return "waiting for an operator: see `ironkv doctor`"
     try:
         return progress(float(info["loading_loaded_perc"]), float(info["loading_eta_seconds"]))
     except (KeyError, ValueError):

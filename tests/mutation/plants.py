@@ -3428,6 +3428,27 @@ PLANTS: Final = (
         ("tests/node/test_address_check.py",),
     ),
     Plant(
+        "a copy of a relocated directory starts at any address",
+        "replication/relocation.py",
+        "self._record.own != self._book.own",
+        "False",
+        ("tests/replication/test_relocation.py",),
+    ),
+    Plant(
+        "a relocation ends before the node has caught up",
+        "replication/relocation.py",
+        "has_caught_up and applied",
+        "applied",
+        ("tests/replication/test_relocation.py",),
+    ),
+    Plant(
+        "an empty node dials the addresses of an old snapshot",
+        "replication/relocation.py",
+        "if self._group.driver.core.recovering:",
+        "if False:",
+        ("tests/replication/test_relocation.py",),
+    ),
+    Plant(
         "a resolved future keeps its callbacks, and so its client",
         "state/commands/reply_future.py",
         "        self.interrupt = None\n",

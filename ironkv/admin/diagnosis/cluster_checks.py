@@ -142,6 +142,11 @@ def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus], *, has_majority: b
 
 
 def _most_are_down(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
+    if any(node.waits_for_operator for node in up):
+        return (
+            "most voters do not answer at the addresses in the log. If they were moved, `ironkv relocate` loses "
+            "nothing. Otherwise start them, or see docs/guides/repair.md"
+        )
     state = "most voters are down"
     if not has_voters:
         state = f"no voter is up, and {_most_current(up).id} cannot take over by itself"
@@ -182,7 +187,9 @@ def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[F
         yield fine("leader", f"{name}, according to the other nodes")
     elif leader is None:
         why = "Are enough nodes up, and do they reach each other?"
-        if any(node.loading for node in nodes):
+        if any(node.waits_for_operator for node in nodes):
+            why = "Nodes wait for an operator, because addresses have changed"
+        elif any(node.loading for node in nodes):
             why = "Nodes are still loading"
         yield trouble("leader", f"no node leads, so nothing can be written. {why}")
     elif astray := [node.id for node in up if node.info.get("raft_leader") != leader.id]:

@@ -57,7 +57,10 @@ def _difference(node: NodeStatus) -> str:
 
 
 def _loading(node: NodeStatus) -> Iterator[Finding]:
-    yield trouble("state", f"{node.id}: {_difference(node) or progress_of(node.info)}")
+    if node.waits_for_operator:
+        yield trouble("state", node.waits_for_operator)
+    else:
+        yield trouble("state", f"{node.id}: {_difference(node) or progress_of(node.info)}")
 
 
 def _warm_up(node: NodeStatus) -> Iterator[Finding]:
@@ -67,6 +70,8 @@ def _warm_up(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _membership(node: NodeStatus) -> Iterator[Finding]:
+    if node.waits_for_operator:
+        yield trouble("state", f"{node.id} reaches no leader, and {node.waits_for_operator}")
     if node.info.get("raft_member") == "0":
         yield trouble(
             "state",

@@ -41,6 +41,11 @@ class NodeStatus:
         return self.info.get("loading") == "1"
 
     @property
+    def waits_for_operator(self) -> str:
+        """Why the node cannot continue at new addresses, and what to do; empty if it does not wait."""
+        return self.info.get("ironkv_waits_for_operator", "")
+
+    @property
     def is_loaded(self) -> bool:
         """Whether the node has answered, and has loaded its state."""
         return not (self.why or self.loading)

@@ -3,6 +3,7 @@
 data_dir        a directory, locked and opened for reading
 create          new directories, which are either complete or rejected
 dump, verify    show and check a directory (`key_listing`, `state_listing`)
-compact, skip   the two subcommands that change a directory
+compact, skip   the two subcommands that change the log
+relocate        the declaration that all nodes have new addresses
 recover         a new directory from a survivor of a lost cluster
 """

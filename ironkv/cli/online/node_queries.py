@@ -20,6 +20,7 @@ from ironkv.admin.client.connection import (
 )
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.errors import WAITING
 
 ANSWER_S: Final = 3.0
 
@@ -73,8 +74,11 @@ def ask_node(
             back_us = _now_us()
             members = maps(client.call("RAFT", "MEMBERS"))
             config = _config(client, parameters)
-    except StillLoading:
-        return _ask_loading(replace(access, password=None), node_id, host, port)
+    except StillLoading as error:
+        node = _ask_loading(replace(access, password=None), node_id, host, port)
+        if reason := str(error).partition(WAITING)[2]:  # a node that requires a login says no more than this
+            return replace(node, info={**node.info, "ironkv_waits_for_operator": reason})
+        return node
     except Unreachable as error:
         return NodeStatus(node_id, host, port, why=str(error), rejects_login=is_rejected_login(error))
     except (OSError, ErrorReply, ProtocolFault) as error:

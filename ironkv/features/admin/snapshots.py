@@ -132,6 +132,9 @@ class Snapshots(Feature):
         if self.group.loading:
             yield "loading_loaded_perc", f"{100 * persistence.progress.share:.2f}"
             yield "loading_eta_seconds", persistence.progress.left_s
+        advice = self.group.waits_for_operator if self.group.loading else self.group.relocation.advice()
+        if advice:
+            yield "ironkv_waits_for_operator", advice
         yield "rdb_changes_since_last_save", snapshot.changes_since
         yield "rdb_bgsave_in_progress", int(snapshot.in_progress)
         yield "rdb_last_save_time", snapshot.last_save_s

@@ -30,6 +30,7 @@ from tests.sim.whole import (
     documents,
     lifecycle,
     marked,
+    relocation,
     restores,
     scenes,
     seeds,
@@ -183,6 +184,7 @@ class Cluster:
         self.digests = self.refetched = 0
         self.callers: list[Caller] = []
         """All callers, each of which adds itself."""
+        self.first_cluster_port = relocation.OLD_PORT
         self.order_every = 0.0
         self.orders_done = 0
         self.operators = list[Operator]()
@@ -276,11 +278,18 @@ class Cluster:
         if self.trace:
             self.tell(f"a client is sent {data[:200]!r}")
 
-    def settings(self, computer: Computer, snapshot: int) -> Settings:
+    def settings(self, computer: Computer, snapshot: int, *, names_all: bool = False) -> Settings:
         name = computer.name
         known = [name] if computer.joins else computer.file
+        if names_all or (computer.path / "relocation").exists():
+            known = self.names
         members = [
-            {"id": each, "host": "10.0.0.1", "port": FIRST_PORT + place, "cluster_port": 8000 + place}
+            {
+                "id": each,
+                "host": "10.0.0.1",
+                "port": FIRST_PORT + place,
+                "cluster_port": self.first_cluster_port + place,
+            }
             for place, each in enumerate(self.names)
             if each in known
         ]
@@ -292,7 +301,7 @@ class Cluster:
             "cluster": {
                 "enabled": True,
                 "name": "c",
-                "port": 8000 + me,
+                "port": self.first_cluster_port + me,
                 "nodes": members,
                 "join": join,
                 "allow_insecure": True,
@@ -549,6 +558,9 @@ class Cluster:
                 self.world.after(1200, self._limit_encodings)
             if self.planting:
                 self.world.after(STORM_MS + self.chance.uniform(-2000, 300), self._plant)
+            moves = self.knobs.chance("relocation")
+            if self.changing and self.seed not in seeds.UNMOVED and moves.random() < 0.3:
+                self.world.after(moves.uniform(1500, STORM_MS), lambda: relocation.move_all(self))
             self.world.run_until(STORM_MS)
             self._calm()
             if self.planting:
@@ -758,6 +770,7 @@ class Cluster:
             must(computer.core is not None and not computer.core.recovering, f"{name} is still fresh")
             must(computer.core is not None and computer.core.configuration == members, f"{name} sees others")
         assert leader.process is not None
+        must(not leader.process.group.relocation.is_active, "the new addresses are not logged")
         must(evictable(leader.process) <= CACHED_KEYS, "keys are not evicted after the storm")
         self.evicted = leader.process.keyspace.counters.evicted
         subscribers.check_counts(self, sorted(members.everybody))

@@ -24,7 +24,7 @@ from tests import versions
 from tests.node.virtual import OpenNode
 from tests.sim import describe
 from tests.sim.checks import Violation, must
-from tests.sim.whole import lifecycle, threads
+from tests.sim.whole import lifecycle, relocation, threads
 from tests.sim.whole.lmdb import Disk, PowerCut, Table
 from tests.sim.whole.membership import Joiner
 from tests.sim.whole.world import WALL_MS, Timer
@@ -545,6 +545,7 @@ class Process(OpenNode):
         computer = self.computer
         before = set(self.address_book.peers)
         Environment.members_changed(self.group.environment)
+        relocation.check_dialled(self)
         if self.loading:
             return
         cluster = computer.cluster

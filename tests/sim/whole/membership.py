@@ -153,7 +153,8 @@ def added(cluster: Cluster, name: str) -> list[bytes]:
     Its address is sometimes another one, because only names matter here.
     """
     place = cluster.names.index(name) + 100 * (cluster.chance.random() < 0.1)
-    return [b"ADD", name.encode(), b"10.0.0.1", b"%d" % (FIRST_PORT + place), b"%d" % (8000 + place)]
+    cluster_port = cluster.first_cluster_port + place
+    return [b"ADD", name.encode(), b"10.0.0.1", b"%d" % (FIRST_PORT + place), b"%d" % cluster_port]
 
 
 def step(before: Configuration, after: Configuration) -> bool:

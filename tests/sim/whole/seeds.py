@@ -37,6 +37,8 @@ WITHOUT_WORKERS: Final = frozenset(FAILED[: FAILED.index(5301021) + 1])
 """Seeds that failed before runs had workers that leave."""
 WITHOUT_FILTERS: Final = frozenset(FAILED[: FAILED.index(9300005) + 1])
 """Seeds that failed before runs had the clients of `filters` and `restores`, and drew `knobs.LIMITS`."""
+UNMOVED: Final = frozenset(FAILED[: FAILED.index(15) + 1])
+"""Seeds that failed before all nodes of a run could move to other addresses."""
 WITHOUT_MEMORY_LIMITS: Final = frozenset(FAILED[: FAILED.index(960729271054) + 1])
 """Seeds that failed before runs had nodes with limited memory."""
 NEVER_HELD: Final = frozenset(FAILED[: FAILED.index(12000113) + 1])

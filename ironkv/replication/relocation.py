@@ -1,0 +1,122 @@
+"""Relocation: lets a cluster continue after most or all of its addresses have changed.
+
+The addresses are in the log, and only a leader can change the log. But nodes that dial the old addresses
+never elect one. So after `ironkv relocate`, a node dials only the addresses of its settings. The next leader
+logs these as an ordinary configuration with the same members, and from then on the log decides again.
+
+Raft knows nodes only by their ids, so no choice of addresses can break its rules. That needs each id to run
+only once, which is what the operator has declared (docs/decisions/0071-copies.md).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from ironkv.errors import NotAvailable
+from ironkv.raft.configuration import Configuration
+from ironkv.replication.address_book import AddressSource
+from ironkv.storage.relocation_record import RelocationRecord, read_relocation, remove_relocation
+
+if TYPE_CHECKING:
+    from ironkv.replication.group import Group
+
+log = logging.getLogger(__name__)
+
+HOW_TO_RELOCATE: Final = (
+    "If most or all nodes were moved and the old ones are stopped for good, stop the new ones, run `ironkv "
+    "relocate SETTINGS_FILE` for each, and start them. This loses nothing "
+    "(docs/guides/members.md#change-all-addresses)"
+)
+
+
+class Relocation:
+    """Decision whether the log or the settings have the right addresses. The constructor raises Fault."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._book = group.address_book
+        self._directory = group.persistence.directory.path
+        self._record = read_relocation(self._directory)
+        # The declaration holds for one address. It must not admit a copy that is made in the meantime.
+        if self._record is not None and self._record.own != self._book.own:
+            self._record = None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the operator has declared new addresses, which the log may still lack."""
+        return self._record is not None
+
+    @property
+    def source(self) -> AddressSource:
+        """Source from which the address book must take the addresses now."""
+        if self.is_active:
+            return AddressSource.ONLY_SETTINGS
+        # A node that began empty first receives old entries or an old snapshot. If it dialled the leader's
+        # address of that time, the leader would get no more replies, and never send the rest.
+        if self._group.driver.core.recovering:
+            return AddressSource.SETTINGS
+        return AddressSource.LOG
+
+    def poll(self) -> None:
+        """Log the new addresses if this node leads, and return to those of the log when it has them."""
+        group = self._group
+        if self._record is not None and self._knows_newest_members():
+            members = group.driver.core.configuration
+            if not self._is_outdated(members, self._record):
+                remove_relocation(self._directory)
+                self._record = None
+                log.info("the relocation is complete")
+            elif group.leading and self._relocated(members) != members:
+                with contextlib.suppress(NotAvailable):  # the next call tries again
+                    group.driver.change(self._relocated)
+        if self._book.source is not self.source:
+            group.scheduler.guard(group.environment.members_changed)
+
+    def _knows_newest_members(self) -> bool:
+        """Return whether this node has all changes from before the move, applied and on its disk.
+
+        The old nodes have stopped, so any leader was elected after the move. An entry of its term comes after
+        all those changes.
+        """
+        driver = self._group.driver
+        core = driver.core
+        index, applied = driver.machine.membership
+        has_caught_up = core.leader is not None and driver.applied_term == core.term
+        return has_caught_up and applied == core.configuration and index <= core.durable_index
+
+    def _is_outdated(self, members: Configuration, record: RelocationRecord) -> bool:
+        """Return whether a configuration has addresses from before the move.
+
+        Not every difference from the settings counts. If this node starts late, another member may have moved
+        again, and the log is right about that one.
+        """
+        me = self._group.settings.node.id
+        return any(
+            node == me or (node, where) in record.old
+            for node, where in members.addresses
+            if where != self._book.configured.get(node)
+        )
+
+    def _relocated(self, members: Configuration) -> Configuration:
+        """Return the configuration with the addresses of the settings, and none of former founders."""
+        kept = tuple((node, where) for node, where in members.addresses if node in members.everybody)
+        return replace(members, addresses=kept).located(self._book.addresses)
+
+    def advice(self) -> str:
+        """Return what to do if this node may reach no leader because the log has old addresses; else ""."""
+        group = self._group
+        leader = group.leader()
+        if group.leading or (leader is not None and group.links.online(leader)):
+            return ""
+        moved = [
+            node
+            for node, where in sorted(self._book.configured.items())
+            if self._book.peers.get(node) not in (None, (where.host, where.cluster_port))
+            and not group.links.online(node)
+        ]
+        if not moved:
+            return ""
+        return f"the log has other addresses than the settings for {', '.join(moved)}. {HOW_TO_RELOCATE}"

@@ -1,0 +1,51 @@
+"""Relocation record: the operator's declaration that the nodes at the old addresses have stopped for good.
+
+DIR/relocation   JSON: `own`, the new address of this node, and `old`, the addresses that its log had then
+
+`ironkv relocate` writes the file, and the node removes it once the log has the new addresses
+(`replication.relocation`).
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from ironkv.errors import Fault
+from ironkv.raft.configuration import Address, addresses_of
+from ironkv.storage.directory import replacing
+from ironkv.storage.flush import sync_directory
+
+FILE: Final = "relocation"
+
+
+class RelocationRecord(NamedTuple):
+    """Content of the file."""
+
+    own: Address
+    old: tuple[tuple[str, Address], ...]
+
+
+def read_relocation(directory: Path) -> RelocationRecord | None:
+    """Return the record, or None if there is none. Raises Fault if it is damaged."""
+    file = directory / FILE
+    try:
+        content = json.loads(file.read_bytes())
+        return RelocationRecord(Address(*content["own"]), addresses_of(content["old"]))
+    except FileNotFoundError:
+        return None
+    except (ValueError, KeyError, TypeError, Fault) as error:
+        raise Fault(f"{file} cannot be read: {error}. Run `ironkv relocate` again") from None
+
+
+def write_relocation(directory: Path, record: RelocationRecord) -> None:
+    """Write the record durably. Raises OSError."""
+    with replacing(directory / FILE) as out:
+        out.write(json.dumps({"own": record.own, "old": dict(record.old)}).encode() + b"\n")
+
+
+def remove_relocation(directory: Path) -> None:
+    """Remove the record durably. Raises OSError."""
+    (directory / FILE).unlink(missing_ok=True)
+    sync_directory(directory)
