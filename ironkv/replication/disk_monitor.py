@@ -6,24 +6,32 @@ import logging
 from typing import Final
 
 from ironkv.errors import NoRoom
-from ironkv.storage.disk_space import LARGE, DiskSpace
+from ironkv.storage.disk_space import LARGE, DiskSpace, DiskUsage
 from ironkv.storage.journal import Journal
+from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import SnapshotStore
 
 log = logging.getLogger(__name__)
 
 IDLE_EVERY_MS: Final = 1_000.0
 """Interval in ms at which an idle node checks the space on its disk."""
+CHECK_BYTES: Final = 1 << 20
+"""Bytes of new entries after which a node checks the space at once."""
 
 
 class DiskMonitor:
     """Compares the sizes of the journal and the snapshots with `space`. Times are steady times in ms."""
 
-    def __init__(self, space: DiskSpace, journal: Journal, snapshots: SnapshotStore) -> None:
+    def __init__(
+        self, space: DiskSpace, journal: Journal, snapshots: SnapshotStore, policy: SnapshotPolicy
+    ) -> None:
         self.space = space
         self._journal = journal
         self._snapshots = snapshots
-        snapshots.room_for = space.for_snapshot
+        self._policy = policy
+        snapshots.room.allows = space.for_snapshot
+        self.usage = self._measure()
+        """Result of the last check."""
         self.lacking: str | None = None
         """Reason why the disk is too full for commands that add data, or None."""
         self.keeps_for_followers = True
@@ -32,8 +40,18 @@ class DiskMonitor:
         """Time at which an idle node checks again."""
         self._index = 0
         """Last durable index at the last periodic check."""
-        self._free_bytes = 0
-        """Free bytes on the disk after the newest journal write that needed space."""
+        self._logged_bytes = 0
+        """Size of the applied entries at the last check."""
+
+    @property
+    def wants_snapshot(self) -> bool:
+        """Whether the disk is short of space, or was so for the last snapshot."""
+        return self.lacking is not None or self._snapshots.room.refused_bytes > 0
+
+    @property
+    def is_pressed(self) -> bool:
+        """Whether writes are refused, or soon will be unless the snapshot in progress ends."""
+        return self.lacking is not None or self.usage.unsaved > 1.5 * self.usage.growth_max
 
     def run_periodic(self, durable_index: int, now_ms: float) -> None:
         """Check the space if the journal has grown, if the disk is full, or after `IDLE_EVERY_MS`."""
@@ -44,41 +62,45 @@ class DiskMonitor:
 
     def check_entry(self, size: int) -> None:
         """Raise NoRoom if the disk has no space for an entry of `size` bytes."""
-        if size >= LARGE:
-            used, free = self._journal_bytes()
-            if lacking := self.space.for_entry(size, journal_used=used, journal_free=free):
-                raise NoRoom(f"MISCONF {lacking}. The command was not executed")
+        if size < LARGE:
+            return
+        if lacking := self.space.for_entry(size, self._measure(), refusing=self.lacking is not None):
+            raise NoRoom(f"MISCONF {lacking}. The command was not executed")
 
-    def on_write(self, free_bytes: int) -> bool:
-        """Handle the end of a journal write. If the disk may be nearly full, check its space at once.
-
-        Return whether `lacking` may have changed.
-        """
-        if free_bytes == self._free_bytes:
+    def on_write(self) -> bool:
+        """Handle the end of a journal write. Return whether `lacking` may have changed."""
+        if self._policy.applied.bytes < self._logged_bytes + CHECK_BYTES:
             return False
-        self._free_bytes = free_bytes
-        if free_bytes < 2 * self.space.reserve:
-            self._check()
+        self._check()
         return True
 
-    def _journal_bytes(self) -> tuple[int, int]:
-        """Return the bytes of the journal's files that are in use, and those that can be reused."""
-        sizes = self._journal.view()
-        return int(sizes["bytes_used"] - sizes["bytes_free"]), int(sizes["bytes_free"])
+    def _measure(self) -> DiskUsage:
+        journal = self._journal.view()
+        snapshots = self._snapshots.view()
+        room = self._snapshots.room
+        # A snapshot that did not fit has shown what the sizes cannot: that short writes such as COPY have
+        # added much data, or that the free pages are too scattered.
+        scattered = room.scattered_bytes if room.refused_bytes else 0
+        return DiskUsage(
+            free=self.space.free,
+            reserve=self.space.reserve,
+            journal_used=int(journal["bytes_used"] - journal["bytes_free"]),
+            journal_free=int(journal["bytes_free"]),
+            snapshots_used=snapshots["bytes_used"] - snapshots["bytes_free"],
+            snapshots_free=max(0, snapshots["bytes_free"] - scattered),
+            saved=room.newest_bytes,
+            unsaved=max(self._policy.bytes_since, room.refused_bytes - room.newest_bytes),
+        )
 
     def _check(self) -> None:
-        used, free = self._journal_bytes()
-        snapshots = self._snapshots.view()
-        lacking = self.space.shortage(
-            used=used + snapshots["bytes_used"] - snapshots["bytes_free"],
-            journal_used=used,
-            journal_free=free,
-            refusing=self.lacking is not None,
-        )
+        self._logged_bytes = self._policy.applied.bytes
+        usage = self.usage = self._measure()
+        self._policy.fit(growth_max=usage.growth_max, tail_max=usage.journal_share // 4)
+        lacking = self.space.shortage(usage, refusing=self.lacking is not None)
         if (lacking is None) != (self.lacking is None):
             if lacking is None:
                 log.info("the disk has space again: accepting all commands")
             else:
                 log.error("%s: commands that add data are refused", lacking)
         self.lacking = lacking
-        self.keeps_for_followers = self.space.for_followers(used)
+        self.keeps_for_followers = self.space.for_followers(usage)

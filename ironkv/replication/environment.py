@@ -133,8 +133,7 @@ class Environment:
         return True
 
     def _has_written(self) -> None:
-        persistence = self._group.persistence
-        if persistence.disk.on_write(persistence.writer.free_bytes):
+        if self._group.persistence.disk.on_write():
             self._events.disk_changed()
         for callback in self._events.journal_written.callbacks:
             callback()

@@ -155,7 +155,7 @@ class Persistence:
         self.refetching = StateRefetch(self, machine, path, self.journal, self.snapshots)
         self.requests = SnapshotRequests(self.snapshots)
         space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, settings.journal.map_size)
-        self.disk = DiskMonitor(space, self.journal, self.snapshots)
+        self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
         self._waiting: list[ReplyFuture] = []
         self._armed = self._again = False
         self._is_awaited = False
@@ -218,8 +218,9 @@ class Persistence:
         self._receiving.run_periodic()
         self._snapshotting.pinned = self._sending.pinned
         is_wanted = bool(self.requests.waiting or (needs_snapshot and self.snapshots.newest is None))
-        due = self.compaction.due(now, short_of_room=self.lacking is not None, wanted=is_wanted)
-        if due and not (self._snapshotting.checking and (self.lacking is None or self._is_awaited)):
+        self._snapshotting.keep = min(self._settings.snapshot.retain, self.disk.usage.snapshots_max)
+        due = self.compaction.due(now, short_of_room=self.disk.wants_snapshot, wanted=is_wanted)
+        if due and not (self._snapshotting.checking and (self._is_awaited or not self.disk.is_pressed)):
             self.begin()
         matched = core.lowest_match(now) if self.disk.keeps_for_followers else transfer.LATEST
         goal = self.compaction.trim_to(self._sending.offered, matched, keep_tail=self.lacking is None)
@@ -365,7 +366,7 @@ class Persistence:
         if commands - self._commands > BUSY_COMMANDS:
             self._busy_until = now + BUSY_MS
         self._commands = commands
-        is_busy = now < self._busy_until and not self._is_awaited
+        is_busy = now < self._busy_until and not (self._is_awaited or self.disk.is_pressed)
         wait_ms = self._snapshotting.step(is_busy, hurry=self.compaction.behind)
         if wait_ms is None:
             self._is_awaited = False

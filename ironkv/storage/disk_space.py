@@ -1,14 +1,22 @@
 """Disk space: decides whether commands that add data must be rejected.
 
-A node must notice a lack of space before the disk is full. Below the reserve, or at the quota, it rejects
-commands that add data. Reads and deletes continue, and the journal uses the reserve until there is space
-again. Free pages inside the journal's file count as space: LMDB never returns them to the file system, but
-reuses them.
+Deleted keys leave the disk only with the next snapshot, which is written beside the current one. So a node
+must stop taking data while that snapshot still fits. It divides the free space and its own two files thus:
+
+    | reserve | journal: a fifth of the rest | current snapshot | next snapshot | spare |
+
+Without spare bytes, or at the quota, it rejects commands that add data. Reads and deletes continue, and the
+journal may use the reserve for them.
+
+LMDB reuses the free pages of a file, but never returns them to the file system. What the journal has once
+taken is therefore lost to the snapshots, and early snapshots keep the journal within its share. It is charged
+with that share even while it is smaller, so that nodes with equal disks hold equal amounts of data.
 """
 
 from __future__ import annotations
 
 import os
+from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -19,6 +27,13 @@ FULL_BYTES: Final = 1 << 20
 RESERVE_SHARE: Final = 0.1
 """Maximum reserve as a fraction of the file system."""
 AGAIN: Final = 1.1
+"""Factor on the reserve and the quota that ends a refusal, so that a node does not switch back and forth."""
+JOURNAL_SHARE: Final = 0.2
+"""Fraction of a node's space that is set aside for the journal."""
+GROWTH_MIN: Final = 1 << 20
+"""Fewest bytes of new entries for which a snapshot is taken early."""
+OVERDRAFT: Final = 8 << 20
+"""Bytes by which one entry may exceed the spare bytes, so that no ordinary batch of deletes is rejected."""
 MAP_SHARE: Final = 0.9
 """Fraction of the journal's map that may be used; the rest is needed for trimming the journal."""
 MAP_SHARE_MAX: Final = 0.95
@@ -112,6 +127,71 @@ def preallocated_bytes(file: Path, end: int) -> int:
     return max(0, min(found.st_size, 512 * found.st_blocks) - end)
 
 
+class DiskUsage(NamedTuple):
+    """One measurement of a data directory and its file system, and what follows from it. All in bytes."""
+
+    free: int
+    """Free space of the file system, including the reserve."""
+    reserve: int
+    journal_used: int = 0
+    journal_free: int = 0
+    """Free pages inside the journal's file."""
+    snapshots_used: int = 0
+    snapshots_free: int = 0
+    saved: int = 0
+    """Size of the newest snapshot."""
+    unsaved: int = 0
+    """Amount by which the next snapshot may be larger."""
+
+    @property
+    def space(self) -> int:
+        """What the journal and the snapshots may take together."""
+        files = self.journal_used + self.journal_free + self.snapshots_used + self.snapshots_free
+        return self.free + files - self.reserve
+
+    @property
+    def journal_share(self) -> int:
+        return max(0, int(self.space * JOURNAL_SHARE))
+
+    @property
+    def spare(self) -> int:
+        """Space that is left beside the journal and two snapshots; negative if they do not fit.
+
+        Both count with the unsaved data, because the snapshot after the next one must fit, too.
+        """
+        snapshots = 2 * (self.saved + self.unsaved)
+        with_file = snapshots + self.journal_used + self.journal_free
+        with_share = ceil(snapshots / (1 - JOURNAL_SHARE))
+        return self.space - max(with_file, with_share)
+
+    @property
+    def growth_max(self) -> int:
+        """Size of the new entries at which a snapshot must begin.
+
+        Only a snapshot shows how much of them has replaced other data, or compresses. It begins when they
+        have taken about a third of the spare bytes or of the journal's share. The rest is for the writes that
+        arrive meanwhile.
+        """
+        spare = self._replace(unsaved=0).spare
+        return max(GROWTH_MIN, min(self.journal_share // 3, spare // 8))
+
+    @property
+    def snapshots_max(self) -> int:
+        """Number of snapshots that can be kept beside the next one."""
+        spare = max(0, int(self.spare * (1 - JOURNAL_SHARE)))
+        return 1 + spare // max(self.saved + self.unsaved, 1)
+
+    def with_entry(self, size: int) -> DiskUsage:
+        """Return the usage after an entry with `size` bytes of new data."""
+        reused = min(size, self.journal_free)
+        return self._replace(
+            free=self.free - (size - reused),
+            journal_used=self.journal_used + size,
+            journal_free=self.journal_free - reused,
+            unsaved=self.unsaved + size,
+        )
+
+
 class DiskSpace:
     """Limits for one data directory. Sizes are in bytes; a quota of 0 means none."""
 
@@ -127,64 +207,71 @@ class DiskSpace:
         space = _space(self._path)
         return min(self._reserve, int(space.f_blocks * space.f_frsize * RESERVE_SHARE))
 
-    def for_snapshot(self, size: int, held: int, written: int) -> bool:
-        """Return whether `size` bytes of a snapshot may be written to a file with `held` bytes of free pages.
+    @property
+    def free(self) -> int:
+        """Bytes that the file system has left. Raises Fault if the directory is gone."""
+        return free_bytes(self._path)
 
-        The growth of the file must leave the reserve to the journal. The file may grow even if it has enough
-        free pages, because large records need adjacent ones. But that must not use up the reserve. Without a
-        few free pages the journal cannot even be trimmed, and no space could ever be freed.
+    def for_snapshot(self, size: int, reusable: int, is_last: bool) -> bool:
+        """Return whether `size` bytes of a snapshot may be written to a file with `reusable` free bytes.
 
-        A small snapshot may use the reserve; `written` is its bytes so far. After deletes on a full disk,
-        only such a snapshot lets the journal be trimmed.
+        The file keeps what a failed snapshot has taken, so it must not grow into the reserve. The last write
+        of a snapshot is the exception, because it lets the journal be trimmed. That needs a few free pages.
         """
+        left = self.free - size
+        if (size <= reusable or is_last) and left >= FULL_BYTES:
+            return True
+        # Stop a little early: the file may yet grow for a write that does not find adjacent free pages.
         reserve = self.reserve
-        free = free_bytes(self._path)
-        if size <= held or written + size <= reserve // 8:
-            return free >= reserve // 8 + size
-        return free >= reserve + size - held
+        return left >= reserve + min(3 * size, reserve // 4)
 
-    def for_entry(self, size: int, *, journal_used: int, journal_free: int) -> str | None:
+    def for_entry(self, size: int, usage: DiskUsage, *, refusing: bool) -> str | None:
         """Return why a large entry cannot be written, or None.
 
         This must be checked before the write: a write that has begun would wait for space, and all later
-        writes with it.
+        writes with it. While the node is `refusing` new data, the entry needs no room in a snapshot.
         """
-        if journal_used + size > self._map_size * MAP_SHARE_MAX:
+        if usage.journal_used + size > self._map_size * MAP_SHARE_MAX:
             return f"the journal's map of {_mib(self._map_size)} has no room for {_mib(size)} more"
-        reserve = self.reserve
-        free = free_bytes(self._path)
-        if size <= max(free - reserve // 2, journal_free // 2 - reserve):
+        missing = size - max(usage.free - usage.reserve // 2, usage.journal_free // 2 - usage.reserve)
+        if not refusing:
+            missing = max(missing, -usage.with_entry(size).spare - OVERDRAFT)
+        if missing <= 0:
             return None
-        return f"the disk has no room for {_mib(size)} at once: {_mib(free)} left, the last of it in reserve"
+        return f"the disk has no room for {_mib(size)} at once: {_missing(missing)}"
 
-    def for_followers(self, journal_used: int) -> bool:
+    def for_followers(self, usage: DiskUsage) -> bool:
         """Return whether the journal may keep entries for followers that catch up.
 
         It may not if clients' commands would have to be rejected for that.
         """
-        maximum = min(free_bytes(self._path), self._map_size // 2, self._quota // 4 or self._map_size)
-        return journal_used <= maximum
+        on_disk = max(usage.journal_share, min(usage.space // 3, usage.spare))
+        return usage.journal_used <= min(on_disk, self._map_size // 2, self._quota // 4 or self._map_size)
 
-    def shortage(self, *, used: int, journal_used: int, journal_free: int, refusing: bool) -> str | None:
-        """Return why no data can be added now, or None.
+    def shortage(self, usage: DiskUsage, *, refusing: bool) -> str | None:
+        """Return why no data can be added now, or None. `refusing`: data is rejected at present.
 
-        `used` is the bytes of pages in use, journal and snapshots together. `refusing` says whether data is
-        rejected at present. In that case a little more free space is required, so that the node does not
-        switch back and forth.
+        The text names the amount that ends the refusal, which includes the margin of `AGAIN`.
         """
+        used = usage.journal_used + usage.snapshots_used
         if self._quota and used >= (self._quota / AGAIN if refusing else self._quota):
-            return f"the quota of {_mib(self._quota)} is used up"
-        if journal_used >= self._map_size * MAP_SHARE:
+            return f"the quota of {_mib(self._quota)} is used up: {_missing(used * AGAIN - self._quota)}"
+        if usage.journal_used >= self._map_size * MAP_SHARE:
             return f"the journal has nearly reached its map size of {_mib(self._map_size)}"
-        reserve = self.reserve
-        free = free_bytes(self._path)
-        if refusing:
-            reserve = int(reserve * AGAIN)
-        # A large entry needs adjacent pages. So the journal's free pages are enough by themselves only if
-        # they are many.
-        if journal_free >= 2 * reserve or (free >= reserve / 2 and free + journal_free >= reserve):
+        # The journal's free pages cannot replace the whole reserve: large records need adjacent ones.
+        for_deletes = max(usage.reserve - usage.journal_free, usage.reserve // 8)
+        missing = max(for_deletes - usage.free, -usage.spare)
+        margin = usage.reserve * (AGAIN - 1)
+        if missing <= (-margin if refusing else 0):
             return None
-        return f"the disk is nearly full: {_mib(free)} left, {_mib(reserve)} are kept in reserve"
+        text = f"the disk is nearly full: {_missing(missing + margin)} for the next snapshot and the reserve"
+        if usage.journal_free > 2 * usage.journal_share + missing:  # deleting keys may not be enough
+            text += f", while the journal has {_mib(usage.journal_free)} that only `ironkv compact` returns"
+        return text
+
+
+def _missing(size: float) -> str:
+    return f"{max(1, ceil(size / (1 << 20))):,} MiB missing"
 
 
 def _mib(size: int) -> str:

@@ -12,7 +12,6 @@ from typing import Final
 from ironkv.histogram import Histogram
 from ironkv.raft.messages import Persist
 from ironkv.storage.async_write import AsyncWriter
-from ironkv.storage.disk_space import free_bytes
 from ironkv.storage.io_thread import Done
 from ironkv.storage.journal import DiskFull, Journal
 
@@ -45,8 +44,6 @@ class JournalWriter:
         """Durations of writes in µs, fsync included."""
         self.full = False
         """Whether a write is waiting for disk space."""
-        self.free_bytes = 1 << 62
-        """Free bytes on the disk after the newest write."""
         self._pause_s = self.IDLE_S
         self._releases_tail = False
         self._closing = threading.Event()
@@ -191,7 +188,6 @@ class JournalWriter:
                 done(None)
 
     def _write(self, persist: Persist) -> None:
-        commits = self._journal.commits
         while True:
             try:
                 self._journal.write(persist)
@@ -203,8 +199,6 @@ class JournalWriter:
                     raise
             else:
                 self.took.add(int(1000 * self._journal.last_write_ms))
-                if self._journal.commits != commits:  # the write-ahead log needs no new space
-                    self.free_bytes = free_bytes(self._journal.path)
                 if self.full:
                     log.info("the disk has space again: the journal continues")
                 self.full = False

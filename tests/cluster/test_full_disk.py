@@ -43,11 +43,10 @@ def node(disk: Path, tmp_path: Path) -> Iterator[Node]:
 
 def fill(node: Node, prefix: str, maximum: int = 4_000) -> tuple[int, str]:
     """Write 20 kB values until one is refused. Return the number written, and the error."""
-    value = os.urandom(10_000).hex()
     with node.connect(30) as client:
         for number in range(maximum):
             try:
-                client.call("SET", f"{prefix}{number}", value)
+                client.call("SET", f"{prefix}{number}", os.urandom(20_000))
             except ErrorReply as error:
                 return number, str(error)
     raise AssertionError("it was never refused")
@@ -100,7 +99,7 @@ def test_write_too_large_for_the_disk_is_refused_and_blocks_no_client(disk: Path
     """In the journal this write would wait for space forever, and so would every delete behind it."""
     with node.connect(30) as client, node.connect(30) as other:
         for number in range(20):
-            assert client.call("SET", f"key{number}", os.urandom(1 << 20)) == "OK"
+            assert client.call("SET", f"key{number}", os.urandom(1 << 19)) == "OK"
         with pytest.raises(ErrorReply, match="MISCONF the disk has no room for 30"):
             client.call("SET", "big", os.urandom(30 << 20))
         assert other.call("SET", "small", "x") == "OK"
@@ -114,7 +113,7 @@ def test_disk_space_of_a_failed_write_is_reused(disk: Path, node: Node) -> None:
         assert client.call("SET", "a", "b") == "OK"
     assert node.stop()
     with (node.data_dir / "journal" / "data.mdb").open("ab") as journal:
-        journal.write(bytes((SIZE_MB - 3) << 20))
+        journal.write(bytes(SIZE_MB // 2 << 20))
     node.start()
     wait_for(lambda: takes_writes(node), "the node is back, and has room in its own file")
     with node.connect(30) as client:

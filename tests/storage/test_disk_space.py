@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import random
+import re
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from ironkv.errors import Fault
 from ironkv.storage import disk_space
-from ironkv.storage.disk_space import DiskSpace, preallocated_bytes
+from ironkv.storage.disk_space import DiskSpace, DiskUsage, preallocated_bytes
+from ironkv.storage.snapshots.store import Chunk, Manifest, SnapshotStore
 
 MB = 1 << 20
 RESERVE = 64 * MB
@@ -22,27 +26,110 @@ def disk(tmp_path: Path) -> DiskSpace:
 @pytest.mark.parametrize(
     ("free", "size", "held", "may"),
     [
-        (RESERVE + 2 * MB, 2 * MB, 0, True),
+        (RESERVE + 8 * MB, 2 * MB, 0, True),
         (RESERVE + MB, 2 * MB, 0, False),
-        (RESERVE + MB, 2 * MB, MB, True),
+        (RESERVE + MB, 2 * MB, MB, False),
         (RESERVE // 2, 2 * MB, 4 * MB, True),
-        (RESERVE // 8 + MB, 2 * MB, 1 << 40, False),  # enough free pages, but maybe not contiguous
-        (RESERVE // 8 + MB, MB, 1 << 40, True),
+        (2 * MB, 2 * MB, 1 << 40, False),  # enough free pages, but maybe not contiguous
+        (2 * MB, MB, 1 << 40, True),
     ],
 )
 def test_a_snapshot_leaves_enough_space_for_the_journal(
     disk: DiskSpace, monkeypatch: pytest.MonkeyPatch, free: int, size: int, held: int, may: bool
 ) -> None:
     monkeypatch.setattr(disk_space, "free_bytes", lambda path: free)
-    assert disk.for_snapshot(size, held, RESERVE) == may
+    assert disk.for_snapshot(size, held, is_last=False) == may
 
 
-def test_only_a_small_snapshot_may_use_the_reserve(disk: DiskSpace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_end_of_a_snapshot_may_use_the_reserve(
+    disk: DiskSpace, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(disk_space, "free_bytes", lambda path: RESERVE // 2)
-    assert disk.for_snapshot(MB, 0, 0)
-    assert not disk.for_snapshot(MB, 0, RESERVE // 8)
-    monkeypatch.setattr(disk_space, "free_bytes", lambda path: RESERVE // 8)
-    assert not disk.for_snapshot(MB, 0, 0)
+    assert disk.for_snapshot(MB, 0, is_last=True)
+    assert not disk.for_snapshot(MB, 0, is_last=False)
+
+
+def holding(saved_mb: int, unsaved_mb: int = 0, journal_mb: int = 100) -> DiskUsage:
+    """Return the usage of a disk that has 1,000 MiB beside its reserve."""
+    return DiskUsage(
+        free=RESERVE + (1000 - saved_mb - journal_mb) * MB,
+        reserve=RESERVE,
+        journal_used=unsaved_mb * MB,
+        journal_free=(journal_mb - unsaved_mb) * MB,
+        snapshots_used=saved_mb * MB,
+        saved=saved_mb * MB,
+        unsaved=unsaved_mb * MB,
+    )
+
+
+@pytest.mark.parametrize(
+    ("usage", "is_refused"),
+    [
+        (holding(399), False),
+        (holding(401), True),
+        (holding(350, 49), False),
+        (holding(350, 51), True),
+        (holding(299, journal_mb=400), False),
+        (holding(301, journal_mb=400), True),
+    ],
+)
+def test_data_is_refused_while_the_next_snapshot_still_fits(
+    disk: DiskSpace, usage: DiskUsage, is_refused: bool
+) -> None:
+    assert (disk.shortage(usage, refusing=False) is not None) == is_refused
+
+
+@pytest.mark.parametrize("usage", [holding(450), holding(10, journal_mb=1000), DiskUsage(0, RESERVE)])
+def test_the_amount_that_is_called_missing_ends_the_refusal(disk: DiskSpace, usage: DiskUsage) -> None:
+    (amount,) = re.findall(r"(\d+) MiB missing", disk.shortage(usage, refusing=False) or "")
+    enough = usage.free + int(amount) * MB
+    assert disk.shortage(usage._replace(free=enough), refusing=True) is None
+    assert disk.shortage(usage._replace(free=enough - MB), refusing=True) is not None
+
+
+def test_compaction_is_advised_only_if_the_journal_has_the_missing_space(disk: DiskSpace) -> None:
+    assert "compact" in str(disk.shortage(holding(10, journal_mb=990), refusing=True))
+    assert "compact" not in str(disk.shortage(holding(450), refusing=True))
+
+
+def test_older_snapshots_give_way_to_the_next_one() -> None:
+    assert [holding(saved).snapshots_max for saved in (150, 250, 390, 500)] == [4, 2, 1, 1]
+
+
+def test_a_large_entry_must_fit_into_the_snapshots_unless_it_deletes(disk: DiskSpace) -> None:
+    assert disk.for_entry(90 * MB, holding(300), refusing=False) is None
+    assert "missing" in str(disk.for_entry(150 * MB, holding(300), refusing=False))
+    assert disk.for_entry(2 * MB, holding(400), refusing=False) is None
+    assert disk.for_entry(50 * MB, holding(410), refusing=True) is None
+
+
+def images(count: int, size: int, step: int = 1) -> list[Chunk]:
+    chance = random.Random(count)
+    return [Chunk((0, group), 0, [0, chance.randbytes(size)], last=True) for group in range(0, count, step)]
+
+
+@pytest.mark.parametrize("is_scattered", [False, True])
+def test_repeated_failures_of_a_snapshot_leave_the_reserve(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_scattered: bool
+) -> None:
+    space = DiskSpace(tmp_path, 0, 4 * MB, 1 << 30)
+    with closing(SnapshotStore(tmp_path / "snapshots")) as store:
+        monkeypatch.setattr(disk_space, "free_bytes", lambda path: 10 * MB - store.view()["bytes_used"])
+        store.room.allows = space.for_snapshot
+        if is_scattered:  # replace every second image, which leaves small holes
+            for index in (1, 2):
+                store.clear_leftovers()
+                store.put(index, images(200, 10_000, step=index))
+                store.finish(Manifest(index, 1, 1, 0, b""))
+            store.prune(1, 3)
+            assert 200 * 10_000 < store.room.newest_bytes <= 200 * 16_384
+        for index in range(3, 9):
+            store.clear_leftovers()
+            with suppress(Fault):
+                for chunk in images(40, 200_000):
+                    store.put(index, [chunk])
+            assert store.room.refused_bytes > MB, "each attempt reuses the pages of the last one"
+            assert space.free >= 4 * MB
 
 
 @pytest.mark.parametrize(
@@ -55,12 +142,9 @@ def test_only_a_small_snapshot_may_use_the_reserve(disk: DiskSpace, monkeypatch:
     ],
 )
 def test_a_large_entry_needs_enough_space(
-    disk: DiskSpace, monkeypatch: pytest.MonkeyPatch, size: int, free: int, journal_used: int,
-    journal_free: int,
-    may: bool,
-) -> None:  # fmt: skip
-    monkeypatch.setattr(disk_space, "free_bytes", lambda path: free)
-    why = disk.for_entry(size, journal_used=journal_used, journal_free=journal_free)
+    disk: DiskSpace, size: int, free: int, journal_used: int, journal_free: int, may: bool
+) -> None:
+    why = disk.for_entry(size, DiskUsage(free, RESERVE, journal_used, journal_free), refusing=True)
     assert (why is None) == may
 
 
@@ -78,5 +162,5 @@ def test_preallocated_bytes_of_a_file(tmp_path: Path) -> None:
 def test_deleted_directory_is_a_fault_that_says_what_to_do(disk: DiskSpace, tmp_path: Path) -> None:
     tmp_path.rmdir()
     with pytest.raises(Fault, match="was deleted or moved while the node ran"):
-        disk.shortage(used=0, journal_used=0, journal_free=0, refusing=False)
+        disk.for_snapshot(0, 0, is_last=False)
     assert not disk_space.is_full(tmp_path)

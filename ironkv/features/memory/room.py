@@ -35,7 +35,6 @@ class RoomForWrites:
         self._settings = settings
         self._memory = memory
         self._free = free
-        self._on_disk: NotAvailable | None = None
         self._memory_full = False
         self._limit = self._base = 0
         """`limits.maxmemory`, and the bytes at which the margin begins.
@@ -112,13 +111,8 @@ class RoomForWrites:
         Full memory is a reason only on a leader that cannot evict keys (`may_be_full`). A follower applies
         the log whatever its own limit is.
         """
-        if lacking is None:
-            self._on_disk = None
-        elif self._on_disk is None:
-            refusal = f"MISCONF {lacking}. Commands that add data are refused until there is room"
-            self._on_disk = NoRoom(refusal)
-        if self._on_disk is not None:
-            return self._on_disk
+        if lacking is not None:
+            return NoRoom(f"MISCONF {lacking}. Commands that add data are refused until there is room")
         if self._memory_full and may_be_full:
             return OUT_OF_MEMORY
         return None

@@ -8,6 +8,7 @@ Guarantees
 Reading order
     capture, chunks  a consistent view of a changing keyspace, in images (`state.keyspace.slot_codec`)
     store            snapshots on disk
+    room             how much of the disk they take
     writer           the steps of taking one
     policy           when one is taken, and how much of the log stays
     transfer         how a follower gets one

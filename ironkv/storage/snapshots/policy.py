@@ -6,6 +6,8 @@ anything has changed. The journal is then trimmed up to the newest snapshot, exc
 tail, a follower that was briefly disconnected catches up, which is cheaper than a transfer of the whole
 state. The journal also keeps entries that a follower will need soon. Otherwise a follower that receives a
 snapshot while clients write would need the next one immediately, and so on.
+
+A small or nearly full disk lowers the limits of the settings (`fit`).
 """
 
 from __future__ import annotations
@@ -65,6 +67,13 @@ class SnapshotPolicy:
         self._size = 0
         """Compressed bytes of the newest snapshot."""
         self.snapshot_index = 0
+        self._growth_max = inf
+        self._tail_bytes = settings.trailing_log_bytes
+
+    def fit(self, *, growth_max: int, tail_max: int) -> None:
+        """Set the bytes of new entries, and those of the tail, for which the disk has space."""
+        self._growth_max = growth_max
+        self._tail_bytes = min(self._settings.trailing_log_bytes, tail_max)
 
     def recovered(self, index: int, size: int) -> None:
         """Record that the state was loaded from a snapshot of `size` bytes."""
@@ -112,6 +121,11 @@ class SnapshotPolicy:
         """Entries applied since the newest snapshot began."""
         return self.applied.index - self._last.index
 
+    @property
+    def bytes_since(self) -> int:
+        """Size of these entries."""
+        return self.applied.bytes - self._last.bytes
+
     def due(self, now: float, *, short_of_room: bool = False, wanted: bool = False) -> bool:
         """Return whether a snapshot should begin.
 
@@ -123,7 +137,7 @@ class SnapshotPolicy:
         is_urgent = short_of_room or wanted
         if entries <= 0 or now < self._failed_at + (SHORT_RETRY_MS if is_urgent else RETRY_MS):
             return False
-        if wanted:
+        if wanted or self.bytes_since >= self._growth_max:
             return True
         if short_of_room:
             return now - self._last_at >= SHORT_RETRY_MS
@@ -162,7 +176,7 @@ class SnapshotPolicy:
             return min(self.snapshot_index, pinned)
         tail = max(
             self.applied.index - self._settings.trailing_log_entries,
-            self._back(self._settings.trailing_log_bytes),
+            self._back(self._tail_bytes),
         )
         spared = max(matched, self._back(SPARED * self._enough))
         return min(self.snapshot_index, pinned, tail, spared)

@@ -25,7 +25,8 @@ from __future__ import annotations
 
 import logging
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, fields
 from itertools import chain, islice
@@ -44,6 +45,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.lmdb_env import open_env
+from ironkv.storage.snapshots.room import GroupBytes, SnapshotRoom
 
 log = logging.getLogger(__name__)
 
@@ -186,10 +188,7 @@ class SnapshotStore:
         except BaseException:
             self._env.close()
             raise
-        self.room_for: Callable[[int, int, int], bool] = lambda size, held, written: True
-        """Whether the disk has space for further images (`DiskSpace.for_snapshot`)."""
-        self._written = 0
-        """Bytes of the images since `clear_leftovers`, with which each snapshot begins."""
+        self.room = SnapshotRoom(self._env.stat()["psize"])
         self.digests: dict[Group, bytes] = {}
         """Digests of the newest snapshot's groups, set by `load` and by `SnapshotWriter`."""
 
@@ -226,7 +225,7 @@ class SnapshotStore:
         """Remove the images of a snapshot that was not completed (S3)."""
         newest = self.newest.index if self.newest is not None else -1
         self._remove(key for key, index in self._all_keys() if index > newest)
-        self._written = 0
+        self.room.begin()
 
     def put(self, index: int, chunks: Iterable[Chunk]) -> int:
         """Write images of the snapshot at `index` durably. Return their size in bytes. Raises Fault."""
@@ -237,8 +236,11 @@ class SnapshotStore:
 
         Return their bytes. Raises Fault.
         """
-        size = sum(len(value) for _, value in records)
-        if not self.room_for(size, self.view()["bytes_free"], self._written):
+        images: GroupBytes = Counter()
+        for key, record in records:
+            images[self.group_of(key)] += self.room.on_disk(record)
+        before = self.view()
+        if not self.room.take(images, before["bytes_free"], is_last=EXTRAS in images):
             raise Fault(
                 f"no room for a snapshot in {self.path}: the rest of the disk is the journal's reserve"
             )
@@ -247,8 +249,10 @@ class SnapshotStore:
                 txn.cursor().putmulti(records)
         except lmdb.Error as error:
             raise Fault(self._explain(error)) from error
-        self._written += size
-        return size
+        after = self.view()
+        if after["bytes_used"] > before["bytes_used"]:
+            self.room.scattered_bytes = after["bytes_free"]
+        return sum(len(record) for _, record in records)
 
     def _explain(self, error: lmdb.Error) -> str:
         why = "the disk is full" if is_full(self.path) else str(error)
@@ -279,6 +283,7 @@ class SnapshotStore:
                 txn.put(key, manifest.packed(_RECEIVED if received else 0))
         except lmdb.Error as error:
             raise Fault(self._explain(error)) from error
+        self.room.finish(shares_images=manifest.base < manifest.index)
         self.received = self.received | {manifest.index} if received else self.received - {manifest.index}
         self.manifests = [*(each for each in self.manifests if each.index < manifest.index), manifest]
 
@@ -341,10 +346,18 @@ class SnapshotStore:
         return (index for _, index in self._all_keys())
 
     def _remove(self, keys: Iterator[bytes]) -> None:
+        last = None
         while batch := list(islice(keys, PRUNE_KEYS)):
             with self._env.begin(write=True, db=self._images) as txn:
                 for key in batch:
                     txn.delete(key)
+            last = batch[-1]
+        if last is not None:
+            # LMDB reuses freed pages only after one further commit. Without this one, which changes nothing,
+            # the next images would enlarge the file.
+            with self._env.begin(write=True, db=self._images) as txn:
+                txn.put(last, b"")
+                txn.delete(last)
 
     # -- reading
 
@@ -399,11 +412,18 @@ class SnapshotStore:
         """
         plan = self.plan(manifest)
         digests: dict[Group, bytes] = {}
+        sizes: GroupBytes = Counter()
 
-        held = (self._image(group, index) for group, index in plan)
+        def measured(group: Group, index: int) -> Iterator[Record]:
+            for key, record in self._image(group, index):
+                sizes[group] += self.room.on_disk(record)
+                yield key, record
+
+        held = (measured(group, index) for group, index in plan)
         for done in loading(self.path, manifest, held, keyspace, digests):
             yield done / len(plan)
         self.digests = digests
+        self.room.set_newest(sizes)
 
     def verify(self, manifest: Manifest) -> Iterator[float]:
         """Check a snapshot as `load` does, but keep none of its keys in memory. Raises Damaged."""

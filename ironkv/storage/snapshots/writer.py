@@ -165,6 +165,7 @@ class SnapshotWriter:
         job = self._job = _Job(imaging, self._machine, term, now, stored=True, checked=checked)
         job.orders += 1
         self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._written(job, 0, error))
+        self._prune()  # a transfer or a crash may have left old snapshots, whose space this one needs
         return True
 
     def check(self) -> None:
@@ -289,6 +290,9 @@ class SnapshotWriter:
             self._hashed(newest.index, newest.digest)
         # Prune in a separate task: the snapshot is current and the journal may be trimmed, even if pruning
         # fails.
+        self._prune()
+
+    def _prune(self) -> None:
         self._env.in_thread(lambda: self._snapshots.prune(self.keep, self.pinned), self._pruned)
 
     def _checked(self, job: _Job, error: BaseException | None) -> None:
@@ -315,8 +319,9 @@ class SnapshotWriter:
             log.error("the state at entry %d could not be hashed: %s", job.index, reason)
             self.abandon()
             return
+        if reason != self.error:
+            log.error("the snapshot at entry %d failed: %s", job.index, reason)
         self.error = reason
-        log.error("the snapshot at entry %d failed: %s", job.index, reason)
         self.abandon()
         self._finished(None)
 

@@ -259,7 +259,7 @@ def test_exec_says_that_the_disk_of_the_leader_is_full(
 ) -> None:
     """The follower has answered QUEUED. Redis, too, names the reason if it arises only at EXEC."""
     leader = cluster.leader()
-    monkeypatch.setattr(leader.persistence.disk.space, "shortage", lambda **_: "the disk is nearly full")
+    monkeypatch.setattr(leader.persistence.disk.space, "shortage", lambda *_, **__: "the disk is nearly full")
     leader.persistence.disk.lacking = "the disk is nearly full"
     leader.server.admission.renew_no_room()
     replies = _client(cluster).ask(*ADD, "MULTI", "DEL n", "EXEC")

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from ironkv.histogram import Histogram
 from ironkv.raft.messages import Persist
-from ironkv.storage.disk_space import free_bytes
 from ironkv.storage.io_thread import Done
 from ironkv.storage.journal import DiskFull, Journal
 
@@ -84,7 +83,6 @@ class Writer(Thread):
         self._failed = failed
         self._trimming = False
         self.full = False
-        self.free_bytes = 1 << 62
         self.took = Histogram()
 
     def write(self, persist: Persist, done: Done) -> None:
@@ -105,7 +103,6 @@ class Writer(Thread):
 
     def _write(self, persist: Persist) -> None:
         self._journal.write(persist)
-        self.free_bytes = free_bytes(self._journal.path)
         self.full = False
 
     def _wait_for_room(self, full: DiskFull) -> bool:
