@@ -18,4 +18,5 @@ Reading order
     priority                  the preferred leader
     membership, comparison    changes of the members, and replicas that differ
     address_book, relocation  where the members are, and how all of them can move
+    skip_check                logs that differ, because `ironkv skip` has left out a node
 """

@@ -34,6 +34,7 @@ from ironkv.replication.read_index import ReadIndexQueue, mode_of
 from ironkv.replication.redirects import Redirects
 from ironkv.replication.relocation import Relocation
 from ironkv.replication.scheduler import Scheduler
+from ironkv.replication.skip_check import SkipCheck
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.items import Deferred, Item
@@ -141,6 +142,7 @@ class Group:
             feature_level=feature_level.LEVEL,
         )
         self.links.hosts[settings.node.id] = self.address_book.own.host
+        self.skips = SkipCheck(self.persistence, self.links)
         self.channel = Channel(self.links, self.wake, settings.node.id)
         self._no_leader_warning = NoLeaderWarning(
             lambda peer: self.links.online(peer), self.timeout_ms / 1000, self.relocation.advice

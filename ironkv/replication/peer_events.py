@@ -5,8 +5,11 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
+from ironkv.errors import Fault
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
+from ironkv.storage.skips import SkipRecord
+from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.store import Damaged
 from ironkv.system import clock
 
@@ -56,6 +59,10 @@ class PeerEvents(LinkEvents):
                 group.links.refuse(peer, OTHER_CLUSTER)
                 return
             core.cluster_exists()
+        skips = group.skips
+        has_other_skips = peer in skips.of_peers and skips.of_peers[peer] != skips.own
+        if has_other_skips and not self._passes_skip_check(peer, content):
+            return
         if peer in group.address_book.peers:
             group.time.heard(peer, content.wall_ms, now)
         # Only the leader sends the cluster's time. Apply it before the messages, because these may make this
@@ -69,6 +76,14 @@ class PeerEvents(LinkEvents):
             group.time.heard_leader(content.cluster_ms, now)
         for callback in group.events.raft_messages.callbacks:
             callback()
+
+    def _passes_skip_check(self, peer: str, content: wire.RaftMessages) -> bool:
+        group = self._group
+        try:
+            return group.skips.allows(peer, content.messages, group.driver.core)
+        except Fault as fault:
+            group.scheduler.fail(fault)
+            return False
 
     def on_busy_heartbeat(self, peer: str, term: int) -> None:
         if not self._group.loading:
@@ -84,10 +99,14 @@ class PeerEvents(LinkEvents):
             except Damaged as damage:
                 log.warning("%s sent part of a snapshot that does not verify: %s", peer, damage)
 
-        if not group.loading:
-            group.scheduler.guard(work)
+        match content:
+            case [transfer.SKIPS, bytes(lines)]:
+                group.skips.of_peers[peer] = SkipRecord.decoded(lines)
+            case _ if not group.loading:
+                group.scheduler.guard(work)
 
     def on_connect(self, peer: str) -> None:
+        self._group.skips.tell(peer)
         self._on_link_change(peer, True)
 
     def on_disconnect(self, peer: str) -> None:
@@ -114,6 +133,7 @@ class PeerEvents(LinkEvents):
     def on_incarnation(self, peer: str, incarnation: int) -> None:
         group = self._group
         self.incarnations[peer] = incarnation
+        group.skips.of_peers.pop(peer, None)
         if not group.loading:
             group.scheduler.guard(lambda: group.driver.peer_met(peer, incarnation))
 

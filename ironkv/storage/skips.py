@@ -3,13 +3,13 @@
 A skip rewrites one entry, and keeps its index and its term. So Raft sees the same log, and so does the
 uploader of an archive, which may have the original entry already. A restore would then bring the write back.
 Each node therefore records its skips, the uploader copies the records to the archive, and every reader of the
-archive repeats them (`after_skips`).
+archive repeats them (`after_skips`). The nodes also compare their records (`replication.skip_check`).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Set
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,6 +24,8 @@ SKIPPED: Final = b"skipped "
 """Start of the data of a no-op that replaces a whole entry. The checksum of that entry follows."""
 
 _NAME: Final = re.compile(r"(\d{1,20})-(\d{1,20})-([0-9a-f]{8})-(\d{1,10})", re.ASCII)
+_COMPARED: Final = b" compared"
+"""End of the line of a skip in `SkipRecord.compared`. Version 0.5.0 ignores this word."""
 _NOTHING: Final = [b"EXEC", 0, [0]]
 """An empty transaction, which takes the place of an item. The other items keep their numbers, by which
 receipts refer to them, and nodes of every version can apply the entry."""
@@ -88,16 +90,60 @@ def skips_in(lines: bytes) -> list[Skip]:
     return [skip for skip in map(Skip.named, lines.decode("latin-1").split()) if skip is not None]
 
 
+class SkipRecord(NamedTuple):
+    """The skips that are in effect on one node."""
+
+    skips: frozenset[Skip] = frozenset()
+    compared: frozenset[Skip] = frozenset()
+    """Those of the skips on which nodes must agree. The others were made by version 0.5.0.
+
+    That version did not pass its record on. So a node may have their results without knowing of them.
+    """
+
+    @classmethod
+    def read(cls, directory: Path) -> SkipRecord:
+        """Return the record of a data directory. Raises OSError."""
+        try:
+            return cls.decoded((directory / FILE).read_bytes())
+        except FileNotFoundError:
+            return cls()
+
+    def write(self, directory: Path) -> None:
+        """Replace the record of a data directory, durably. Raises OSError."""
+        with replacing(directory / FILE) as out:
+            out.write(self.encoded())
+
+    @classmethod
+    def decoded(cls, lines: bytes) -> SkipRecord:
+        marked = b"\n".join(line for line in lines.splitlines() if line.endswith(_COMPARED))
+        return cls(frozenset(skips_in(lines)), frozenset(skips_in(marked)))
+
+    def encoded(self) -> bytes:
+        marked = b"".join(skip.name.encode() + _COMPARED + b"\n" for skip in sorted(self.compared))
+        return lines_of(sorted(self.skips - self.compared)) + marked
+
+    def differences(self, other: SkipRecord) -> frozenset[Skip]:
+        """Return the compared skips that only one of two records has."""
+        return (self.compared - other.skips) | (other.compared - self.skips)
+
+    def without(self, skips: Set[Skip]) -> SkipRecord:
+        return SkipRecord(self.skips - skips, self.compared - skips)
+
+    def adding(self, skips: Set[Skip]) -> SkipRecord:
+        return SkipRecord(self.skips | skips, self.compared | skips)
+
+    def following(self, leader: SkipRecord) -> SkipRecord:
+        """Return this record with all `differences` resolved in favour of the other."""
+        return self.without(self.compared - leader.skips).adding(leader.compared)
+
+
 def read_skips(directory: Path) -> list[Skip]:
     """Return the skips that a data directory has recorded. Raises OSError."""
-    try:
-        return skips_in((directory / FILE).read_bytes())
-    except FileNotFoundError:
-        return []
+    return sorted(SkipRecord.read(directory).skips)
 
 
 def record_skip(directory: Path, skip: Skip) -> None:
     """Record a skip durably, in place of any other for the same form of its entry. Raises OSError."""
-    others = [each for each in read_skips(directory) if each._replace(item=skip.item) != skip]
-    with replacing(directory / FILE) as out:
-        out.write(lines_of([*others, skip]))
+    record = SkipRecord.read(directory)
+    replaced = {each for each in record.skips if each._replace(item=skip.item) == skip}
+    record.without(replaced).adding({skip}).write(directory)

@@ -3456,6 +3456,27 @@ PLANTS: Final = (
         ("tests/features/memory/test_cycles.py",),
     ),
     Plant(
+        "K1: a node votes for another form of a skipped entry",
+        "replication/skip_check.py",
+        "0 < disputed <= message.last_index",
+        "False",
+        ("tests/replication/test_skip_check.py",),
+    ),
+    Plant(
+        "K2: a node follows a leader with another form of a skipped entry",
+        "replication/skip_check.py",
+        "if disputed:",
+        "if False:",
+        ("tests/replication/test_skip_check.py",),
+    ),
+    Plant(
+        "K3: a node does not store its leader's skips",
+        "replication/skip_check.py",
+        "record.write(self._directory)",
+        "pass",
+        ("tests/replication/test_skip_check.py",),
+    ),
+    Plant(
         "V8: the plan takes all keys for equally large",
         "modules/shards/cli/shard_requirements.py",
         "        data = min((_counted(node)",

@@ -57,8 +57,9 @@ LOAD_ROOM: Final = 96 << 20
 """Bytes that must stay free while a snapshot is loaded beside the old keys: a record may end a huge value."""
 LATEST: Final = 1 << 63
 
-OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED = range(8)
-"""Kinds of snapshot parts. DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.comparison`."""
+OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED, SKIPS = range(9)
+"""Kinds of snapshot parts. DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.comparison`, and
+SKIPS to `replication.skip_check`."""
 
 
 class TransferEnv(Protocol):

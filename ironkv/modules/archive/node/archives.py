@@ -25,7 +25,7 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.commands.traits import OwnTrait
 from ironkv.storage.archive_evidence import Evidence
-from ironkv.storage.skips import lines_of, read_skips
+from ironkv.storage.skips import lines_of
 
 _NAME: Final = re.compile(rb"[!-+\--~]{1,1024}")
 REASON_MAX: Final = 500
@@ -60,7 +60,7 @@ class Archives(Feature):
         self._url = archive_url.normalized(url) if url else ""
         self.marks = ArchiveMarks(server.group, self.configured_name)
         self._evidence = EvidenceKeeper(server.group, lineage)
-        self._skips = read_skips(server.group.persistence.directory.path)
+        self._skips = server.group.skips
 
     @property
     def further_shard(self) -> str:
@@ -125,7 +125,7 @@ class Archives(Feature):
             evidence = self._evidence.get(name)
             return None if evidence is None else msgspec.json.encode(evidence)
         if len(args) == 4 and what == b"SKIPS":
-            return lines_of(self._skips)
+            return lines_of(sorted(self._skips.own.skips))
         if len(args) != 5:
             raise SyntaxFault
         if what == b"FAILED" and isinstance(client, OwnConnection):
