@@ -13,6 +13,7 @@ from ironkv.features.admin.client_list import ClientList
 from ironkv.features.admin.config import ConfigCommands
 from ironkv.features.admin.connection_commands import ConnectionCommands
 from ironkv.features.admin.debug import Debug
+from ironkv.features.admin.flush_log import FlushLog
 from ironkv.features.admin.info import Info
 from ironkv.features.admin.latency import LatencyMonitor
 from ironkv.features.admin.no_touch import NoTouch
@@ -153,6 +154,7 @@ class Features:
         self.client_list = ClientList(server, authorizer.accounts)
         self.config = ConfigCommands(server, authorizer.accounts)
         self.command_logs = CommandLogs(server)
+        self.flush_log = FlushLog(server.group)
         self.latency = LatencyMonitor(server)
         self.debug = Debug(server)
         self.snapshots = Snapshots(server, self.comparison, self.lineage)

@@ -8,6 +8,7 @@ share. Each module stands alone:
     config       CONFIG (with `config_rewrite`)
     info         INFO (with `host_info`); other features add their fields
     slowlog      SLOWLOG and COMMANDLOG
+    flush_log    a line in the log for each FLUSHALL and FLUSHDB
     latency      LATENCY
     snapshots    SAVE, BGSAVE and backups
     sync         SYNC, for `redis-cli --rdb` (with `rdb_transfer`)
