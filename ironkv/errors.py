@@ -84,6 +84,14 @@ class Fault(IronKVError):
     """Durability or state is in doubt, so the node must stop. The message says what to do."""
 
 
+class DamagedEntry(Fault):
+    """An entry of the journal fails verification. A reader that can do without the entry may continue."""
+
+    def __init__(self, index: int, message: str) -> None:
+        super().__init__(message)
+        self.index = index
+
+
 LOCAL_FAILURES: Final = (MemoryError, RecursionError, ImportError)
 """Exceptions that depend on the node. Other replicas may succeed, so a node that meets one in apply stops."""
 

@@ -295,6 +295,7 @@ READ_AT_START: Final = (
     "raft.reads",
     "disk.quota",
     "disk.reserve",
+    "disk.scrub_interval_s",
     "snapshot.retain",
     "snapshot.load_index",
     "server.on_follower_write",

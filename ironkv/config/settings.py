@@ -268,6 +268,7 @@ class SnapshotSection(Struct):
 class DiskSection(Struct):
     quota: Annotated[Size, Meta(ge=0, le=1 << 50)] = 0
     reserve: Annotated[Size, Meta(ge=0, le=1 << 40)] = 64 << 20
+    scrub_interval_s: Natural = 86_400
 
 
 class SlowlogSection(Struct):

@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from ironkv.errors import CommandError, ReplyError, SyntaxFault
+from ironkv.errors import CommandError, DamagedEntry, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.subscriptions import RequestLinkState, Subscriptions
 from ironkv.features.transactions.transactions import Transactions
@@ -158,7 +158,10 @@ class ProxiedClients(Feature):
         entries = list[Entry]()
         left = SEARCHED_BYTES
         while index + len(entries) < applied and left > 0:
-            more = log.slice(index + len(entries) + 1, applied, left)
+            try:
+                more = log.slice(index + len(entries) + 1, applied, left)
+            except DamagedEntry:
+                return None
             entries += more
             left -= size_of(more)
         return entries if left > 0 else None

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from ironkv.errors import DamagedEntry
 from ironkv.raft.config import NoSuccessor, Overloaded, RaftConfig, Transferring
 from ironkv.raft.configuration import ChangeLater, ChangeRefused, Configuration, Members
 from ironkv.raft.log import ENTRY_OVERHEAD, Log, size_of
@@ -575,8 +576,11 @@ class Leader:
                 if progress.next != first:
                     if not log.knows(progress.next - 1):
                         break  # the follower needs a snapshot
+                    try:
+                        entries = tuple(log.slice(progress.next, log.last_index, config.append_bytes))
+                    except DamagedEntry:
+                        break  # compaction removes the entry soon, and the follower then gets a snapshot
                     first = progress.next
-                    entries = tuple(log.slice(first, log.last_index, config.append_bytes))
                 self._send(peer, progress, entries)
         if self.transfer is not None:
             self._push_transfer()

@@ -51,7 +51,10 @@ class Stored(Protocol):
         """Return the term of entry `index`, from `first_index - 1` (before the log) on; 0 at index 0."""
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """Return entries low..high, both included: about `max_bytes` at most, but at least one entry."""
+        """Return entries low..high, both included: about `max_bytes` at most, but at least one entry.
+
+        Raises DamagedEntry if entry `low` is damaged.
+        """
 
 
 def size(entry: Entry) -> int:
@@ -269,6 +272,10 @@ class Log:
             end += 1
         # Drop the last entry if it exceeds the limit.
         return held[start : end - 1 if max_bytes < 0 and end - start > 1 else end]
+
+    def must_read(self, index: int) -> bool:
+        """Return whether entry `index` is still to be applied, and only the journal has it."""
+        return self.handed < index < self._tail_first
 
     def next_committed(self, max_bytes: int) -> tuple[Entry, ...]:
         """Return the next committed entries, each exactly once."""

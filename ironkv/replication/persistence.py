@@ -24,6 +24,7 @@ from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.replication.disk_monitor import DiskMonitor
 from ironkv.replication.persistence_status import LoadProgress, PersistenceStatus
+from ironkv.replication.scrubbing import Scrubber
 from ironkv.replication.snapshot_requests import REPEAT_MS, SnapshotRequests
 from ironkv.replication.state_refetch import StateRefetch
 from ironkv.resp.replies import OK, Reply
@@ -41,9 +42,9 @@ from ironkv.storage.journal_writer import JournalWriter
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.policy import SnapshotPolicy
-from ironkv.storage.snapshots.store import Manifest, SnapshotStore, lost_for_good
+from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore, lost_for_good
 from ironkv.storage.snapshots.transfer import SnapshotReceiver, SnapshotSender
-from ironkv.storage.snapshots.writer import SnapshotWriter
+from ironkv.storage.snapshots.writer import SnapshotWriter, run_steps
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -58,6 +59,7 @@ BUSY_COMMANDS: Final = 20
 BUSY_MS: Final = 200.0
 """Time in ms for which the event loop stays marked as busy, because large pipelines may arrive far apart."""
 RECEIVING: Final = "ERR a snapshot is being received from the leader, so none is taken here"
+UNREPAIRED: Final = "ERR the snapshot is damaged, and cannot be replaced now: see the node's log"
 COMPARING: Final = "ERR the snapshot was aborted, because the replicas must compare their states"
 
 
@@ -156,6 +158,7 @@ class Persistence:
         self.requests = SnapshotRequests(self.snapshots)
         space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, settings.journal.map_size)
         self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
+        self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots)
         self._waiting: list[ReplyFuture] = []
         self._armed = self._again = False
         self._is_awaited = False
@@ -212,19 +215,31 @@ class Persistence:
         needs_snapshot = core.needs_snapshot() if not self.refetching.active else ()
         self.requests.expire(now)
         self._sending.offer((*needs_snapshot, *self.requests.satisfiable))
-        if self.requests.waiting and self.compaction.entries_since <= 0:
+        self._scrub(now)
+        needs_newer = bool(self.requests.waiting) or self.scrubber.needs_snapshot
+        if needs_newer and self.compaction.entries_since <= 0:
             self._env.append_tick()  # a new snapshot needs an entry after the newest one
         self._request_snapshot(now)
         self._receiving.run_periodic()
         self._snapshotting.pinned = self._sending.pinned
-        is_wanted = bool(self.requests.waiting or (needs_snapshot and self.snapshots.newest is None))
+        is_wanted = needs_newer or bool(needs_snapshot and self.snapshots.newest is None)
         self._snapshotting.keep = min(self._settings.snapshot.retain, self.disk.usage.snapshots_max)
         due = self.compaction.due(now, short_of_room=self.disk.wants_snapshot, wanted=is_wanted)
         if due and not (self._snapshotting.checking and (self._is_awaited or not self.disk.is_pressed)):
             self.begin()
         matched = core.lowest_match(now) if self.disk.keeps_for_followers else transfer.LATEST
         goal = self.compaction.trim_to(self._sending.offered, matched, keep_tail=self.lacking is None)
-        self.writer.trim_to(min(goal, core.durable_index, *(limit() for limit in self._trim_limits)))
+        goal = min([goal, *(limit() for limit in self._trim_limits)])
+        # Followers and archives cannot get past a damaged entry, so the journal does not keep it for them.
+        goal = max(goal, min(self.scrubber.must_trim_to, self._machine.applied))
+        self.writer.trim_to(min(goal, core.durable_index))
+
+    def _scrub(self, now: float) -> None:
+        """Look for damage. Raises Fault if it cannot be repaired."""
+        self.scrubber.run_periodic(now, self._settings.disk.scrub_interval_s)
+        self.scrubber.watch_repair(self._env.driver.core.log)
+        if not self._snapshotting.active and (self._env.leader() is None or self._machine.suspect_index):
+            self._reply_waiting(CommandError(UNREPAIRED))
 
     def limit_trimming(self, last_unneeded: Callable[[], int]) -> None:
         """Keep all entries behind the index that a function returns, as an archive needs until its upload."""
@@ -297,9 +312,18 @@ class Persistence:
         if self.begin():
             self._waiting.append(future)
         else:  # the newest snapshot already has all entries
-            self._saved_ms = self._env.wall_ms()
-            self._env.scheduler.run_later(0.0, lambda: future.resolve(OK))
+            run_steps(self, self.snapshots.check_newest(), lambda error: self._confirm_save(future, error))
         return future
+
+    def _confirm_save(self, future: ReplyFuture, error: BaseException | None) -> None:
+        """Answer a SAVE that had nothing to write, or let it wait for the repair of the snapshot."""
+        if self.snapshots.is_damaged and not self._receiving.active:
+            self._waiting.append(future)
+        elif error is not None:
+            future.resolve(CommandError(f"ERR the snapshot could not be checked: {error}"))
+        else:
+            self._saved_ms = self._env.wall_ms()
+            future.resolve(OK)
 
     def backup(self) -> ReplyFuture:
         """Take a snapshot like `save`, and keep it for `backup_records`.
@@ -339,6 +363,8 @@ class Persistence:
             if error is None:
                 self._sending.renew_pin(index)
                 future.resolve(found)
+            elif isinstance(error, Damaged):
+                future.resolve(CommandError(f"ERR {error}. The node replaces it: repeat the backup"))
             else:
                 future.resolve(CommandError(f"ERR no snapshot {index} is being backed up: {error}"))
 
@@ -375,6 +401,9 @@ class Persistence:
             self._env.scheduler.run_later(wait_ms, self._step)
 
     def _finished(self, manifest: Manifest | None) -> None:
+        if manifest is None and self._snapshotting.has_met_damage:
+            self.save_soon()  # clients that have sent SAVE wait for that snapshot
+            return
         now = self._env.steady_ms()
         self.compaction.finished(manifest, self.snapshots.view()["bytes_used"], now)
         if manifest is not None:
@@ -429,6 +458,9 @@ class Persistence:
     def _request_snapshot(self, now: float) -> None:
         leader = self._env.leader()
         wanted = self.refetching.wanted
+        if not wanted and self.scrubber.needs_snapshot and self.compaction.entries_since <= 0:
+            # This makes an idle leader log an entry, at which this node can take its own snapshot.
+            wanted = self._machine.applied + 1
         if wanted and leader not in (None, self._settings.node.id) and now >= self._request_at:
             self._request_at = now + REPEAT_MS
             self._env.links.send_snapshot_part(leader, [transfer.WANT, wanted])
@@ -509,6 +541,9 @@ class Persistence:
             changes_since=self._machine.keyspace.counters.changes - self._saved_changes,
             lacking=self.lacking,
             journal_waits=self.writer.full,
+            is_damaged=self.scrubber.is_damaged,
+            damage_count=self.scrubber.damage_count,
+            scrubbed_s=self.scrubber.scrubbed_s,
         )
 
     def note_commit(self) -> None:

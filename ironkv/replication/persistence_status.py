@@ -47,3 +47,9 @@ class PersistenceStatus(NamedTuple):
     """Reason why the disk is too full for commands that add data, or None."""
     journal_waits: bool
     """Whether a write to the journal waits for space on the disk."""
+    is_damaged: bool
+    """Whether the journal or the snapshot has known damage that is not repaired yet."""
+    damage_count: int
+    """Number of times that damage was found since the start of the node."""
+    scrubbed_s: int
+    """Unix time at which the last check of all files ended; 0 before the first one."""

@@ -15,4 +15,5 @@ Reading order
     skips                 what `ironkv skip` has removed from the log
     archive_marks         what the log keeps for archives
     disk_space, integrity_check   the reserve on the disk, and the search for damage
+    page_cache            how a check reaches the disk
 """

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from isal.isal_zlib import crc32
 
-from ironkv.errors import Fault
+from ironkv.errors import DamagedEntry, Fault
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.tables.feature_level import TooOld
 
@@ -92,6 +92,11 @@ def crc_of(record: Buffer) -> int:
     return crc
 
 
+def stored_crc(record: Buffer) -> int:
+    """Return the crc of a record that may be damaged, or what is left of it."""
+    return int.from_bytes(record[: _CRC.size], "little")
+
+
 def term_of(record: Buffer) -> int:
     """Return the term stored in an entry's record. Raises Fault if the record is too short."""
     _whole(record)
@@ -104,16 +109,17 @@ def _whole(record: Buffer) -> None:
         raise Fault("a journal record is cut short: it is damaged")
 
 
-def verify_entry(index: int, record: bytes, chain: int) -> int:
-    """Verify a record that follows the crc `chain`, and return its crc. Raises Fault if it is damaged."""
+def verify_entry(index: int, record: Buffer, chain: int) -> int:
+    """Verify a record that follows the crc `chain`, and return its crc. Raises DamagedEntry."""
     if len(record) >= _HEAD:
         crc = crc32(memoryview(record)[_CRC.size :], crc32(key_of(index), chain))
         if crc == crc_of(record):
             return crc
-    raise Fault(
+    raise DamagedEntry(
+        index,
         f"journal entry {index} is damaged (checksum). Nothing was changed. Only while all other nodes are "
         "up and healthy, move this node's data directory away and start it empty: it fetches everything from "
-        "them (an emptied node has forgotten its acknowledgements and votes)"
+        "them (an emptied node has forgotten its acknowledgements and votes)",
     )
 
 
@@ -167,6 +173,11 @@ class Base:
     term: int = 0
     chain: int = 0
     """Crc of that entry, which seeds the crc of the next one."""
+
+
+def base_after(index: int, record: Buffer) -> Base:
+    """Return the base of a log that begins after this verified entry."""
+    return Base(index, term_of(record), crc_of(record))
 
 
 def encode_base(base: Base) -> bytes:

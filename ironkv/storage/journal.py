@@ -22,8 +22,9 @@ Invariants, true between writes
         after the commit. So a reader that takes the dict first, and then a transaction, misses no entry
     J8  opening a journal that may have lost a durable write changes no evidence of that: the write-ahead log
         and the high-water mark stay as they are until the next write
+    J9  the base comes from a verified entry, so trimming never carries damage over to the rest of the log
 
-One thread writes (`journal_writer`). Any thread may read, in transactions that end before the call returns.
+One thread at a time writes (`journal_writer`). Any thread may read, in transactions that end with the call.
 Never use writemap, metasync=False or sync=False: https://lmdb.readthedocs.io/ , docs/decisions/.
 """
 
@@ -32,14 +33,14 @@ from __future__ import annotations
 import logging
 import secrets
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import lmdb
 
-from ironkv.errors import Fault, IronKVError
+from ironkv.errors import DamagedEntry, Fault, IronKVError
 from ironkv.message_pack import FIRST_BYTES, pack_into, unpack
 from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
@@ -68,6 +69,9 @@ HARD_BYTES: Final = 256
 """Maximum bytes of a write to the write-ahead log without entries."""
 HINT_EVERY: Final = 32
 """Writes between two updates of the commit hint. Each update dirties one more page, for a mere hint."""
+CHECK_ENTRIES: Final = 500
+CHECK_BYTES: Final = 1 << 20
+"""Number of entries, and bytes, after which a step of a check for damage ends."""
 LOST_WRITES_MAX: Final = 1 << 32
 """Write numbers that are skipped after a loss, so that no remnant of a lost write looks newer."""
 AFTER_A_LOSS: Final = (
@@ -121,6 +125,14 @@ class Journal:
         """Hard state found at open; None if this journal never had one."""
         self.loss: str | None = None
         """Reason why durable writes may be missing, as found at open; or None."""
+        self.damage: DamagedEntry | None = None
+        """Error of the highest entry that any reader has found damaged."""
+        self.on_damage: Callable[[str], None] = lambda what: None
+        """Called with a description of new damage, in the thread that has found it."""
+        self._node_copy: dict[bytes, bytes] = {}
+        """Contents of the table `node` as of the last commit."""
+        self._verified = codec.Base()
+        """Entry that `_position` has last verified. Each heartbeat may ask for the term of a huge entry."""
         self._wal = WriteAheadLog(path / WAL_FILE, secrets.randbits(63), 0)
         self._mark = HighWaterMark(path)
         self._tail: dict[int, bytes] = {}
@@ -153,6 +165,7 @@ class Journal:
         with self._env.begin(db=self._node) as txn:
             hard = txn.get(_HARD)
             wal = txn.get(_WAL)
+            self._node_copy = self._node_records(txn)
         self.hard = codec.decode_hard(hard) if hard is not None else None
         version = codec.format_of(hard) if hard is not None else codec.HARD_FORMAT
         needs_wal = version > codec.HARD_FORMAT  # otherwise the node has stopped cleanly
@@ -287,28 +300,46 @@ class Journal:
     def term(self, index: int) -> int:
         """Return the term of entry `index`, from the one before the first on.
 
-        Raises KeyError if it is not stored.
+        Raises KeyError if it is not stored, and DamagedEntry if damage has made its term unknown.
         """
         base = self._base
         if index == base.index:
             return base.term
         if (recent := self._tail.get(index)) is not None:
             return codec.term_of(recent)
-        with self._env.begin(db=self._entries, buffers=True) as txn:
-            record = txn.get(codec.key_of(index))
-            if record is None:
-                raise KeyError(index)
-            return codec.term_of(record)
+        if not self._gone < index <= self.last_index:
+            raise KeyError(index)
+        if (position := self._position(index)) is not None:
+            return position.term
+        # Terms never decrease (J2), so the intact entries around a damaged one mostly tell its term.
+        before = self._first_intact(range(index - 1, base.index, -1)) or base
+        after = self._first_intact(range(index + 1, self.last_index + 1))
+        newest = after or codec.decode_hard(self._tail_hard or self._node_copy[_HARD])
+        if before.term != newest.term:
+            assert self.damage is not None
+            raise self.damage
+        return before.term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """Return verified entries low..high: at most `max_bytes`, but at least one entry."""
+        """Return verified entries low..high: at most `max_bytes`, but at least one entry.
+
+        The list ends before a damaged entry. Raises DamagedEntry if that is the first one.
+        """
         found: list[Entry] = []
         size = 0
-        for entry in self._scan(low):
-            size += len(entry.data)
-            if entry.index > high or (found and size > max_bytes):
-                break
-            found.append(entry)
+        try:
+            for entry in self._scan(low):
+                size += len(entry.data)
+                if entry.index > high or (found and size > max_bytes):
+                    break
+                found.append(entry)
+        except DamagedEntry as damage:
+            if not found:
+                self._note(damage)
+                raise
+        if not found and low <= min(high, self.last_index):
+            self._note(_missing(low))
+            raise _missing(low)
         return found
 
     def replay(self, first: int = 0) -> Iterator[Entry]:
@@ -324,16 +355,13 @@ class Journal:
         with self._env.begin(db=self._entries) as txn:
             chain = self._base.chain
             if low > self.first_index:
-                before = tail.get(low - 1) or txn.get(codec.key_of(low - 1))
-                if before is None:
-                    raise Fault(f"journal entry {low - 1} is missing")
-                chain = codec.crc_of(before)
+                chain = _chain_for(low, tail.get(low - 1) or txn.get(codec.key_of(low - 1)))
             index = low
             cursor = txn.cursor()
             if index not in tail and cursor.set_range(codec.key_of(low)):
                 for key, record in cursor:
-                    if codec.index_of(key) != index:
-                        raise Fault(f"journal entry {index} is missing")
+                    if key != codec.key_of(index):
+                        raise _missing(index)
                     chain = codec.verify_entry(index, record, chain)
                     yield codec.decode_entry(index, record)
                     index += 1
@@ -343,6 +371,37 @@ class Journal:
             chain = codec.verify_entry(index, recent, chain)
             yield codec.decode_entry(index, recent)
             index += 1
+
+    def _position(self, index: int) -> codec.Base | None:
+        """Return the term and the crc of an entry; None if it is damaged, which is then noted."""
+        if (recent := self._tail.get(index)) is not None:
+            return codec.base_after(index, recent)
+        with self._env.begin(db=self._entries, buffers=True) as txn:
+            crc = codec.stored_crc(txn.get(codec.key_of(index), default=b""))
+            if (index, crc) != (self._verified.index, self._verified.chain):
+                try:
+                    self._verified = codec.base_after(index, self._verify(txn, index))
+                except DamagedEntry as damage:
+                    self._note(damage)
+                    return None
+        return self._verified
+
+    def _first_intact(self, indexes: range) -> codec.Base | None:
+        """Return the position of the first of these entries that is not damaged, if any."""
+        return next(filter(None, map(self._position, indexes)), None)
+
+    def _verify(self, txn: lmdb.Transaction, index: int) -> codec.Buffer:
+        """Return the verified record of an entry in LMDB. Raises DamagedEntry."""
+        record = txn.get(codec.key_of(index), db=self._entries)
+        if record is None:
+            raise _missing(index)
+        base = self._base
+        if index == base.index + 1:
+            chain = base.chain
+        else:
+            chain = _chain_for(index, txn.get(codec.key_of(index - 1), db=self._entries))
+        codec.verify_entry(index, record, chain)
+        return record
 
     def view(self) -> dict[str, int | float]:
         """Return sizes and indexes for INFO."""
@@ -369,6 +428,68 @@ class Journal:
         with self._env.begin() as txn:
             stats: list[dict[str, Any]] = [dict(txn.stat(db)) for db in (self._entries, self._node)]
         return 3 + int(sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats))
+
+    # -- damage (`replication.scrubbing`)
+
+    @property
+    def damaged_index(self) -> int:
+        """Highest entry that was found damaged; 0 if none was."""
+        return self.damage.index if self.damage is not None else 0
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether a damaged entry is not trimmed yet."""
+        return self.damaged_index >= self.first_index
+
+    def _note(self, damage: DamagedEntry) -> None:
+        """Remember a damaged entry, unless it is trimmed. Report it unless a repair is under way."""
+        if damage.index < self.first_index or damage.index <= self.damaged_index:
+            return
+        if not self.is_damaged:
+            self.on_damage(f"{self.path}: entry {damage.index} is damaged")
+        self.damage = DamagedEntry(damage.index, str(damage))  # the traceback would keep a transaction
+
+    def check_entries(self) -> Iterator[None]:
+        """Verify the entries that LMDB has now, and note damaged ones. Yield after each step.
+
+        No write may be in progress during a step, because it may remove or replace entries.
+        """
+        index = 0
+        end = self.last_index
+        while (index := max(index, self.first_index)) <= (end := min(end, self.last_index - len(self._tail))):
+            last = min(end, index + CHECK_ENTRIES - 1)
+            size = 0
+            with self._env.begin(buffers=True) as txn:
+                while index <= last and size < CHECK_BYTES:
+                    try:
+                        size += len(self._verify(txn, index))
+                    except DamagedEntry as damage:
+                        self._note(damage)
+                    index += 1
+            yield
+
+    def repair_from_memory(self) -> Iterator[None]:
+        """Check term, vote and the write-ahead log, and write them again if they are damaged.
+
+        Yields after each step. No write may be in progress during a step. Raises Fault.
+        """
+        with suppress(DiskFull):  # the next check tries again
+            with self._env.begin() as txn:
+                is_intact = self._node_records(txn) == self._node_copy
+            if not is_intact:
+                self.trim(0)  # each commit restores that table
+            for begin in range(0, self._wal.size, CHECK_BYTES):
+                yield
+                if not self._wal.is_intact(begin, CHECK_BYTES):
+                    self.on_damage(f"{self._wal.path} is damaged")
+                    self.trim(0)  # LMDB now has all records, and the header is new
+                    try:
+                        self._wal.clear()
+                    except OSError as error:
+                        self._take_back(error)
+
+    def _node_records(self, txn: lmdb.Transaction) -> dict[bytes, bytes]:
+        return dict(txn.cursor(self._node).iternext())
 
     # -- writing
 
@@ -520,6 +641,10 @@ class Journal:
             wal.create()
         checkpoint = wal.begin_checkpoint()
         with self._env.begin(write=True) as txn:
+            if self._node_records(txn) != self._node_copy:
+                self.on_damage(f"{self.path}: the record of term, vote or first entry is damaged")
+                txn.drop(self._node, delete=False)
+                txn.cursor(self._node).putmulti(list(self._node_copy.items()))
             if self._tail:
                 records = [(codec.key_of(index), record) for index, record in self._tail.items()]
                 txn.cursor(self._entries).putmulti(records, append=True)
@@ -527,6 +652,8 @@ class Journal:
                 txn.put(_HARD, self._tail_hard, db=self._node)
             txn.put(_WAL, codec.encode_wal(wal.identity, checkpoint), db=self._node)
             yield txn
+            node_records = self._node_records(txn)
+        self._node_copy = node_records
         self._tail = {}
         self._tail_hard = b""
         wal.end_checkpoint()
@@ -569,15 +696,13 @@ class Journal:
     # -- compaction
 
     def trim_to(self, index: int) -> None:
-        """Release all entries up to `index` for removal (J6). Call it in the thread that reads."""
+        """Release all entries up to `index`, which are durable, for removal (J6).
+
+        Call it in the thread that reads. If entry `index` is damaged, this only notes the damage (J9).
+        """
         with self._moving:
-            if not self.first_index <= index <= self.last_index:
-                return
-            tail = self._tail
-            with self._env.begin(db=self._entries, buffers=True) as txn:
-                record = tail.get(index) or txn.get(codec.key_of(index))
-                if record is not None:  # else it is part of the write in progress
-                    self._base = codec.Base(index, codec.term_of(record), codec.crc_of(record))
+            if self.first_index <= index <= self.last_index:
+                self._base = self._position(index) or self._base
 
     @property
     def trimming(self) -> bool:
@@ -591,18 +716,22 @@ class Journal:
         self._commit(None, maximum)
 
     def _drop_old(self, txn: lmdb.Transaction, maximum: int) -> None:
-        goal = self._base.index
-        if self._gone >= goal:
+        """Remove about `maximum` released entries: more if the last one would be a damaged one (J9)."""
+        goal = self._base
+        if self._gone >= goal.index or not maximum:
             return
-        last = min(goal, self._gone + maximum)
-        record = txn.get(codec.key_of(last), db=self._entries)
-        if record is None:
-            raise Fault(f"journal entry {last} is missing")
-        base = codec.Base(last, codec.term_of(record), codec.crc_of(record))
-        for index in range(self._gone + 1, last + 1):
-            txn.delete(codec.key_of(index), db=self._entries)
+        base = goal
+        for index in range(self._gone + maximum, goal.index):
+            with suppress(DamagedEntry):
+                base = codec.base_after(index, self._verify(txn, index))
+                break
+        # Delete by position, because a lookup would miss an entry whose key is damaged.
+        cursor = txn.cursor(self._entries)
+        cursor.first()
+        for _ in range(base.index - self._gone):
+            cursor.delete()
         txn.put(_BASE, codec.encode_base(base), db=self._node)
-        self._gone = last
+        self._gone = base.index
 
     def note_commit(self, commit: int) -> None:
         """Store the final commit index when the node stops, for tools that read the files."""
@@ -692,6 +821,17 @@ class Journal:
         self._wal.close()
         self._mark.close()
         self._env.close()
+
+
+def _missing(index: int) -> DamagedEntry:
+    return DamagedEntry(index, f"journal entry {index} is missing")
+
+
+def _chain_for(index: int, before: codec.Buffer | None) -> int:
+    """Return the crc that seeds that of entry `index`, from the record before it. Raises DamagedEntry."""
+    if before is None:
+        raise DamagedEntry(index, f"journal entry {index - 1} is missing")
+    return codec.stored_crc(before)
 
 
 def _set_aside(wal: Path) -> None:

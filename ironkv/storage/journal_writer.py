@@ -6,7 +6,7 @@ import asyncio
 import logging
 import queue
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from ironkv.histogram import Histogram
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 class JournalWriter:
     """Writer of the journal, one write at a time.
 
-    A thread does all write transactions. Once `attach_loop` has got the event loop, small writes to the
+    A thread does the write transactions. Once `attach_loop` has got the event loop, small writes to the
     write-ahead log need no thread.
 
     On a full disk it repeats the same write until there is space. Nothing was acknowledged meanwhile, and a
@@ -72,6 +72,19 @@ class JournalWriter:
         if self._journal.writes:  # J8
             self._releases_tail = True
             self._orders.put(True)
+
+    def between_writes(self, steps: Iterator[None]) -> Iterator[None]:
+        """Run each step in the calling thread, while no write is in progress. Yield after each attempt."""
+        while True:
+            # The lock may be held for long: a write waits with it while the disk is full.
+            if self._writing.acquire(timeout=self.IDLE_S):
+                try:
+                    next(steps)
+                except StopIteration:
+                    return
+                finally:
+                    self._writing.release()
+            yield
 
     def attach_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         """Do small writes asynchronously in this running event loop, if the system supports it."""

@@ -7,6 +7,7 @@ beginning (`storage.journal`). `storage.wal_format` has the format, and says how
 
 from __future__ import annotations
 
+import errno
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -80,6 +81,22 @@ class WriteAheadLog:
         for at in self._pages.unstamped(data, self._at, self.size):
             self._write(self._pages.free, at)
 
+    def is_intact(self, begin: int, length: int) -> bool:
+        """Return whether the pages in `length` bytes from offset `begin` on are undamaged."""
+        try:
+            data = self._read(begin, length + BLOCK_MAX // 2)  # a record may begin on the last page
+        except FileNotFoundError:
+            return True  # `Journal.has_lost_wal` reports that
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return False
+        return self._pages.are_intact(data, min(length, self.size - begin), self._at - begin)
+
+    def clear(self) -> None:
+        """Write all free pages again."""
+        self._write(self._pages.free * ((self.size - self._at) // PAGE), self._at)
+
     def create(self) -> None:
         """Write an empty file. LMDB must not depend on the old one."""
         self.path.touch(0o600)
@@ -151,8 +168,10 @@ class WriteAheadLog:
         self._at += 2 * size
         return 2 * size
 
-    def _read(self) -> bytes:
-        return self.path.read_bytes()
+    def _read(self, begin: int = 0, length: int | None = None) -> bytes:
+        with self.path.open("rb") as file:
+            file.seek(begin)
+            return file.read(length)
 
     def _write(self, data: bytes, at: int) -> None:
         if self._fd < 0:

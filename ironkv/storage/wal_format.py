@@ -97,6 +97,11 @@ class Pages:
         stamps = self._first, self._further
         return [at for at in range(begin, end, PAGE) if not data.startswith(stamps, at)]
 
+    def are_intact(self, data: bytes, end: int, used: int) -> bool:
+        """Return whether all pages up to `end` have stamps, and their records before `used` are valid."""
+        records = [at for at in range(0, min(end, used), PAGE) if data.startswith(self._first, at)]
+        return not self.unstamped(data, 0, end) and all(self._parse(data, at) for at in records)
+
     def read(self, data: bytes, checkpoint: int) -> WalContents:
         """Return what the file `data` holds beyond the checkpoint at which LMDB is."""
         found = WalContents()

@@ -26,6 +26,7 @@ from tests.modules.archive.test_absent_nodes import wait_until_uploaded
 from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
 from tests.modules.migration.source_server import running_source
 from tests.node.http.conftest import TOKEN
+from tests.replication.test_scrubbing import flip_in
 
 SETTINGS: Sections = {**CALM, "http": {"enabled": True, "token": TOKEN}}
 Cause = Callable[[Path], Iterator[Node]]
@@ -85,6 +86,21 @@ def damaged_journal(directory: Path) -> Iterator[Node]:
         victim.start()
         wait_until_healthy(other)
         assert call(victim, "GET", "a") == b"1"
+
+
+@sick("warning", "damage", "has repaired it", quick=True)
+def flipped_bit_in_a_snapshot(directory: Path) -> Iterator[Node]:
+    with healthy(directory, disk={"scrub_interval_s": 1}) as cluster:
+        cluster.write("SET", "a", "precious")
+        victim, other = cluster.followers()
+        assert call(victim, "GET", "a") == b"precious"
+        call(victim, "SAVE")
+        flip_in(victim.data_dir / "snapshots" / "data.mdb", b"precious")
+        yield other
+        victim.stop()
+        victim.start()
+        wait_until_healthy(other)
+        assert call(victim, "GET", "a") == b"precious"
 
 
 @sick("error", "data directory", "were deleted or moved")

@@ -27,6 +27,7 @@ ROUTING: Final = ("tests/proxy/test_shards.py", SHARDS)
 LARGE_VALUES: Final = ("tests/modules/shards/node/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
+SCRUBBING: Final = ("tests/replication/test_scrubbing.py",)
 SNAPSHOTS: Final = ("tests/storage/snapshots/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
 TRANSFER: Final = (
     "tests/replication/test_step_down_and_trimming.py",
@@ -3447,6 +3448,41 @@ PLANTS: Final = (
         "if self._group.driver.core.recovering:",
         "if False:",
         ("tests/replication/test_relocation.py",),
+    ),
+    Plant(
+        "scrubbing, S5: a snapshot shares images that it has not checked",
+        "storage/snapshots/writer.py",
+        "in snapshots.check(manifest, expected):",
+        "in ():",
+        SCRUBBING,
+    ),
+    Plant(
+        "scrubbing: a whole snapshot has only the changed groups",
+        "storage/snapshots/writer.py",
+        "database.mark_all()",
+        "pass",
+        (*SCRUBBING, WHOLE),
+    ),
+    Plant(
+        "scrubbing: a damaged entry is trimmed before a snapshot covers it",
+        "replication/scrubbing.py",
+        " or newest.index < after:",
+        ":",
+        (*SCRUBBING, WHOLE),
+    ),
+    Plant(
+        "scrubbing, J9: term and checksum of a damaged entry are used",
+        "storage/journal.py",
+        "self._verified = codec.base_after(index, self._verify(txn, index))",
+        "self._verified = codec.base_after(index, txn.get(codec.key_of(index)))",
+        SCRUBBING,
+    ),
+    Plant(
+        "scrubbing: a node keeps its vote without an entry that it has acknowledged",
+        "replication/scrubbing.py",
+        "            raise damage\n",
+        "            pass\n",
+        SCRUBBING,
     ),
     Plant(
         "a resolved future keeps its callbacks, and so its client",

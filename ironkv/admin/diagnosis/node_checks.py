@@ -21,6 +21,8 @@ STANDBY_LAG_S: Final = 30.0
 SLOW_COMMIT_US: Final = 250_000
 COMMITS_MIN: Final = 100
 """Minimum number of commits for a meaningful percentile."""
+DAMAGE_SHOWN_S: Final = 86_400
+"""Seconds for which repaired damage is reported."""
 STARTS_MAX: Final = 4
 """Recent starts of one node without an orderly stop before them that a few failures can explain."""
 
@@ -32,7 +34,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         else:
             checks = [
                 _membership, _replicas, _writes, _maxmemory, _storage, _progress, _followers, _standby,
-                _held_clients, _clients, _obstacles, _starts, _warm_up,
+                _held_clients, _clients, _obstacles, _starts, _warm_up, _damage,
             ]  # fmt: skip
         for check in checks:
             for finding in check(node):
@@ -168,6 +170,23 @@ def _storage(node: NodeStatus) -> Iterator[Finding]:
             "journal",
             f"the journal of {node.id} has {size(used)} of at most {size(limit)}. Raise journal.map_size, "
             "or lower snapshot.after_journal_bytes",
+        )
+
+
+def _damage(node: NodeStatus) -> Iterator[Finding]:
+    guide = "See docs/guides/repair.md#damage-that-a-running-node-finds"
+    age_s = node.number("ironkv_damage_seconds_ago")
+    if node.info.get("ironkv_damage_unrepaired") == "1":
+        yield trouble(
+            "damage",
+            f"{node.id} has a damaged file, which it has not repaired from memory yet. Do not stop it: it "
+            f"may not start again. {guide}",
+        )
+    elif 0 <= age_s < DAMAGE_SHOWN_S:
+        yield warning(
+            "damage",
+            f"{node.id} found a damaged file {duration(age_s)} ago, and has repaired it. "
+            f"Check its disk. {guide}",
         )
 
 

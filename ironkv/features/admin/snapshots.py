@@ -160,6 +160,10 @@ class Snapshots(Feature):
         yield "ironkv_snapshot_last_took_ms", snapshot.last_took_ms
         yield "ironkv_snapshot_last_bytes_written", snapshot.last_bytes_written
         yield "ironkv_snapshot_longest_slice_ms", snapshot.longest_slice_ms
+        yield "ironkv_last_scrub_time", snapshot.scrubbed_s
+        yield "ironkv_damage_found", snapshot.damage_count
+        yield "ironkv_damage_seconds_ago", persistence.scrubber.damage_age_s
+        yield "ironkv_damage_unrepaired", int(snapshot.is_damaged)
         yield "ironkv_last_backup_time", self._last_backup_s
         yield "ironkv_replica_difference", self._comparison.remark or "no"
         yield "ironkv_failed_effects", self.group.machine.failed_effects

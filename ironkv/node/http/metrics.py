@@ -311,6 +311,13 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield gauge(
         "snapshot_changes_since", "Changes of keys since the last snapshot.", snapshot["changes_since"]
     )
+    yield gauge(
+        "scrub_timestamp_seconds", "Unix time of the last check of all files.", snapshot["scrubbed_s"]
+    )
+    yield counter(
+        "damage_found_total", "Damage found in the journal or a snapshot.", snapshot["damage_count"]
+    )
+    yield gauge("damage_unrepaired", "1 while a file has known damage.", snapshot["is_damaged"])
     yield gauge("replicas_differing", "Replicas whose state differs (leader only).", snapshot["differing"])
     yield counter("replica_differences_total", "Differences found between replicas.", snapshot["differences"])
     yield gauge(

@@ -19,6 +19,7 @@ Invariants
     S2  nothing that a kept manifest needs is removed before a newer manifest is durable
     S3  images above the newest manifest are leftovers of an incomplete snapshot
     S4  the manifest's digest covers all its groups, so a missing image is detected like a damaged one
+    S5  all images of a snapshot, also the shared ones, are read and checked before its manifest is written
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ from __future__ import annotations
 import logging
 import struct
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, fields
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -57,6 +58,9 @@ PRUNE_KEYS: Final = 1_000
 """Maximum images removed in one transaction."""
 LOAD_BYTES: Final = 1 << 20
 """Bytes of the records that are read at once while a snapshot is loaded."""
+CHECK_BYTES: Final = 2 << 20
+CHECK_RECORDS: Final = 200
+"""Bytes, and number of records, after which a step of a check for damage ends."""
 WHOLE: Final = 1 << 62
 """Size limit in bytes that no image reaches."""
 
@@ -191,6 +195,12 @@ class SnapshotStore:
         self.room = SnapshotRoom(self._env.stat()["psize"])
         self.digests: dict[Group, bytes] = {}
         """Digests of the newest snapshot's groups, set by `load` and by `SnapshotWriter`."""
+        self.expected: dict[Group, int] = {}
+        """Index of each group's image in that snapshot. The disk is damaged if `plan` finds other images."""
+        self.damaged_index = -1
+        """Index of the newest snapshot that any reader has found damaged."""
+        self.on_damage: Callable[[str], None] = lambda what: None
+        """Called with a description of new damage, in the thread that has found it."""
 
     # -- contents
 
@@ -224,8 +234,23 @@ class SnapshotStore:
     def clear_leftovers(self) -> None:
         """Remove the images of a snapshot that was not completed (S3)."""
         newest = self.newest.index if self.newest is not None else -1
-        self._remove(key for key, index in self._all_keys() if index > newest)
+        if self.is_damaged:
+            self._remove_misplaced()
+        with self.noting_damage():
+            self._remove(key for key, index in self._all_keys() if index > newest)
         self.room.begin()
+
+    def _remove_misplaced(self) -> None:
+        """Remove damaged records whose keys are out of order. They mislead LMDB's search for other keys."""
+        with self._env.begin(write=True, db=self._images) as txn:
+            cursor = txn.cursor()
+            keys = list(cursor.iternext(values=False))
+            cursor.first()
+            for before, key, after in zip([b"", *keys], keys, [*keys[1:], b"\xff\xff"], strict=False):
+                if (len(key) == _KEY.size and before < key < after) or _is_intact(key, cursor.value()):
+                    cursor.next()
+                else:
+                    cursor.delete()
 
     def put(self, index: int, chunks: Iterable[Chunk]) -> int:
         """Write images of the snapshot at `index` durably. Return their size in bytes. Raises Fault."""
@@ -280,6 +305,11 @@ class SnapshotStore:
         key = _INDEX.pack(manifest.index)
         try:
             with self._env.begin(write=True, db=self._manifests) as txn:
+                # One damaged manifest would keep the node from starting, so all are written again.
+                txn.drop(self._manifests, delete=False)
+                for each in self.manifests:
+                    flags = _RECEIVED if each.index in self.received else 0
+                    txn.put(_INDEX.pack(each.index), each.packed(flags))
                 txn.put(key, manifest.packed(_RECEIVED if received else 0))
         except lmdb.Error as error:
             raise Fault(self._explain(error)) from error
@@ -327,19 +357,14 @@ class SnapshotStore:
             yield from held
 
     def _all_keys(self) -> Iterator[tuple[bytes, int]]:
-        """Yield each image's key and its snapshot's index, read in short transactions."""
-        start = b""
-        while True:
-            with self._env.begin(db=self._images) as txn:
-                cursor = txn.cursor()
-                if not cursor.set_range(start):
-                    return
-                keys = list(islice(cursor.iternext(values=False), PRUNE_KEYS))
-            for key in keys:
-                if len(key) != _KEY.size:
-                    raise Damaged(f"{self.path} has an image under {key[:32]!r}, which is not a valid key")
-                yield key, _KEY.unpack(key)[2]
-            start = keys[-1] + b"\0"
+        """Yield each image's key and its snapshot's index. Raises Damaged if a key cannot be right."""
+        with self._env.begin(db=self._images) as txn:
+            keys = list(txn.cursor().iternext(values=False))
+        for before, key in pairwise([b"", *keys]):
+            if len(key) != _KEY.size or key <= before:
+                raise Damaged(f"{self.path} has an image under {key[:32]!r}, which is not a valid key there")
+        for key in keys:
+            yield key, _KEY.unpack(key)[2]
 
     def image_indexes(self) -> Iterator[int]:
         """Return the snapshot index of every stored chunk."""
@@ -424,6 +449,7 @@ class SnapshotStore:
             yield done / len(plan)
         self.digests = digests
         self.room.set_newest(sizes)
+        self.expected = dict(plan)
 
     def verify(self, manifest: Manifest) -> Iterator[float]:
         """Check a snapshot as `load` does, but keep none of its keys in memory. Raises Damaged."""
@@ -445,6 +471,74 @@ class SnapshotStore:
             if _is_last(record):
                 return
             after = self.chunk_of(key)
+
+    # -- damage (`replication.scrubbing`)
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether the newest snapshot is known to be damaged."""
+        newest = self.newest
+        return newest is not None and not self.is_usable(newest)
+
+    def is_usable(self, manifest: Manifest) -> bool:
+        """Return whether a snapshot shares no image with one that was found damaged."""
+        return manifest.base > self.damaged_index
+
+    @contextmanager
+    def noting_damage(self, manifest: Manifest | None = None) -> Iterator[None]:
+        """Note and report a Damaged that the block raises for a snapshot, by default for the newest."""
+        try:
+            yield
+        except Damaged as damage:
+            manifest = manifest or self.newest
+            # A snapshot that was pruned meanwhile only seems damaged.
+            if manifest is not None and manifest in self.manifests and self.is_usable(manifest):
+                self.on_damage(str(damage))
+                self.damaged_index = manifest.index
+            raise
+
+    def check(self, manifest: Manifest, expected: dict[Group, int]) -> Iterator[None]:
+        """Verify that a snapshot has the expected images, and their checksums. Raises Damaged.
+
+        Yields after each step. Unlike `verify`, this decodes nothing, so it is about as fast as the disk.
+        """
+        with self.noting_damage():
+            self._must_have(manifest, expected)
+            images = (self._image(group, index) for group, index in sorted(expected.items()))
+            size = 0
+            for count, (key, record) in enumerate(chain.from_iterable(images), 1):
+                if not _is_intact(key, record):
+                    raise Damaged(f"{_named(self.path, key)} is damaged (checksum)")
+                size += len(record)
+                if size >= CHECK_BYTES or count % CHECK_RECORDS == 0:
+                    size = 0
+                    yield
+
+    def _must_have(self, manifest: Manifest, expected: dict[Group, int]) -> None:
+        if dict(self.plan(manifest)) != expected:
+            raise Damaged(f"{self.path}: snapshot {manifest.index} is not whole: an image is missing")
+
+    def check_plan(self, manifest: Manifest) -> None:
+        """Raise Damaged if a snapshot is known to lack an image."""
+        if self._is_expected(manifest):
+            self._must_have(manifest, self.expected)
+
+    def _is_expected(self, manifest: Manifest) -> bool:
+        """Return whether `expected` describes this snapshot. Each snapshot has its own image of EXTRAS."""
+        return self.expected.get(EXTRAS) == manifest.index
+
+    def check_newest(self) -> Iterator[None]:
+        """Verify the manifests, and `check` the newest snapshot, in the writing thread. Raises Damaged."""
+        newest = self.newest
+        if newest is None or not self._is_expected(newest):
+            return  # a snapshot that was just received and verified is not loaded yet
+        with self.noting_damage(), self._env.begin(db=self._manifests) as txn:
+            if not all(_is_intact(key, record) for key, record in txn.cursor()):
+                raise Damaged(f"{self.path}: a manifest is damaged (checksum)")
+        for _ in self.check(newest, self.expected):
+            yield
+            if self.newest is not newest:
+                return  # the newer snapshot was checked (S5), and this one may be pruned
 
     def close(self) -> None:
         self._env.close()
@@ -504,12 +598,18 @@ def _sealed(key: bytes, flags: int, body: bytes) -> bytes:
     return crc32(body, crc32(head, crc32(key))).to_bytes(4, "little") + head + body
 
 
+def _is_intact(key: bytes, record: bytes) -> bool:
+    """Return whether a record has the right checksum."""
+    crc = int.from_bytes(record[:4], "little")
+    return len(record) >= _HEAD.size and crc == crc32(memoryview(record)[4:], crc32(key))
+
+
 def _verified(key: bytes, record: bytes, what: str) -> bytes:
     """Return the body of a record. Raises Damaged, or Fault if it has another format."""
     if len(record) < _HEAD.size:
         raise Damaged(f"{what} is cut short")
-    crc, version, _ = _HEAD.unpack_from(record)
-    if crc != crc32(memoryview(record)[4:], crc32(key)):
+    _, version, _ = _HEAD.unpack_from(record)
+    if not _is_intact(key, record):
         raise Damaged(f"{what} is damaged (checksum)")
     if version != FORMAT:
         raise Fault(f"{what} has format {version}, this ironkv reads {FORMAT}")

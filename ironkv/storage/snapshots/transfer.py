@@ -143,7 +143,9 @@ class SnapshotSender:
 
         Raises Damaged or KeyError. Call it in the disk thread, because it reads from the disk.
         """
-        return list(self._behind(self._pinned[index][0], after))
+        manifest, _ = self._pinned[index]
+        with self._snapshots.noting_damage(manifest):
+            return list(self._behind(manifest, after))
 
     def offer(self, needs_snapshot: tuple[str, ...]) -> None:
         """Offer the newest snapshot to the connected ones of these followers. Call it often."""
@@ -154,7 +156,7 @@ class SnapshotSender:
                 del self._offered[peer]
         newest = self._snapshots.newest
         for peer in needs_snapshot:
-            if newest is None:
+            if newest is None or not self._holds(newest):
                 break
             offer = self._offered.setdefault(peer, _SnapshotOffer(newest, now, now - OFFER_EVERY_MS))
             if now - offer.offered_at >= OFFER_EVERY_MS:
@@ -162,8 +164,8 @@ class SnapshotSender:
                 self._env.send_snapshot_part(peer, [OFFER, offer.manifest.index, offer.manifest.packed()])
 
     def _holds(self, manifest: Manifest) -> bool:
-        """Return whether the snapshot still exists. It may have been pruned just when it was offered."""
-        return manifest in self._snapshots.manifests
+        """Return whether the snapshot can be sent. It may have been pruned, or found damaged."""
+        return manifest in self._snapshots.manifests and self._snapshots.is_usable(manifest)
 
     def fetched(self, peer: str, index: int, after: bytes) -> None:
         """Handle a follower's request for the records after `after`."""
@@ -178,13 +180,15 @@ class SnapshotSender:
         found: list[Record] = []
 
         def read() -> None:
-            found.extend(self._behind(manifest, after))
+            with self._snapshots.noting_damage(manifest):
+                found.extend(self._behind(manifest, after))
 
         self._env.in_thread(read, lambda error: self._send(peer, offer, after, found, error))
 
     def _behind(self, manifest: Manifest, after: bytes) -> Iterator[Record]:
         """Yield records of a snapshot by key, with the snapshot's own index: about FETCH_BYTES."""
         if self._plan[0] != manifest.index:
+            self._snapshots.check_plan(manifest)
             self._plan = manifest.index, self._snapshots.plan(manifest)
         plan = self._plan[1]
         size = 0
@@ -210,7 +214,7 @@ class SnapshotSender:
     ) -> None:
         manifest = offer.manifest
         if self._offered.get(peer) is not offer or not self._holds(manifest):
-            return  # the snapshot may have been pruned while it was read
+            return  # the snapshot was pruned or found damaged while it was read
         if error is not None:
             raise error if isinstance(error, Fault) else Fault(f"snapshot {manifest.index}: {error!r}")
         part: list[list[bytes]] = []

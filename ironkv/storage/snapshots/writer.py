@@ -1,6 +1,9 @@
 """Snapshot writer: encodes the state in slices on the event loop, and writes it in a separate thread.
 
-    begin → imaging (slices) → written → durable (the journal has all of it too) → current → old ones pruned
+    begin → imaging (slices) → written → durable (the journal has all of it too) → read again → current
+    → old ones pruned
+
+A snapshot writes the groups that have changed. If the newest one is damaged, it is *whole*: it writes all.
 
 The thread also computes the digests and compresses the images. A check walks the state in the same way but
 only hashes it: replicas compare the digests (`replication.comparison`). A group that a check has hashed is
@@ -22,7 +25,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots.capture import Capture, mark_changed
 from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
-from ironkv.storage.snapshots.store import Chunk, Group, Manifest, SnapshotStore
+from ironkv.storage.snapshots.store import EXTRAS, Chunk, Group, Manifest, SnapshotStore
 
 log = logging.getLogger(__name__)
 
@@ -70,6 +73,26 @@ class WriterEnv(Protocol):
         """Return the highest journal entry on disk."""
 
 
+def run_steps(env: WriterEnv, steps: Iterator[None], done: Done) -> None:
+    """Run each step as a task of the disk thread, so that other tasks need not wait for all of them."""
+    has_ended = False
+
+    def step() -> None:
+        nonlocal has_ended
+        try:
+            next(steps)
+        except StopIteration:
+            has_ended = True
+
+    def stepped(error: BaseException | None) -> None:
+        if has_ended or error is not None:
+            done(error)
+        else:
+            run_steps(env, steps, done)
+
+    env.in_thread(step, stepped)
+
+
 class _Job:
     """Snapshot or check in progress."""
 
@@ -104,6 +127,8 @@ class _Job:
         """Digest of the whole state, once a check has computed it."""
         self.bytes_written = 0
         self.finishing = False
+        self.is_whole = False
+        """Whether the snapshot shares no image with earlier ones."""
 
 
 class SnapshotWriter:
@@ -134,6 +159,8 @@ class SnapshotWriter:
         """Index from which on all snapshots are kept, because one of them is being sent."""
         self.error: str | None = None
         """Error of the newest attempt, if it failed."""
+        self.has_met_damage = False
+        """Whether that attempt failed because it relied on a damaged snapshot. The next one will not."""
         self.longest_slice_ms = 0.0
 
     @property
@@ -161,8 +188,13 @@ class SnapshotWriter:
             return False
         self.abandon()
         now = self._env.steady_ms()
+        is_whole = self._snapshots.is_damaged
+        if is_whole:
+            for database in self._machine.keyspace.used():
+                database.mark_all()
         imaging = Capture(self._machine.keyspace, self.has_room)
         job = self._job = _Job(imaging, self._machine, term, now, stored=True, checked=checked)
+        job.is_whole = is_whole
         job.orders += 1
         self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._written(job, 0, error))
         self._prune()  # a transfer or a crash may have left old snapshots, whose space this one needs
@@ -265,7 +297,7 @@ class SnapshotWriter:
         manifest = Manifest(
             index=job.index,
             term=job.term,
-            base=newest.base if newest is not None else job.index,
+            base=job.index if newest is None or job.is_whole else newest.base,
             stamp_ms=job.imaging.stamp_ms,
             digest=b"",
             membership=job.membership,
@@ -274,7 +306,7 @@ class SnapshotWriter:
             keys=job.imaging.keys,
             bytes_written=job.bytes_written,
         )
-        self._env.in_thread(lambda: self._finish(job, manifest), lambda error: self._ended(job, error))
+        run_steps(self._env, self._finish(job, manifest), lambda error: self._ended(job, error))
 
     def _ended(self, job: _Job, error: BaseException | None) -> None:
         if job is not self._job:
@@ -322,6 +354,7 @@ class SnapshotWriter:
         if reason != self.error:
             log.error("the snapshot at entry %d failed: %s", job.index, reason)
         self.error = reason
+        self.has_met_damage = self._snapshots.is_damaged and not job.is_whole
         self.abandon()
         self._finished(None)
 
@@ -338,10 +371,20 @@ class SnapshotWriter:
         digests = {group: digest for group, digest in changed.items() if digest}
         job.digest = slot_codec.digest_of_state(digests, job.imaging.extras, job.imaging.stamp_ms)
 
-    def _finish(self, job: _Job, manifest: Manifest) -> None:
+    def _finish(self, job: _Job, manifest: Manifest) -> Iterator[None]:
+        """Check all images of the snapshot in steps, and then make it current (S5). Raises Fault."""
         snapshots = self._snapshots
-        changed = {**snapshots.digests, **job.digests.by_group}
+        expected = dict.fromkeys([*job.digests.by_group, EXTRAS], job.index)
+        changed = job.digests.by_group
+        if not job.is_whole:
+            expected = snapshots.expected | expected
+            changed = snapshots.digests | changed
+        for _ in snapshots.check(manifest, expected):
+            yield
+            if job is not self._job:
+                return  # it was abandoned, so the next job may have removed its images
         digests = {group: digest for group, digest in changed.items() if digest}
         digest = slot_codec.digest_of_state(digests, job.imaging.extras, manifest.stamp_ms)
         snapshots.finish(replace(manifest, digest=digest))
         snapshots.digests = digests
+        snapshots.expected = expected

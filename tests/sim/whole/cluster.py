@@ -47,6 +47,7 @@ from tests.sim.whole.checks import FIRST_USER, Checks, state_of_database
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
 from tests.sim.whole.cycles import Cycles
+from tests.sim.whole.decay import Decay
 from tests.sim.whole.exceptions import Exceptions
 from tests.sim.whole.filters import FilterClient
 from tests.sim.whole.knobs import Knobs
@@ -246,6 +247,11 @@ class Cluster:
         """Whether the settings have a user. During an upgrade, no client could change users then."""
         if self.has_first_users:
             self.knobs.settings["server.users"] = f"{FIRST_USER.decode()} on >secret %R~k +get"
+        may_decay = seed not in seeds.WITHOUT_DECAY and not self.planting
+        self.has_decay = may_decay and self.knobs.chance("decay").random() < 0.25
+        """Whether the nodes scrub their files, and records of running nodes are damaged."""
+        if self.has_decay:
+            self.knobs.draw_for_scrubbing()
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
@@ -544,6 +550,8 @@ class Cluster:
                 self.world.after(500, restores.RestoringClient(self).go_on)
             if self.serial is not None:
                 self.world.after(300, self.serial.go_on)
+            if self.has_decay:
+                self.world.after(600, Decay(self).go_on)
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
             if self.searches is not None:

@@ -239,6 +239,14 @@ OF_MEMORY_LIMITS: Final[Table] = {
 }
 """Thresholds of runs whose nodes have little memory, so that any write may get OOM."""
 
+OF_SCRUBBING: Final[Table] = {
+    "replication.scrubbing.PAUSE_FACTOR": (0,),
+    "storage.journal.CHECK_ENTRIES": (20,),
+    "storage.snapshots.store.CHECK_RECORDS": (3, 10),
+    "storage.snapshots.store.CHECK_BYTES": (1_000,),
+}
+"""Thresholds of runs in which records decay (`decay.py`)."""
+
 IN_FLIGHT: Final[Table] = {
     "state.machine.receipts.IN_FLIGHT_BYTES": (0, 30),
     "state.machine.receipts.LOGGED_REPLIES": (1,),
@@ -317,6 +325,11 @@ class Knobs:
     def draw_for_memory_limits(self) -> None:
         """Draw `OF_MEMORY_LIMITS`. Few runs have such limits, so most of these get each threshold."""
         self.constants |= self._draw(OF_MEMORY_LIMITS, 0.8)
+
+    def draw_for_scrubbing(self) -> None:
+        """Draw `OF_SCRUBBING`, and let the nodes check their files all the time."""
+        self.constants |= self._draw(OF_SCRUBBING, 0.4)
+        self.settings["disk.scrub_interval_s"] = 1
 
     def draw_limits(self) -> None:
         """Draw `LIMITS`. The serial oracle cannot have them, because its Redis refuses no such write."""

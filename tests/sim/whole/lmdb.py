@@ -194,7 +194,11 @@ class Disk:
         """Flip a bit of a random record, or lose its end, as after a torn write or bit rot."""
         if not table.keys:
             return False
-        key = chance.choice(table.keys)
+        self.damage_record(chance, table, chance.choice(table.keys))
+        return True
+
+    def damage_record(self, chance: Any, table: Table, key: bytes) -> bytes:
+        """Damage one record, and return it."""
         value = bytearray(table.values[key])
         self._whole.append((table, key, table.values[key]))
         if chance.random() < 0.3 and len(value) > 1:
@@ -206,7 +210,12 @@ class Disk:
             value[chance.randrange(len(value))] ^= 1 << chance.randrange(8)
         table.put(key, bytes(value))
         self.damaged += 1
-        return True
+        return bytes(value)
+
+    def forget_damage(self) -> None:
+        """Count the disk as sound, because the node has removed the damaged record."""
+        self.damaged = 0
+        self._whole.clear()
 
     def damage_wal(self, chance: Any) -> bool:
         """Take records from the write-ahead log that only this file has. Return False if it has none."""
@@ -315,8 +324,8 @@ class WriteAheadLog(wal.WriteAheadLog):
             if self._disk.wal[place : place + 1] == [record]:
                 super().append(payload)
 
-    def _read(self) -> bytes:
-        return bytes(self._disk.wal_file)
+    def _read(self, begin: int = 0, length: int | None = None) -> bytes:
+        return bytes(self._disk.wal_file[begin:][:length])
 
     def _write(self, data: bytes, at: int) -> None:
         self._disk.wal_file[at : at + len(data)] = data
@@ -466,6 +475,13 @@ class Cursor:
     def last(self) -> bool:
         self._at = max(0, len(self._table.keys) - 1)
         return self._there()
+
+    def next(self) -> bool:
+        self._at += 1
+        return self._there()
+
+    def delete(self) -> bool:
+        return self._transaction.delete(self.key(), self._table)
 
     def set_range(self, key: bytes) -> bool:
         self._at = bisect_left(self._table.keys, key)

@@ -6,7 +6,7 @@ A crash between the two leaves the work on the disk, but unreported.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from ironkv.histogram import Histogram
@@ -114,6 +114,9 @@ class Writer(Thread):
         if self._journal.trimming and not self._trimming:
             self._trimming = True
             self._computer.on_disk(TRIM_MS, self._trim)
+
+    def between_writes(self, steps: Iterator[None]) -> Iterator[None]:
+        return steps  # a simulated write takes no time
 
     def release_tail(self) -> None:
         if self._journal.writes and not self._trimming:

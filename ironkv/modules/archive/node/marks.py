@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from ironkv.errors import DamagedEntry
 from ironkv.message_pack import pack_fast
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication import messages
@@ -185,7 +186,10 @@ class ArchiveMarks:
             return ()
         # Read through the Raft log, not from the journal. Until a pending write ends, the journal may still
         # hold an overwritten entry at a committed index.
-        return self._group.driver.core.log.slice(first, last, max_bytes)
+        try:
+            return self._group.driver.core.log.slice(first, last, max_bytes)
+        except DamagedEntry:
+            return ()  # the node trims the entry soon, and the uploader then reports a gap
 
     def _may_trim_to(self) -> int:
         """Return the last entry that the journal may drop. If the disk is full, archives get a gap."""

@@ -1,0 +1,164 @@
+"""Scrubbing: finds damage in the journal and the snapshot while the node still has the data in memory.
+
+A running node hardly reads its files. So a flipped bit would show only at the next start, when the intact
+state is gone. The scrubber reads the files in small steps, once in each `disk.scrub_interval_s`.
+
+Other readers may find damage first: a new snapshot, a backup, or a follower that catches up. Whoever reads,
+the journal and the snapshot store note the damage in their `damaged_index`, and the repair is the same:
+
+    the snapshot          a whole new snapshot, which shares no image with the damaged one
+    an applied entry      a snapshot that covers the entry, which is then trimmed. A follower that lacks it
+                          gets the snapshot, and an archive reports a gap
+    a later entry         the same once it is applied, if the Raft log has it in memory. Otherwise the node
+                          stops: it may have acknowledged the entry, and must not vote without it
+    term, vote and the    the journal writes them again from its copies in memory
+    write-ahead log
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from ironkv.errors import Fault
+from ironkv.raft.log import Log
+from ironkv.storage.journal import Journal
+from ironkv.storage.journal_writer import JournalWriter
+from ironkv.storage.page_cache import drop_cached_pages
+from ironkv.storage.snapshots.store import Damaged, SnapshotStore
+from ironkv.storage.snapshots.writer import WriterEnv
+from ironkv.system import clock
+
+log = logging.getLogger(__name__)
+
+PAUSE_FACTOR: Final = 150
+"""Pause after a step, as a multiple of its processor time. This keeps scrubbing below 1 % of a core."""
+
+
+class Scrubber:
+    """Background check of one node's files, and the record of all damage that was found in them."""
+
+    def __init__(
+        self, env: WriterEnv, journal: Journal, writer: JournalWriter, snapshots: SnapshotStore
+    ) -> None:
+        self._env = env
+        self._journal = journal
+        self._writer = writer
+        self._snapshots = snapshots
+        journal.on_damage = self._on_damage
+        snapshots.on_damage = self._on_damage
+        self.damage_count = 0
+        """Number of times that damage was found since the start of the node."""
+        self._damage_ms: float | None = None
+        """Steady time in ms at which damage was last found."""
+        self.scrubbed_s = 0
+        """Unix time at which the last pass ended; 0 before the first one."""
+        self._steps: Iterator[None] | None = None
+        """Pass in progress."""
+        self._began_ms = env.steady_ms()
+        """Steady time in ms at which the last pass began. The start, which reads the files, counts as one."""
+        self._next_step_ms = 0.0
+        self._is_reading = False
+        self._was_damaged = False
+
+    def _on_damage(self, what: str) -> None:
+        """Log and count damage. The thread that has found it calls this."""
+        self.damage_count += 1
+        self._damage_ms = self._env.steady_ms()
+        log.error("%s. The node tries to repair this from memory. Check its disk", what)
+
+    @property
+    def damage_age_s(self) -> int:
+        """Seconds since damage was last found; -1 if none was."""
+        if self._damage_ms is None:
+            return -1
+        return int((self._env.steady_ms() - self._damage_ms) / 1000)
+
+    # -- repair
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether the files have known damage that is not repaired yet."""
+        return self._snapshots.is_damaged or self._journal.is_damaged
+
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether the repair waits for a new snapshot."""
+        return self._snapshots.is_damaged or (self._journal.is_damaged and not self.must_trim_to)
+
+    @property
+    def must_trim_to(self) -> int:
+        """Entry up to which the journal must be trimmed to remove its damage; 0 if it cannot or need not.
+
+        This is the entry after the damaged one, because the journal keeps the term and the checksum of the
+        last entry that it trims.
+        """
+        newest = self._snapshots.newest
+        after = self._journal.damaged_index + 1
+        if not self._journal.is_damaged or newest is None or newest.index < after:
+            return 0
+        return after
+
+    def watch_repair(self, raft_log: Log) -> None:
+        """Log the end of a repair. Raises Fault if the node has no intact copy of an unapplied entry."""
+        damage = self._journal.damage
+        if damage is not None and raft_log.must_read(damage.index):
+            raise damage
+        if self._was_damaged and not self.is_damaged:
+            log.warning("the damage is repaired")
+        self._was_damaged = self.is_damaged
+
+    # -- the search
+
+    def run_periodic(self, now_ms: float, interval_s: int) -> None:
+        """Do the next step of a pass, or begin one if it is due. An interval of 0 means never."""
+        if self._steps is None and 0 < 1000 * interval_s <= now_ms - self._began_ms:
+            self._began_ms = now_ms
+            self._steps = self._pass()
+        steps = self._steps
+        if steps is None or self._is_reading or now_ms < self._next_step_ms:
+            return
+        took_s = 0.0
+        has_ended = False
+
+        def step() -> None:
+            nonlocal took_s, has_ended
+            began_s = clock.cpu_s()
+            try:
+                next(steps)
+            except StopIteration:
+                has_ended = True
+            took_s = clock.cpu_s() - began_s
+
+        def done(error: BaseException | None) -> None:
+            self._is_reading = False
+            self._next_step_ms = self._env.steady_ms() + 1000 * PAUSE_FACTOR * took_s
+            if error is not None:
+                self._fail(error)
+            elif has_ended:
+                self._steps = None
+                self.scrubbed_s = int(self._env.wall_ms() / 1000)
+
+        self._is_reading = True
+        self._env.in_thread(step, done)
+
+    def _fail(self, error: BaseException) -> None:
+        """Give up the pass for lack of memory or file descriptors. Raises Fault for any other error."""
+        if isinstance(error, Fault):
+            raise error
+        if not isinstance(error, MemoryError | OSError):
+            directory = self._journal.path.parent
+            raise Fault(f"the files in {directory} cannot be read: {error!r}. Check the disk") from error
+        log.error("the files could not be checked for damage: %r", error)
+        self._steps = None
+
+    def _pass(self) -> Iterator[None]:
+        """Read all that the next start, a follower or an archive would read. It runs in the disk thread."""
+        drop_cached_pages(self._snapshots.path)
+        with suppress(Damaged):  # the store has noted it
+            yield from self._snapshots.check_newest()
+        drop_cached_pages(self._journal.path)
+        yield from self._writer.between_writes(self._journal.check_entries())
+        yield from self._writer.between_writes(self._journal.repair_from_memory())

@@ -1,0 +1,38 @@
+"""Page cache: makes the next reads of some files come from the disk.
+
+The kernel may keep a file in memory for months. A check of that copy would say nothing about the disk.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+
+def drop_cached_pages(directory: Path) -> None:
+    """Ask Linux to forget its copies of the data in the directory of a journal or of snapshots.
+
+    This changes no content, so other threads may use the files meanwhile.
+    """
+    if sys.platform != "linux":
+        return
+    # Not lock.mdb: closing any descriptor of that file would release LMDB's locks on it.
+    for path in (directory / "data.mdb", directory / "wal"):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            _release_mapped_pages(path)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def _release_mapped_pages(path: Path) -> None:
+    """Release the pages of LMDB's read-only map of a file, because the kernel drops no mapped page."""
+    madvise = ctypes.CDLL(None).madvise
+    madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+    ending = b" " + os.fsencode(path.resolve())
+    for line in Path("/proc/self/maps").read_bytes().splitlines():
+        if line.endswith(ending):
+            begin, end = (int(address, 16) for address in line.split()[0].split(b"-"))
+            madvise(begin, end - begin, mmap.MADV_DONTNEED)

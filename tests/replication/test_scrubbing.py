@@ -1,0 +1,247 @@
+"""Damage to the files of a running node: whoever finds it, the node repairs it from memory."""
+
+from __future__ import annotations
+
+import os
+import random
+from pathlib import Path
+
+import pytest
+
+from ironkv.admin.client.connection import encode
+from ironkv.errors import DamagedEntry
+from ironkv.state.keyspace import slot_codec
+from ironkv.storage import codec
+from ironkv.storage.snapshots import store
+from ironkv.storage.wal_format import PAGE, START
+from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.profiles import scaled
+
+KEYS = 40
+NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
+TERM_AT = 6
+"""Offset of the term in an entry's record."""
+
+
+def flip(file: Path, at: int, bit: int = 0) -> None:
+    with file.open("r+b", buffering=0) as opened:
+        byte = os.pread(opened.fileno(), 1, at)[0]
+        os.pwrite(opened.fileno(), bytes([byte ^ 1 << bit]), at)
+
+
+def flip_in(file: Path, content: bytes, offset: int = -1, bit: int = 0) -> None:
+    """Flip a bit wherever a file has this content. LMDB keeps old copies of pages."""
+    data = file.read_bytes()
+    at = data.index(content)
+    while at >= 0:
+        flip(file, at + offset % len(content), bit)
+        at = data.find(content, at + 1)
+
+
+def records_of(node: VirtualNode, table: str) -> tuple[Path, list[tuple[bytes, bytes]]]:
+    """Return the file of an LMDB table, and its records."""
+    owner = node.journal if table in ("entries", "node") else node.persistence.snapshots
+    with owner._env.begin(db=getattr(owner, f"_{table}")) as txn:
+        return owner.path / "data.mdb", list(txn.cursor())
+
+
+def damage_snapshot(node: VirtualNode) -> None:
+    file, records = records_of(node, "images")
+    flip_in(file, records[3][1])
+
+
+def damage_entry(node: VirtualNode, index: int, offset: int = -1) -> None:
+    node.persistence.writer._trim()  # moves all entries to LMDB
+    file, records = records_of(node, "entries")
+    flip_in(file, dict(records)[codec.key_of(index)], offset)
+
+
+def fill(cluster: Cluster, prefix: str = "key") -> None:
+    client = cluster.leader().client()
+    for number in range(KEYS):
+        client.ask(f"SET {prefix}{number} value{number}")
+    cluster.advance(200)
+
+
+def save(node: VirtualNode) -> object:
+    client = node.client().send("SAVE")
+    for _ in range(50):
+        node.cluster.advance(100)
+        if replies := client.take():
+            return replies[0]
+    raise AssertionError("SAVE has no reply")
+
+
+def saved(cluster: Cluster, name: str = "node1") -> VirtualNode:
+    """Start a cluster that node1 leads, and return a node whose snapshot has all keys."""
+    cluster.boot().elect("node1")
+    fill(cluster)
+    assert save(cluster.nodes[name]) == b"OK"
+    return cluster.nodes[name]
+
+
+def scrub(node: VirtualNode) -> None:
+    node.settings.disk.scrub_interval_s = 1
+    node.cluster.advance(6_000)
+    assert node.persistence.status().scrubbed_s
+
+
+def assert_repaired(node: VirtualNode) -> None:
+    """Check that the node has counted damage, and that a restart finds all data and no damage."""
+    cluster = node.cluster
+    assert node.persistence.status().damage_count == 1
+    assert not node.persistence.status().is_damaged
+    digest = slot_codec.digest_of_keyspace(node.keyspace)
+    cluster.crash(node.id)
+    node = cluster.boot(node.id).nodes[node.id]
+    scrub(node)
+    assert slot_codec.digest_of_keyspace(node.keyspace) == digest
+    assert node.persistence.status().damage_count == 0
+
+
+@pytest.mark.parametrize(("size", "name"), [(1, "node1"), (3, "node2")])
+def test_idle_node_repairs_its_snapshot(
+    make_cluster: Maker, caplog: pytest.LogCaptureFixture, size: int, name: str
+) -> None:
+    node = saved(make_cluster(size), name)
+    damage_snapshot(node)
+    scrub(node)
+    assert "is damaged (checksum)" in caplog.text
+    assert "the damage is repaired" in caplog.text
+    assert_repaired(node)
+
+
+@pytest.mark.parametrize("has_new_entries", [False, True])
+def test_save_relies_on_no_unchecked_chunk(make_cluster: Maker, has_new_entries: bool) -> None:
+    node = saved(make_cluster(1, snapshot=NO_TAIL))
+    damage_snapshot(node)
+    if has_new_entries:
+        node.client().ask("SET other 1")
+    assert save(node) == b"OK"
+    assert_repaired(node)
+
+
+def test_save_fails_if_no_leader_can_log_the_entry_for_a_repair(make_cluster: Maker) -> None:
+    node = saved(make_cluster(3), "node2")
+    damage_snapshot(node)
+    node.cluster.isolate("node2")
+    assert "the snapshot is damaged" in str(save(node))
+
+
+def test_suspect_state_replaces_no_snapshot(make_cluster: Maker) -> None:
+    node = saved(make_cluster(3), "node2")
+    fill(node.cluster, "more")
+    node.cluster.isolate("node2")
+    node.state_machine.set_suspect(node.state_machine.applied)
+    damage_snapshot(node)
+    scrub(node)
+    assert node.persistence.status().is_damaged
+
+
+def test_backup_that_meets_damage_fails_and_starts_the_repair(make_cluster: Maker) -> None:
+    node = saved(make_cluster(1))
+    client = node.client()
+    client.ask("IRONKV BACKUP")
+    node.cluster.advance(100)
+    damage_snapshot(node)
+    client.raw(encode([b"IRONKV", b"RECORDS", b"%d" % node.state_machine.applied, b""]))
+    assert "repeat the backup" in str(client.ask("PING"))
+    node.cluster.advance(2_000)
+    assert_repaired(node)
+
+
+@pytest.mark.parametrize("damaged", ["snapshot", "entry", "term"])
+def test_leader_that_meets_damage_still_brings_a_follower_up_to_date(
+    make_cluster: Maker, damaged: str
+) -> None:
+    cluster = make_cluster(3, snapshot=NO_TAIL if damaged == "snapshot" else {})
+    leader = saved(cluster)
+    shared = leader.journal.last_index
+    cluster.crash("node3")
+    fill(cluster, "more")
+    leader.core.log.trim(0)
+    if damaged == "snapshot":
+        save(leader)
+        cluster.advance(10_000)
+        damage_snapshot(leader)
+    elif damaged == "entry":
+        damage_entry(leader, shared + 10)
+    else:
+        damage_entry(leader, shared, TERM_AT)
+    cluster.boot("node3").advance(5_000)
+    assert len(cluster.nodes["node3"].keyspace.database(0)) == 2 * KEYS
+    assert_repaired(leader)
+
+
+@pytest.mark.parametrize("offset", [0, TERM_AT, -1])
+@pytest.mark.parametrize("back", [0, 5])
+def test_damaged_entry_is_trimmed(make_cluster: Maker, back: int, offset: int) -> None:
+    node = saved(make_cluster(1))
+    fill(node.cluster, "more")
+    damage_entry(node, node.journal.last_index - back, offset)
+    scrub(node)
+    assert_repaired(node)
+
+
+def test_archive_does_not_keep_a_damaged_entry(make_cluster: Maker) -> None:
+    """The uploader reports a gap when the journal begins after its position."""
+    node = saved(make_cluster(1))
+    marks = node.parts.archives.marks
+    marks.report("archive", 9, 9)
+    node.core.log.trim(0)
+    damage_entry(node, 10)
+    marks.packed_entries(10)
+    node.cluster.advance(1_000)
+    assert marks.first_index == 12
+    assert_repaired(node)
+
+
+def test_damaged_entry_that_is_not_applied_stops_a_node_without_a_copy(make_cluster: Maker) -> None:
+    cluster = make_cluster(3)
+    node = saved(cluster)
+    cluster.isolate("node1")
+    node.client().ask("SET unconfirmed 1")
+    cluster.crash("node1")
+    node = cluster.boot("node1").nodes["node1"]
+    damage_entry(node, node.journal.last_index)
+    with pytest.raises(DamagedEntry):
+        scrub(node)
+    cluster.crash("node1")
+    with pytest.raises(DamagedEntry):
+        cluster.boot("node1")
+
+
+@pytest.mark.parametrize("at", [20, START + 20, 200 * PAGE], ids=["header", "record", "free page"])
+def test_write_ahead_log_is_written_again(make_cluster: Maker, at: int) -> None:
+    node = saved(make_cluster(1))
+    for copy in (0, PAGE):
+        flip(node.journal.path / "wal", at + copy)
+    scrub(node)
+    assert_repaired(node)
+
+
+def test_snapshot_that_is_replaced_during_its_check_is_not_damaged(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store, "CHECK_RECORDS", 1)
+    node = saved(make_cluster(1, snapshot=NO_TAIL))
+    node.settings.disk.scrub_interval_s = 1
+    for _ in range(8):
+        fill(node.cluster)
+        assert save(node) == b"OK"
+    assert node.persistence.status().damage_count == 0
+
+
+@pytest.mark.parametrize("seed", range(scaled(40, in_ci=2)))
+@pytest.mark.parametrize("table", ["images", "manifests", "entries", "node"])
+def test_random_bit_of_a_key_or_a_record(make_cluster: Maker, table: str, seed: int) -> None:
+    chance = random.Random(f"{table} {seed}")
+    node = saved(make_cluster(1))
+    fill(node.cluster, "more")
+    node.persistence.writer._trim()
+    file, records = records_of(node, table)
+    key, record = chance.choice(records)
+    offset = chance.randrange(len(key)) if seed % 2 else len(key) + chance.randrange(len(record))
+    flip_in(file, key + record, offset, chance.randrange(8))
+    scrub(node)
+    assert_repaired(node)
