@@ -24,7 +24,7 @@ import uvloop
 from ironkv import exit_status
 from ironkv.config.command_line import describe
 from ironkv.config.settings import ConfigError, Settings
-from ironkv.config.sources import load
+from ironkv.config.sources import load_here
 from ironkv.errors import Fault
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.system import log_format
@@ -50,11 +50,15 @@ def serve(arguments: Sequence[str], program: str) -> int:
         return 0
     os.umask(0o077)  # journal, snapshots and settings contain values and password hashes
     try:
-        settings = load(arguments, os.environ)
+        settings = load_here(arguments, os.environ)
         _refuse_data_of_redis(settings)
         _begin_log(settings)
     except ConfigError as error:
         return error.report(program)
+    directory = os.path.abspath(settings.node.data_dir)
+    logging.getLogger("ironkv").info(
+        "IronKV %s, pid %d, data directory %s", full_version(), os.getpid(), directory
+    )
     if settings.ignored:
         logging.warning("these directives have no effect in IronKV: %s", " ".join(settings.ignored))
     _warn_of_unused_data(settings)

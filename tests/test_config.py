@@ -513,3 +513,15 @@ def test_other_settings_cannot_be_changed() -> None:
     for key in set(keys(Settings)) - LIVE:
         with pytest.raises(ConfigError, match=f"{key}: cannot be changed while the node runs"):
             settings.change({key: settings.value(key)})
+
+
+@pytest.mark.parametrize(
+    "service", ["IRONKV", "IRONKV_CLUSTER", "IRONKV_SERVER", "IRONKV_NODE1", "IRONKV_HTTP"]
+)
+def test_the_variables_of_a_kubernetes_service_are_no_settings(service: str) -> None:
+    variables = {
+        "SERVICE_HOST": "10.0.0.11", "SERVICE_PORT": "6379", "SERVICE_PORT_REDIS": "6379",
+        "PORT": "tcp://10.0.0.11:6379", "PORT_6379_TCP": "tcp://10.0.0.11:6379", "PORT_6379_TCP_PROTO": "tcp",
+        "PORT_6379_TCP_PORT": "6379", "PORT_6379_TCP_ADDR": "10.0.0.11",
+    }  # fmt: skip
+    assert load([], {f"{service}_{name}": value for name, value in variables.items()}) == load([], {})

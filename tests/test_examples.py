@@ -141,7 +141,7 @@ class Terminal:
             done = self.run(command)
             fails = re.search("^[!✗] ", shown, re.MULTILINE) is not None
             assert done.returncode == int(fails), f"$ {command}\n{done.stdout}{done.stderr}"
-            if shown and command.startswith(("redis-cli", "python ")):
+            if shown and command.startswith(("redis-cli", "python ", "ironkv-dump")):
                 assert without_times(done.stdout) == without_times(shown), command
             else:
                 assert "(error)" not in done.stdout, command

@@ -1,4 +1,4 @@
-# Prometheus for an IronKV cluster, with its data beside that of the nodes:
+# Prometheus for the cluster of start_cluster.sh, with its data beside that of the nodes:
 #   prometheus --config.file=deploy/prometheus/prometheus.yml --storage.tsdb.path=data/prometheus
 global:
   scrape_interval: 10s
@@ -9,8 +9,8 @@ rule_files:
 
 scrape_configs:
   - job_name: ironkv
-    # If http.token is set, write it to a file beside this one:
-    # authorization:
-    #   credentials_file: ironkv-token
+    # The first start of the cluster creates this file. For another cluster, name a file with its http.token.
+    authorization:
+      credentials_file: ../../data/console.token
     static_configs:
       - targets: ["127.0.0.1:8379", "127.0.0.1:8381", "127.0.0.1:8383"]

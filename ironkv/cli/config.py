@@ -14,7 +14,7 @@ import tomlkit
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused
 from ironkv.config.settings import ConfigError, Settings
-from ironkv.config.sources import load
+from ironkv.config.sources import load, load_here
 from ironkv.config.validation import DEFAULT, SECRETS, keys, nest
 
 
@@ -61,7 +61,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _print(words: Sequence[str], *, as_json: bool) -> int:
-    settings = load(words, os.environ)
+    settings = load_here(words, os.environ)
     values = {key: msgspec.to_builtins(settings.value(key)) for key in keys(Settings)}
     values |= {key: "***" for key in SECRETS if values[key]}
     found = {key: {"value": values[key], "source": settings.sources.get(key, DEFAULT)} for key in values}

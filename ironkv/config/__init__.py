@@ -10,4 +10,5 @@ redis_conf    the syntax of redis.conf
 directives    what each directive of Redis means here
 command_line  the arguments of `ironkv serve`
 sources       command line, environment and file, in their precedence
+local_cluster what `ironkv cluster start` adds to them
 """

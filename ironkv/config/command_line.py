@@ -65,7 +65,8 @@ def describe(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cluster",
         action="store_true",
-        help="run in a cluster; without a file, as one of the local nodes node1, node2 and node3",
+        help="run in a cluster; without a file, as one of the local nodes node1, node2 and node3. In the "
+        "directory of `ironkv cluster start`, the node gets its file and the secret from there",
     )
 
 

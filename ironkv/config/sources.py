@@ -9,13 +9,14 @@ from __future__ import annotations
 import contextlib
 import difflib
 import json
+import re
 import sys
 import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from ironkv.config import redis_conf
+from ironkv.config import local_cluster, redis_conf
 from ironkv.config.command_line import parse_arguments
 from ironkv.config.directives import Translation
 from ironkv.config.redis_conf import Directive
@@ -46,6 +47,35 @@ REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
 """What a redis.conf means if it has no `bind` or no `dir`. The other defaults of Redis are IronKV's, too."""
 FILE_MAX: Final = 1 << 20
 """Maximum bytes of a settings file. The stock redis.conf has a tenth of that."""
+_SERVICE_LINK: Final = re.compile(
+    r"\w+_(SERVICE_(HOST|PORT)\w*=|PORT_\d+_(TCP|UDP|SCTP)\w*=|PORT=(tcp|udp|sctp)://)"
+)
+"""Start of a `NAME=value` that Kubernetes sets for each Service, such as `ironkv` or `ironkv-cluster`."""
+
+
+def load_here(argv: Sequence[str], environ: Mapping[str, str], directory: Path = Path()) -> Settings:
+    """Return the settings of a node that starts in `directory`. Raises ConfigError.
+
+    They are those of `load`, unless the node belongs to a local cluster there. It then also gets its file,
+    the secret and the token, as if `ironkv cluster start` had started it.
+    """
+    settings = load(argv, environ)
+    node = settings.node
+    file = local_cluster.node_file(directory, node.id)
+    has_usual_data = Path(node.data_dir) == Path("data", node.id)
+    if file is None or not (settings.cluster.enabled and has_usual_data) or parse_arguments(argv)[0] == "-":
+        return settings
+    if not settings.config_file:
+        argv = [str(file), *argv]
+        settings = load(argv, environ)
+    shared = local_cluster.mode_variables(directory)
+    secret = directory / local_cluster.SECRET
+    if secret.exists() and not (settings.cluster.secret or settings.cluster.secret_file):
+        shared["IRONKV_CLUSTER_SECRET_FILE"] = str(secret)
+    token = directory / local_cluster.TOKEN
+    if token.exists() and not settings.http.token:
+        shared["IRONKV_HTTP_TOKEN"] = token.read_text().strip()
+    return load(argv, {**shared, **environ})
 
 
 def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
@@ -105,7 +135,7 @@ def _environment(environ: Mapping[str, str]) -> Layer:
     sources: dict[str, str] = {}
     for variable, text in sorted(environ.items(), reverse=True):  # IRONKV_LOG beats IRONKV_LOG_LEVEL
         section, _, name = variable.removeprefix("IRONKV_").lower().partition("_")
-        if not variable.startswith("IRONKV_") or not text:
+        if not variable.startswith("IRONKV_") or not text or _SERVICE_LINK.match(f"{variable}={text}"):
             continue
         if (section, name) == ("log", ""):
             name = "level"

@@ -16,7 +16,21 @@ from ironkv.errors import Fault, NotAvailable
 from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
-from ironkv.raft.messages import BATCH, FOLLOWER, LEADER, Entry, Message, Persist, Role, WriteId
+from ironkv.raft.messages import (
+    BATCH,
+    FOLLOWER,
+    LEADER,
+    Entry,
+    Message,
+    Persist,
+    PreVote,
+    PreVoteReply,
+    Role,
+    TimeoutNow,
+    Vote,
+    VoteReply,
+    WriteId,
+)
 from ironkv.replication.driver_env import DriverEnv, DriverTransport
 from ironkv.replication.peers.probes import LEADER_LIMIT_S
 from ironkv.replication.proposals import Proposals
@@ -47,6 +61,7 @@ TICK_AGAIN_MS: Final = 25.0
 """Interval in ms while ticks are needed. Each frees only 1,000 keys, and a million may have expired."""
 STORE_COMMIT_MS: Final = 1_000.0
 """Time in ms for which the commit index must stand still before it gets a journal write of its own."""
+_OF_ELECTIONS: Final = frozenset({PreVote, PreVoteReply, Vote, VoteReply, TimeoutNow})
 
 
 class Driver:
@@ -117,6 +132,8 @@ class Driver:
     def received(self, messages: Iterable[Message], now: float) -> None:
         """Handle messages from a peer. `now` is the time of the steady clock in ms."""
         for message in messages:
+            if type(message) in _OF_ELECTIONS:
+                log.debug("election: received %r", message)
             self.core.step(message, now)
             if message.sender == self.core.leader and now > self._progress_at:
                 self._progress_at = now
@@ -422,6 +439,8 @@ class Driver:
                 if leads and ready.persist is not None:
                     self._persist(ready.persist, now)
                 if ready.messages:
+                    if core.leader is None:
+                        _log_election(ready.messages)
                     self._transport.send(ready.messages, self.clock.now_ms(now) if leads else 0)
                 if ready.reads:
                     reads.end(ready.reads)
@@ -533,3 +552,9 @@ class Driver:
         if not leads:
             self.proposals.refuse(self._not_leader())
         self._env.role_changed()
+
+
+def _log_election(sent: Iterable[Message]) -> None:
+    for message in sent:
+        if type(message) in _OF_ELECTIONS:  # other messages may hold the values of keys
+            log.debug("election: sending %r", message)

@@ -156,7 +156,8 @@ class Persistence:
         self._receiving = SnapshotReceiver(self, self.snapshots, self._before_replacing, self._install)
         self.refetching = StateRefetch(self, machine, path, self.journal, self.snapshots)
         self.requests = SnapshotRequests(self.snapshots)
-        space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, settings.journal.map_size)
+        mapped = int(self.journal.view()["bytes_mapped"])
+        space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, mapped)
         self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
         self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots)
         self._waiting: list[ReplyFuture] = []
@@ -269,6 +270,10 @@ class Persistence:
         self.compaction.begun(self._env.steady_ms())
         self._begun_changes = self._machine.keyspace.counters.changes
         log.info("taking a snapshot at entry %d", self._machine.applied)
+        log.debug(
+            "the last snapshot is at entry %d, and the journal has the entries %d to %d",
+            self.compaction.snapshot_index, self.journal.first_index, self.journal.last_index,
+        )  # fmt: skip
         self._arm()
         return True
 
@@ -440,12 +445,14 @@ class Persistence:
         """Handle part of a snapshot transfer from a peer. Raises Damaged if it is invalid."""
         match content:
             case [transfer.OFFER, int(index), bytes(manifest)] if peer == self._env.leader():
+                log.debug("%s offers snapshot %d", peer, index)
                 held = self.refetching.wanted - 1 if self.refetching.wanted else self._machine.applied
                 self._receiving.offered(peer, index, manifest, held, self._env.driver.core.term)
             case [transfer.WANT, int(index)] if peer in self._env.driver.core.configuration.everybody:
                 if index <= self._machine.applied + 1 and not self.refetching.active:
                     self.requests.add(peer, index, self._env.steady_ms())
             case [transfer.FETCH, int(index), bytes(after)]:
+                log.debug("%s fetches a part of snapshot %d", peer, index)
                 self._sending.fetched(peer, index, after)
             case [transfer.RECORDS, int(index), bytes(after), list(pairs), int(more)]:
                 self._receiving.received(peer, index, after, pairs, more)

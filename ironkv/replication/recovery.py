@@ -64,8 +64,24 @@ async def recover(
                 return False
     loaded.share, loaded.took_s = 1.0, clock.boot_s() - started
     group.replayed = group.persistence.journal.last_index
-    log.info("recovered entry %d in %.2f s", group.machine.applied, loaded.took_s)
+    _log_result(group)
     return True
+
+
+def _log_result(group: Group) -> None:
+    persistence = group.persistence
+    snapshot = persistence.compaction.snapshot_index
+    applied = group.machine.applied
+    log.info(
+        "recovered in %.2f s: %s, %d entries replayed, %d keys at entry %d",
+        persistence.progress.took_s,
+        f"snapshot {snapshot}" if snapshot else "no snapshot",
+        applied - snapshot,
+        sum(database.key_count() for database in group.keyspace.used()),
+        applied,
+    )
+    if later := persistence.journal.last_index - applied:
+        log.info("the journal has %d more entries, which are applied once a leader has committed them", later)
 
 
 class Recovery:
@@ -90,6 +106,11 @@ class Recovery:
         machine = self._machine
         machine.membership = 0, self._directory.first
         newest = self._chosen()
+        log.debug(
+            "the journal has the entries %d to %d, commit index %d, term %d and a vote for %s; snapshots: %s",
+            journal.first_index, journal.last_index, journal.commit, journal.term_now,
+            journal.voted_for or "nobody", [each.index for each in self._snapshots.manifests],
+        )  # fmt: skip
         loaded = self._snapshot_share(newest)
         if newest is not None:
             for done in self._load(newest):
@@ -172,9 +193,14 @@ class Recovery:
         if self._relocation.is_active and active.voters and configured.voters:
             return  # the settings may name members that were added while this node was down
         held, given = (sorted(each.everybody) for each in (active, configured))
+        remedy = "Members can only change while the cluster runs (RAFT ADD, RAFT REMOVE)"
+        if not given:
+            remedy = (
+                "Give a single server a directory of its own with --dir, or start this member with its file"
+            )
         raise Fault(
             f"data directory {self._directory.path} belongs to members {held}, but the settings name "
-            f"{given}. Members can only change while the cluster runs (RAFT ADD, RAFT REMOVE)"
+            f"{given}. {remedy}"
         )
 
     def _chosen(self) -> Manifest | None:

@@ -63,7 +63,9 @@ class DataDirectory:
             path.mkdir(parents=True, exist_ok=True)
             self._locks = locked(path, make=True)
         except BlockingIOError as error:
-            raise Fault(f"data directory {path} is in use by another process") from error
+            raise Fault(
+                f"data directory {path} is in use by another process: choose another with --dir"
+            ) from error
         except OSError as error:
             raise Fault(f"data directory {path}: {error.strerror}") from error
         try:
@@ -99,7 +101,8 @@ class DataDirectory:
         for key, value in mine.items():
             if found.get(key) != value:
                 raise Fault(
-                    f"data directory {self.path} belongs to {key} {found.get(key)!r}, this is {key} {value!r}"
+                    f"data directory {self.path} belongs to {key} {found.get(key)!r}, this is {key} "
+                    f"{value!r}. Correct the settings, or choose another directory with --dir"
                 )
         try:
             self.first = first_of(found)

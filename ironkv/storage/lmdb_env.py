@@ -10,6 +10,7 @@ commits write every page again that they use.
 
 from __future__ import annotations
 
+import mmap
 import os
 import shutil
 from pathlib import Path
@@ -20,7 +21,11 @@ from ironkv.storage.flush import sync_directory, sync_own_name
 
 
 def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool) -> lmdb.Environment:
-    """Open the environment in the directory `path`. Raises lmdb.Error or OSError."""
+    """Open the environment in the directory `path`. Raises lmdb.Error or OSError.
+
+    It can grow to `map_size` bytes, or to less if the address space is too small for that.
+    """
+    map_size = _fitting(map_size, path / "data.mdb")
     if not readonly and not (path / "data.mdb").exists():
         _make(path, map_size, tables)
     environment = lmdb.open(
@@ -33,6 +38,23 @@ def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: 
         # have a commit that the disk does not have, and this node would soon acknowledge it as durable.
         environment.sync(True)
     return environment
+
+
+def _fitting(map_size: int, file: Path) -> int:
+    """Halve a map's size until it takes at most a quarter of the largest free range of addresses.
+
+    Many ARM boards have only 512 GiB of addresses, and `ulimit -v` may allow far fewer. The heap and the
+    other environments need some, too. An existing file always gets room to double.
+    """
+    least = max(2 * file.stat().st_size if file.exists() else 0, 16 << 20)
+    while map_size // 2 >= least:
+        try:
+            mmap.mmap(-1, 4 * map_size, flags=mmap.MAP_PRIVATE, prot=0).close()
+        except (OSError, OverflowError):
+            map_size //= 2
+        else:
+            break
+    return map_size
 
 
 def _make(path: Path, map_size: int, tables: tuple[bytes, ...]) -> None:

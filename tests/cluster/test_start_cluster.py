@@ -569,3 +569,32 @@ def test_status_shows_the_proxy_above_the_verdict(capsys: pytest.CaptureFixture[
     proxy = status.ProxyRow(LocalProxy(7006, node, node.directory), 1, is_listening=True, is_up=True)
     status.print_table([status.Row(node, None, None)], proxy)
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["node1", "proxy", "✗"]
+
+
+@pytest.mark.system
+def test_a_node_that_is_started_by_hand_joins_the_others(script: Script, tmp_path: Path) -> None:
+    cluster = script.cluster
+    node = cluster["node1"]
+    serve = [sys.executable, "-m", "ironkv"]
+    assert f"ironkv-dump {os.path.relpath(node.data_dir, '/')}" in script.run("start").stdout
+    cluster.write("SET", "a", "1")
+    cluster.wait_until_level()
+    for _ in ("while the node runs", "once it is stopped"):
+        alone = [*serve, "--port", "0"]
+        refused = subprocess.run(alone, cwd=cluster.directory, capture_output=True, text=True, timeout=60)
+        assert "--dir" in refused.stderr.splitlines()[-1]
+        node.stop()
+
+    log = tmp_path / "by-hand.log"
+    words = [*serve, "--cluster", "--node-id", "node1", "--loglevel", "debug", "--logfile", str(log)]
+    with subprocess.Popen(words, cwd=cluster.directory) as process:
+        try:
+            wait_for(lambda: (facts := node.facts()) and facts.all.get("raft_leader"), "it has joined")
+            assert script.run("status").returncode == 0
+            cluster.write("RAFT", "TRANSFER", "node1")
+            wait_for(lambda: "election: received VoteReply" in log.read_text(), "it logs its election")
+        finally:
+            process.kill()
+    text = log.read_text()
+    assert re.search(rf"IronKV \d\S+, pid {process.pid}, data directory {node.data_dir}", text)
+    assert re.search(r"no snapshot, \d+ entries replayed, 1 keys", text)

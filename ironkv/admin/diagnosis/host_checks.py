@@ -70,7 +70,7 @@ def _limits(node: NodeStatus) -> Iterator[Finding]:
     if space >= 0:
         yield warning(
             "limits",
-            f"{node.id}'s address space is limited to {size(space)}, but the journal maps all of journal.map_size. Remove "
+            f"{node.id}'s address space is limited to {size(space)}, which also limits the size of its files. Remove "
             "the limit (ulimit -v)",
         )
 

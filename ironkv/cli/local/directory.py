@@ -23,14 +23,13 @@ from ironkv.admin.local.nodes import HTTP_ABOVE, Node, NodeFileSettings
 from ironkv.admin.local.processes import port_is_free
 from ironkv.admin.local.proxy import LocalProxy
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.config import local_cluster
 from ironkv.system.process_info import port_holder
 
 VARIABLE: Final = "IRONKV_START_DIR"
 DEFAULT: Final = Path("ironkv-cluster")
 SECRET_FILE: Final = "IRONKV_CLUSTER_SECRET_FILE"
 TOKEN: Final = "IRONKV_HTTP_TOKEN"
-MODE: Final = "IRONKV_SERVER_ON_FOLLOWER_WRITE"
-SHARDED: Final = "IRONKV_CLUSTER_SHARDED"
 HOST: Final = "127.0.0.1"
 PORT_MAX: Final = 65535
 PROXY_ABOVE: Final = 1000
@@ -73,12 +72,12 @@ class ClusterDirectory:
     @property
     def forward_mark(self) -> Path:
         """File that `start --forward` leaves, so that a node that is started later forwards, too."""
-        return self.path / "data" / "forward"
+        return self.path / local_cluster.FORWARD
 
     @property
     def sharded_mark(self) -> Path:
         """File which says that the nodes with the same `cluster.name` are a shard."""
-        return self.path / "config" / "sharded"
+        return self.path / local_cluster.SHARDED
 
     @property
     def formed_mark(self) -> Path:
@@ -208,7 +207,7 @@ class ClusterDirectory:
     @property
     def token_file(self) -> Path:
         """File with the token of the console, if `start` has created one."""
-        return self.path / "data" / "console.token"
+        return self.path / local_cluster.TOKEN
 
     def share_token(self, cluster: NodeSet) -> str:
         """Pass the console's token to the nodes in their environment, and return it.
@@ -233,16 +232,15 @@ class ClusterDirectory:
 
     def share_mode(self, cluster: NodeSet) -> None:
         """Pass `--forward` or `--shards` to the nodes in their environment, which overrides their files."""
-        for mark, given in ((self.forward_mark, {MODE: "forward"}), (self.sharded_mark, {SHARDED: "true"})):
-            if mark.exists():
-                for node in cluster.nodes:
-                    node.environment = {**(node.environment or os.environ), **given}
+        if given := local_cluster.mode_variables(self.path):
+            for node in cluster.nodes:
+                node.environment = {**(node.environment or os.environ), **given}
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
         """Lock the directory, so that only one start or stop runs at a time."""
         (self.path / "data").mkdir(exist_ok=True)
-        with (self.path / "data" / "start_cluster.lock").open("w") as lock:
+        with (self.path / local_cluster.LOCK).open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
 
@@ -341,7 +339,7 @@ def share_secret(cluster: NodeSet, *, make: bool) -> None:
     elsewhere = members - {node.id for node in cluster.nodes}
     if given or not members or any(node.settings.has_secret for node in cluster.nodes):
         return
-    path = cluster.nodes[0].directory / "data" / "cluster.secret"
+    path = cluster.nodes[0].directory / local_cluster.SECRET
     if not path.exists():
         if not make or elsewhere or any(map(_has_run, cluster.nodes)):
             return

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
+import shutil
 import sys
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 from ironkv import exit_status
 from ironkv.admin.client.connection import ErrorReply
@@ -53,6 +56,7 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
             logs = directory.command("logs")
             print(f"✗ no leader within {START_TIMEOUT:g} s: see `{logs}`", file=sys.stderr)
     _print_console(absent[0], token)
+    _print_tools(absent[0])
 
 
 def _launch(directory: ClusterDirectory, cluster: NodeSet, nodes: Sequence[Node]) -> str:
@@ -161,6 +165,19 @@ def _print_console(node: Node, token: str) -> None:
         host = f"[{settings.host}]" if ":" in settings.host else settings.host
         fragment = f"#token={token}" if token else ""
         print(f"· the console is at http://{host}:{settings.http_port}/{fragment}")
+
+
+def _print_tools(node: Node) -> None:
+    """Say how to inspect a node's data. start_cluster.sh installs the tools outside of the PATH."""
+    installed = Path(sys.executable).with_name("ironkv-dump")
+    is_hidden = installed.exists() and shutil.which(installed.name) != str(installed)
+    program = _short(installed) if is_hidden else installed.name
+    print(f"· once a node is stopped, this shows its data: {shlex.join([program, _short(node.data_dir)])}")
+
+
+def _short(path: Path) -> str:
+    """Return a path relative to the working directory, if it lies below that."""
+    return os.path.relpath(path) if path.is_relative_to(Path.cwd()) else str(path)
 
 
 def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:

@@ -10,7 +10,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.config.settings import ConfigError, Settings
-from ironkv.config.sources import load
+from ironkv.config.sources import load_here
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.raft.messages import EntryKind
 from ironkv.storage.relocation_record import RelocationRecord, write_relocation
@@ -44,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
         add_arguments(parser)
         parser.parse_words(words)
     try:
-        settings = load([word for word in words if word != "--json"], os.environ)
+        settings = load_here([word for word in words if word != "--json"], os.environ)
     except ConfigError as error:
         return error.report(options.program)
     if not settings.cluster.enabled:

@@ -21,6 +21,10 @@ TABS: Final = ("/", "/keys", "/indexes", "/commands", "/cluster", "/shell")
 """Addresses of the console's tabs. All of them serve the same static page."""
 PAGE: Final = ("/console/",)
 """Prefix of the console's static files, which hold no data. The page fetches the data with the token."""
+NEEDS_TOKEN: Final = (
+    "this request needs the token from the setting http.token, in the header `Authorization: Bearer TOKEN`. "
+    "start_cluster.sh and `ironkv cluster start` keep it in the file data/console.token\n"
+)
 
 
 def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
@@ -43,7 +47,7 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
                 if given:
                     source.note_wrong_token(f"console:{request.remote}")
                 raise web.HTTPUnauthorized(
-                    text="this request needs the token from the setting http.token\n",
+                    text=NEEDS_TOKEN,
                     headers={"WWW-Authenticate": 'Bearer realm="ironkv"'},
                 )
         elif path.startswith("/api/"):

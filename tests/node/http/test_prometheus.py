@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.config import local_cluster
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.node.http.conftest import TOKEN, get
 from tests.programs import PROMETHEUS, PROMTOOL
@@ -51,7 +52,7 @@ def test_every_alert_is_documented() -> None:
 @pytest.mark.system
 def test_prometheus_accepts_configuration_and_rules() -> None:
     for command in (
-        ("check", "config", "prometheus.yml"),
+        ("check", "config", "--syntax-only", "prometheus.yml"),
         ("check", "rules", "ironkv-alerts.yml"),
         ("test", "rules", "ironkv-alerts-test.yml"),
     ):
@@ -62,26 +63,26 @@ def test_prometheus_accepts_configuration_and_rules() -> None:
 
 
 @pytest.mark.system
-def test_a_real_prometheus_scrapes_all_nodes(watched: Cluster, tmp_path: Path) -> None:
-    scrape(watched, RULES.parent / "prometheus.yml", tmp_path)
-
-
-@pytest.mark.system
-def test_prometheus_of_the_compose_file_sends_the_token(tmp_path: Path) -> None:
+@pytest.mark.parametrize("folder", ["prometheus", "docker/monitoring"])
+def test_a_real_prometheus_scrapes_nodes_that_need_the_token(folder: str, tmp_path: Path) -> None:
     settings = {"http": {"enabled": True, "token": TOKEN}}
     with Cluster(1, parent=tmp_path, settings=settings) as guarded:
-        scrape(guarded, DEPLOY / "docker" / "monitoring" / "prometheus.yml", tmp_path)
+        scrape(guarded, DEPLOY / folder / "prometheus.yml", tmp_path)
 
 
-def scrape(cluster: Cluster, settings: Path, directory: Path) -> None:
+def scrape(cluster: Cluster, settings: Path, checkout: Path) -> None:
     """Run Prometheus with these settings, and wait until it has metrics of all nodes.
 
     Only the nodes' addresses and the intervals differ from the settings.
     """
     targets = json.dumps([f"127.0.0.1:{node.settings.http_port}" for node in cluster.nodes])
     text = re.sub(r"targets: .*", f"targets: {targets}", settings.read_text().replace("10s", "1s"))
-    (directory / "token").write_text(TOKEN)
-    (directory / "prometheus.yml").write_text(text.replace("/run/secrets/http-token", "token"))
+    directory = checkout / "deploy" / "prometheus"
+    directory.mkdir(parents=True)
+    token = checkout / local_cluster.TOKEN
+    token.parent.mkdir()
+    token.write_text(f"{TOKEN}\n")
+    (directory / "prometheus.yml").write_text(text.replace("/run/secrets/http-token", str(token)))
     shutil.copy(RULES, directory)
     (port,) = free_ports(1)
     command = [

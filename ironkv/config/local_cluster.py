@@ -1,0 +1,40 @@
+"""Files in the directory of a local cluster, which `ironkv cluster start` creates.
+
+That command passes their contents to its nodes in the environment. A node that is started by hand in the same
+directory reads them itself, or the others would reject it. This module needs only the standard library.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+LOCK: Final = Path("data/start_cluster.lock")
+SECRET: Final = Path("data/cluster.secret")
+TOKEN: Final = Path("data/console.token")
+FORWARD: Final = Path("data/forward")
+SHARDED: Final = Path("config/sharded")
+
+
+def node_file(directory: Path, node_id: str) -> Path | None:
+    """Return the settings file of a node, if this user has started a cluster with that node in the directory.
+
+    In a directory such as /tmp, another user could otherwise choose the node's settings and secrets.
+    """
+    file = directory / "config" / f"{node_id}.toml"
+    try:
+        is_own = all((directory / each).lstat().st_uid == os.geteuid() for each in (LOCK, LOCK.parent))
+        return file if is_own and file.is_file() else None
+    except OSError:
+        return None
+
+
+def mode_variables(directory: Path) -> dict[str, str]:
+    """Return the environment variables for `--forward` and `--shards`, which override the nodes' files."""
+    variables = {}
+    if (directory / FORWARD).exists():
+        variables["IRONKV_SERVER_ON_FOLLOWER_WRITE"] = "forward"
+    if (directory / SHARDED).exists():
+        variables["IRONKV_CLUSTER_SHARDED"] = "true"
+    return variables
