@@ -46,11 +46,7 @@ class Host(Node):
         super().__init__(NodeFileSettings.read(file), directory, command=command, environment=environment)
 
     def set_weather(self, *, clock_ms: int = 0, sync_ms: int = 0, sync_fails: bool = False) -> None:
-        """Set the clock and disk faults. The file is written in place, because the node has it mapped."""
-        content = struct.pack("=qqq", clock_ms * 1_000_000, sync_ms * 1_000, sync_fails)
-        handle = os.open(self._weather, os.O_RDWR | os.O_CREAT, 0o644)
-        os.pwrite(handle, content, 0)
-        os.close(handle)
+        write_weather(self._weather, clock_ms=clock_ms, sync_ms=sync_ms, sync_fails=sync_fails)
 
     def wipe(self) -> None:
         """Delete the node's data. The node must not be running."""
@@ -75,6 +71,14 @@ class Host(Node):
         self.start()
 
 
+def write_weather(file: Path, *, clock_ms: int = 0, sync_ms: int = 0, sync_fails: bool = False) -> None:
+    """Set the clock and disk faults. The file is written in place, because the node has it mapped."""
+    content = struct.pack("=qqq", clock_ms * 1_000_000, sync_ms * 1_000, sync_fails)
+    handle = os.open(file, os.O_RDWR | os.O_CREAT, 0o644)
+    os.pwrite(handle, content, 0)
+    os.close(handle)
+
+
 def build_weather(directory: Path) -> None:
     """Compile the preloaded library. Raises NotAllowed without a compiler, and CalledProcessError."""
     subprocess.run(
@@ -87,6 +91,7 @@ def build_weather(directory: Path) -> None:
             str(directory / "weather.so"),
             str(HERE / "weather.c"),
             "-ldl",
+            "-pthread",
         ],
         check=True,
         capture_output=True,
