@@ -68,8 +68,13 @@ def join(settings: Settings) -> Configuration:
                 raise Fault(f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}")
             announced = me.announce_host or me.host, me.announce_port or me.port
             check_duplicate_id(me.id, {(me.host, me.port), announced}, maps(client.call("RAFT", "MEMBERS")))
+            address = Address(me.host, me.port, me.cluster_port)
             standby = ["STANDBY"] if settings.cluster.standby else []
-            client.call("RAFT", "ADD", me.id, me.host, me.port, me.cluster_port, *standby)
+            try:
+                client.call("RAFT", "ADD", me.id, *address, *standby)
+            except ErrorReply as error:
+                if error.code != "CLUSTERDOWN" or not _is_needed(client, me.id, address):
+                    raise
             members = maps(client.call("RAFT", "MEMBERS"))
     except (OSError, ErrorReply, ProtocolFault, tls.TlsError, KeyError, Fault) as error:
         message = f"--join {settings.cluster.join}: {error}"
@@ -79,6 +84,17 @@ def join(settings: Settings) -> Configuration:
         raise OSError(message) from error
     log.info("%s has joined the cluster through %s", me.id, settings.cluster.join)
     return parse_members(members)
+
+
+def _is_needed(client: Client, me: str, address: Address) -> bool:
+    """Return whether this node is one of only two voters, at this address, and so has lost its disk.
+
+    It need not be added then, and could not be: the other voter cannot lead until this one has started.
+    """
+    if not mapped(client.call("RAFT", "STATUS"))["last_index"]:  # the other node has no data either
+        return False
+    members = parse_members(maps(client.call("RAFT", "MEMBERS")))
+    return len(members.voters) == 2 and me in members.voters and (me, address) in members.addresses
 
 
 def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[str, Any]]) -> None:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 import os
-import shlex
 import signal
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,6 +21,7 @@ from typing import Any, Final
 from ironkv import exit_status
 from ironkv.state.machine.items import Item
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.storage.advice import how_to_skip
 from ironkv.system import clock
 
 log = logging.getLogger(__name__)
@@ -90,12 +90,11 @@ class StallWatch:
         work, number = _running(items, self._machine.replies)
         log.error(
             "entry %d has blocked this node for %d s, in %s. SIGTERM now ends the node at once. If the entry "
-            "blocks every node and does not end, stop all of them and skip it (docs/guides/repair.md): "
-            "ironkv skip %s --index %d%s",
+            "does not end, %s --index %d%s",
             self._index,
             STALL_S,
             work,
-            shlex.quote(str(self._directory.absolute())),
+            how_to_skip(self._directory),
             self._index,
             f" --item {number}" if number else "",
         )

@@ -13,7 +13,6 @@ Invariants between two calls
 from __future__ import annotations
 
 import logging
-import shlex
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -34,6 +33,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
+from ironkv.storage.advice import how_to_skip
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
@@ -174,12 +174,8 @@ class Persistence:
         """Return the fault with advice for the operator about the entry."""
         if isinstance(fault, TooOld):  # skipping the entry would lose acknowledged writes
             return Fault(f"entry {entry.index} cannot be applied: {fault}")
-        where = shlex.quote(str(self.directory.path.absolute()))
-        return Fault(
-            f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help and the entry "
-            "stops every node, stop all of them and skip it (docs/guides/repair.md): "
-            f"ironkv skip {where}"
-        )
+        advice = how_to_skip(self.directory.path)
+        return Fault(f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help, {advice}")
 
     @property
     def recovering(self) -> bool:

@@ -20,7 +20,7 @@ from ironkv.replication.group import Group
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.early_entries import EarlyEntries
 from ironkv.state.tables.registry import Tables
-from ironkv.storage.journal import AFTER_A_LOSS
+from ironkv.storage.advice import after_damage
 from ironkv.storage.snapshots.store import Damaged, Manifest
 from ironkv.system import clock
 from ironkv.system.progress import progress
@@ -31,10 +31,6 @@ SLICE_S: Final = 0.01
 REPORT_EVERY_S: Final = 2
 KEY_BYTES: Final = 40
 """Bytes of the journal that take as long to replay as one key of a snapshot takes to load."""
-REJOIN: Final = (
-    "Nothing was changed. While the other nodes are up and healthy, move this node's data directory away "
-    "and start it empty: it fetches everything from them"
-)
 
 
 async def recover(
@@ -192,8 +188,15 @@ class Recovery:
             return  # the node joined a running cluster, so its settings need not name the other members
         if self._relocation.is_active and active.voters and configured.voters:
             return  # the settings may name members that were added while this node was down
+        if index > 1 and active.voters == {self._settings.node.id} and configured.voters:
+            # `ironkv recover` has made the directory, and the settings are still those of the old cluster.
+            log.warning(
+                "this node is the only member, although cluster.nodes names others. They must join with "
+                "cluster.join (docs/guides/members.md#add-a-node)"
+            )
+            return
         held, given = (sorted(each.everybody) for each in (active, configured))
-        remedy = "Members can only change while the cluster runs (RAFT ADD, RAFT REMOVE)"
+        remedy = "Correct the settings. Members can only change while the cluster runs (`ironkv members`)"
         if not given:
             remedy = (
                 "Give a single server a directory of its own with --dir, or start this member with its file"
@@ -240,9 +243,14 @@ class Recovery:
             for each in self._snapshots.manifests
             if each.index < damaged.index and self._journal.first_index <= each.index + 1
         ]
+        advice = after_damage(self._directory.path)
         if older:
-            return f"{REJOIN}; or start it with --recover-snapshot {older[-1]}: the journal has the rest"
-        return REJOIN
+            # The flag deletes the later snapshots, from which `ironkv recover` could still save keys.
+            return (
+                f"{advice}. But first try an older snapshot, which loses nothing: copy the directory, and "
+                f"start the node once with --recover-snapshot {older[-1]}"
+            )
+        return advice
 
     def _reconcile(self, newest: Manifest | None) -> None:
         """Make the journal fit the snapshot (D1, D3). Raises Fault if entries are missing."""
@@ -255,24 +263,30 @@ class Recovery:
         if journal.first_index > index + 1:
             raise Fault(
                 f"the journal begins at entry {journal.first_index}, but the newest snapshot ends at "
-                f"{index}: the entries in between are missing. {REJOIN}"
+                f"{index}: the entries in between are missing. "
+                + after_damage(self._directory.path, can_salvage=False)
             )
         chosen_index = self._settings.snapshot.load_index
         if newest is not None and journal.hard is None and not (recovering or chosen_index):
             raise Fault(
-                f"the journal is missing, and no other node has the writes after snapshot {index}. Restore "
-                f"the journal, or continue without these writes: --recover-snapshot {index}"
+                f"the journal is missing, and had the only copy of the writes after snapshot {index}. Put it "
+                f"back, or continue without these writes: start once with --recover-snapshot {index}"
             )
         if newest is None and journal.loss and not others:
             raise Fault(
-                f"the journal {journal.path} is missing, and this node knows no other that has its writes. "
-                "Restore the journal or a backup, or move the data directory away to start empty"
+                f"the journal {journal.path} is missing, and may have been the only copy of the data. Put it "
+                "back or restore a backup, or move the data directory away to start empty"
             )
         # The lost entries of a cluster's only voter may have added members, so it must not simply continue.
         may_continue = newest is not None and bool(others or not self._settings.cluster.enabled)
         if mismatch and not (chosen_index and may_continue):
-            hint = f"; or continue from the newest snapshot: --recover-snapshot {index}"
-            raise Fault(f"{mismatch}. {AFTER_A_LOSS}{hint if may_continue else ''}")
+            advice = after_damage(self._directory.path)
+            if may_continue:  # this may empty the journal
+                advice += (
+                    ". To continue from the newest snapshot instead, copy the directory, and start the node "
+                    f"once with --recover-snapshot {index}"
+                )
+            raise Fault(f"{mismatch}. Acknowledged writes may be missing. {advice}")
         forgot = bool(mismatch and others)
         if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):
             log.info("the journal ends before snapshot %d or differs from it: emptying the journal", index)

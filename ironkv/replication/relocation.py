@@ -111,12 +111,15 @@ class Relocation:
         leader = group.leader()
         if group.leading or (leader is not None and group.links.online(leader)):
             return ""
-        moved = [
+        voters = self._book.rules.voters
+        moved = sorted(
             node
-            for node, where in sorted(self._book.configured.items())
-            if self._book.peers.get(node) not in (None, (where.host, where.cluster_port))
+            for node, where in self._book.addresses.items()
+            if node in voters
+            and self._book.configured.get(node, where) != where
             and not group.links.online(node)
-        ]
-        if not moved:
+        )
+        # A few differences are normal, because the settings need no change when a member is replaced.
+        if 2 * len(moved) <= len(voters):
             return ""
         return f"the log has other addresses than the settings for {', '.join(moved)}. {HOW_TO_RELOCATE}"

@@ -21,6 +21,7 @@ from isal.isal_zlib import crc32
 from ironkv.errors import DamagedEntry, Fault
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.tables.feature_level import TooOld
+from ironkv.storage.advice import KEEP_DIRECTORY
 
 ENTRY_FORMAT: Final = 1
 HARD_FORMAT: Final = 2
@@ -115,12 +116,7 @@ def verify_entry(index: int, record: Buffer, chain: int) -> int:
         crc = crc32(memoryview(record)[_CRC.size :], crc32(key_of(index), chain))
         if crc == crc_of(record):
             return crc
-    raise DamagedEntry(
-        index,
-        f"journal entry {index} is damaged (checksum). Nothing was changed. Only while all other nodes are "
-        "up and healthy, move this node's data directory away and start it empty: it fetches everything from "
-        "them (an emptied node has forgotten its acknowledgements and votes)",
-    )
+    raise DamagedEntry(index, f"journal entry {index} is damaged (checksum). {KEEP_DIRECTORY}")
 
 
 class Hard(NamedTuple):

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ironkv.errors import Fault
+from ironkv.storage.advice import GUIDE
 
 FULL_BYTES: Final = 1 << 20
 """Free bytes below which the disk counts as full: a commit that fails then has failed for lack of space."""
@@ -56,8 +57,7 @@ def _space(path: Path) -> os.statvfs_result:
     except FileNotFoundError:
         raise Fault(
             f"{path.absolute()} was deleted or moved while the node ran. If it was moved, move it back. "
-            "Otherwise start this node with an empty data directory, but only while all other nodes are up "
-            "and healthy: it fetches everything from them. A single node needs a backup"
+            f"Otherwise see {GUIDE} before you start the node again"
         ) from None
 
 

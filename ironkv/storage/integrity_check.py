@@ -18,6 +18,7 @@ from typing import Any, Final
 import lmdb
 
 from ironkv.errors import Fault
+from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import locked, release
 
 PARTS: Final = ("journal", "snapshots")
@@ -27,10 +28,6 @@ HEADER: Final = 16
 _META: Final = Struct("=IIQQI44s48sQQ")
 """Magic, version, address, map size, page size, two table descriptions, last page, transaction number."""
 TABLES_MAX: Final = 16
-WAY_OUT: Final = (
-    "Nothing was changed. Only while all other nodes are up and healthy, move this node's data "
-    "directory away and start it empty: it fetches everything from them. A single node needs a backup"
-)
 
 
 def check_files(directory: Path) -> None:
@@ -41,7 +38,7 @@ def check_files(directory: Path) -> None:
     for part in PARTS:
         file = directory / part / DATA
         if file.exists() and (why := _damage(file)):
-            raise Fault(f"{file} is damaged: {why}. {WAY_OUT}")
+            raise Fault(f"{file} is damaged: {why}. {after_damage(directory, can_salvage=False)}")
 
 
 def check_unlocked(directory: Path) -> None:

@@ -44,6 +44,7 @@ from ironkv.errors import DamagedEntry, Fault, IronKVError
 from ironkv.message_pack import FIRST_BYTES, pack_into, unpack
 from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
+from ironkv.storage.advice import after_damage
 from ironkv.storage.async_write import AsyncWriter
 from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.flush import flush_drive
@@ -74,11 +75,6 @@ CHECK_BYTES: Final = 1 << 20
 """Number of entries, and bytes, after which a step of a check for damage ends."""
 LOST_WRITES_MAX: Final = 1 << 32
 """Write numbers that are skipped after a loss, so that no remnant of a lost write looks newer."""
-AFTER_A_LOSS: Final = (
-    "This node may have lost acknowledged writes and its vote. Nothing was changed. While the other nodes "
-    "are up and healthy, move its data directory away and start it empty: it fetches everything from them. "
-    "Without other nodes, restore a backup, or keep what is left with `ironkv recover --accept-loss`"
-)
 
 
 class DiskFull(IronKVError):
@@ -207,7 +203,7 @@ class Journal:
 
     def _refuse_loss(self) -> None:
         if self.loss is not None and self.hard is not None:
-            raise Fault(f"{self.loss}. {AFTER_A_LOSS}")
+            raise Fault(f"{self.loss}. Acknowledged writes may be missing. {after_damage(self.path.parent)}")
 
     def has_lost_wal(self) -> bool:
         """Return whether the write-ahead log in use was deleted or moved. A crash would lose its records."""

@@ -27,14 +27,7 @@ def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
         cluster.kill_all()
         new = cluster.directory / "new"
         assert main(["recover", str(left.data_dir), "--into", str(new), "--cluster", "again", "--yes"]) == 0
-        file = left.settings.config
-        text = file.read_text().replace('name = "ironkv-throwaway"', 'name = "again"')
-        text = text.replace(f'data_dir = "data/{left.id}"', 'data_dir = "new"')
-        tables = text.split("[[cluster.nodes]]")
-        mine = next(table for table in tables[1:] if f'"{left.id}"' in table)
-        rest = tables[-1][tables[-1].index("[http]") :] if "[http]" in tables[-1] else ""
-        mine = mine.split("[http]")[0]
-        file.write_text(tables[0] + "[[cluster.nodes]]" + mine + rest)
+        left.command += ("--dir", str(new), "--cluster.name", "again")
         left.start()
         cluster.nodes = [left]
         found = cluster.write("LRANGE", "acknowledged", 0, -1)

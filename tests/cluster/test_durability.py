@@ -92,7 +92,7 @@ def test_follower_whose_write_ahead_log_was_cut_forms_no_majority(cluster: Clust
         wal.write_bytes(content)
         damaged.start()
         assert damaged.exit_status(30) == 70
-        assert "may have lost acknowledged writes" in damaged.log_tail(3)
+        assert "Acknowledged writes may be missing" in damaged.log_tail(3)
     shutil.rmtree(damaged.data_dir)
     cluster.start()
     with damaged.connect() as client:

@@ -38,15 +38,20 @@ def cluster_with_history(parent: Path, settings: Sections | None = None) -> Iter
     for node in cluster.nodes:
         node.command = COMMAND
     with cluster:
-        cluster.write("SET", "founded", 1)
-        _replace_node3(cluster)
-        cluster.write("SET", "replaced", 2)
-        _trim_journals(cluster)
-        cluster.write("SET", "trimmed", 3)
-        _fail_snapshots(cluster)
-        cluster.write("SET", "failed", 4)
-        cluster.wait_until_level()
+        give_history(cluster)
         yield cluster
+
+
+def give_history(cluster: Cluster, prefix: bytes = b"") -> None:
+    """Age three nodes that run `COMMAND` with `SETTINGS`. A `prefix` of the keys can choose their slot."""
+    cluster.write("SET", prefix + b"founded", 1)
+    _replace_node3(cluster)
+    cluster.write("SET", prefix + b"replaced", 2)
+    _trim_journals(cluster)
+    cluster.write("SET", prefix + b"trimmed", 3)
+    _fail_snapshots(cluster)
+    cluster.write("SET", prefix + b"failed", 4)
+    cluster.wait_until_level()
 
 
 def _replace_node3(cluster: Cluster) -> None:
@@ -94,11 +99,12 @@ def wait_for_vote(cluster: Cluster, node: str, vote: str = "voter") -> None:
     wait_for(lambda: votes(cluster).get(node) == vote, f"{node} is a {vote}")
 
 
-def assert_has_all_data(cluster: Cluster) -> None:
+def assert_has_all_data(cluster: Cluster, prefix: bytes = b"") -> None:
     """Check that the cluster accepts a write, and that each of its nodes has `KEYS`."""
-    cluster.write("SET", "repaired", "yes")
+    cluster.write("SET", prefix + b"repaired", "yes")
     cluster.wait_until_level()
     for node in cluster.nodes:
         with node.connect() as client:
             client.call("READONLY")
-            assert client.call("MGET", *KEYS, "repaired") == [*KEYS.values(), b"yes"], node.id
+            values = client.call("MGET", *(prefix + key for key in (*KEYS, b"repaired")))
+            assert values == [*KEYS.values(), b"yes"], node.id

@@ -397,7 +397,7 @@ def test_damaged_snapshot_stops_the_node_with_instructions(make_cluster: Maker) 
     applied = node.state_machine.applied
     damage(node, indexes[1])
     cluster.crash("node1")
-    with pytest.raises(Fault, match=rf"group \d+, of snapshot {indexes[1]} is damaged.*start it empty"):
+    with pytest.raises(Fault, match=rf"group \d+, of snapshot {indexes[1]} is damaged.*copy the directory"):
         cluster.boot("node1")
     # With the operator's permission: the previous snapshot, and the journal after it.
     cluster.snapshot["load_index"] = indexes[0]

@@ -145,7 +145,7 @@ def _most_are_down(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
     if any(node.waits_for_operator for node in up):
         return (
             "most voters do not answer at the addresses in the log. If they were moved, `ironkv relocate` loses "
-            "nothing. Otherwise start them, or see docs/guides/repair.md"
+            "nothing. Otherwise start them, or see docs/guides/repair.md#when-a-majority-is-lost-for-good"
         )
     state = "most voters are down"
     if not has_voters:
@@ -162,10 +162,17 @@ def _how_to_recover(up: Sequence[NodeStatus]) -> str:
     best = _most_current(up)
     if "shard_name" in best.info:
         return "see docs/guides/repair.md#with-shards"
+    if len(up) > 1:  # INFO lacks the term of the last entry, and the longest log may not be the newest
+        return (
+            "make a new cluster with `ironkv recover` from the node that has the newest log: "
+            "docs/guides/repair.md#when-a-majority-is-lost-for-good"
+        )
+    if best.is_recovering:
+        return f"restore a backup, because {best.id} has started without its data"
     directory = best.config.get("dir", "DIR")
     return (
         f"stop {best.id}, run `ironkv recover {directory} --into {directory}-new --cluster NEW_NAME`, and start it "
-        "alone with that directory and name. Writes that only the lost nodes had are lost "
+        "with the flags that this prints. Writes that only the lost nodes had are lost "
         "(docs/guides/repair.md#when-a-majority-is-lost-for-good)"
     )
 

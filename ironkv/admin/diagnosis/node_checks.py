@@ -58,6 +58,10 @@ def _difference(node: NodeStatus) -> str:
     return "" if text == "no" else text
 
 
+def _everywhere(node: NodeStatus) -> str:
+    return "" if node.is_alone else " on all nodes"
+
+
 def _loading(node: NodeStatus) -> Iterator[Finding]:
     if node.waits_for_operator:
         yield trouble("state", node.waits_for_operator)
@@ -68,7 +72,8 @@ def _loading(node: NodeStatus) -> Iterator[Finding]:
 def _warm_up(node: NodeStatus) -> Iterator[Finding]:
     work = node.info.get("ironkv_warming_up", "no")
     if work != "no" and not node.is_recovering:
-        yield trouble(WARM_UP, f"{node.id} is still {work} after its start. Do not restart another node yet")
+        advice = "" if node.is_alone else ". Do not restart another node yet"
+        yield trouble(WARM_UP, f"{node.id} is still {work} after its start{advice}")
 
 
 def _membership(node: NodeStatus) -> Iterator[Finding]:
@@ -104,7 +109,7 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
     reason = node.info.get("ironkv_writes_refused", "no")
     if reason != "no":
         if "maxmemory" in reason:
-            advice = "Delete keys, or raise maxmemory on all nodes"
+            advice = f"Delete keys, or raise maxmemory{_everywhere(node)}"
         elif "quota" in reason:
             advice = "Delete keys, or raise disk.quota in its settings and restart it"
         elif "map size" in reason:
@@ -144,18 +149,23 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
         yield warning(
             "memory",
             f"{node.id} uses {size(used)}, and as leader refuses writes from {size(limit)} on. Delete keys, "
-            "or raise maxmemory on all nodes",
+            f"or raise maxmemory{_everywhere(node)}",
         )
 
 
 def _storage(node: NodeStatus) -> Iterator[Finding]:
     if node.info.get("host_data_in_place") == "0":
+        remedy = "stop it, and make a new data directory with `ironkv restore`"
+        if any(member.get("vote") == "voter" for member in node.members if member["id"] != node.id):
+            remedy = (
+                "make sure that all other nodes are healthy, stop only this one, move what is left of its "
+                "data directory away, and start it: it copies the data from the leader"
+            )
         yield trouble(
             "data directory",
             f"files of {node.id} were deleted or moved while it runs, so it may lose its data when it stops. "
-            "If they were moved, move them back. Otherwise run `ironkv backup` now. Then stop only this "
-            "node, empty its data directory, and start it: it copies the data from the other nodes. A "
-            "single server needs `ironkv restore`",
+            "If they were moved, move them back. Otherwise run `ironkv backup` now. Once that has "
+            f"succeeded, {remedy}",
         )
     if node.info.get("rdb_last_bgsave_status") == "err":
         yield trouble(
@@ -196,14 +206,16 @@ def _progress(node: NodeStatus) -> Iterator[Finding]:
     if (waited_s := node.number("raft_unapplied_seconds")) >= STUCK_S:
         yield trouble(
             "writes",
-            f"writes have waited at {node.id} for {duration(waited_s)}. Check the disks of all nodes",
+            f"writes have waited at {node.id} for {duration(waited_s)}. Check the disk{_everywhere(node)}",
         )
     slowest_us = node.number("recent_commit_p99_usec")
     if slowest_us > SLOW_COMMIT_US and node.number("recent_commits") >= COMMITS_MIN:
+        advice = "If the disks are fast, check the network between the nodes"
+        if node.is_alone:
+            advice = "Check its disk"
         yield warning(
             "commits",
-            f"1 % of the writes at {node.id} took {slowest_us / 1000:,.0f} ms or more {RECENTLY}. If the "
-            "disks are fast, check the network between the nodes",
+            f"1 % of the writes at {node.id} took {slowest_us / 1000:,.0f} ms or more {RECENTLY}. {advice}",
         )
 
 

@@ -46,6 +46,11 @@ class NodeStatus:
         return self.info.get("ironkv_waits_for_operator", "")
 
     @property
+    def is_alone(self) -> bool:
+        """Whether the node is a single server, or the only member of its cluster."""
+        return len(self.members) <= 1
+
+    @property
     def is_loaded(self) -> bool:
         """Whether the node has answered, and has loaded its state."""
         return not (self.why or self.loading)

@@ -55,7 +55,7 @@ def must_be_empty(nodes: dict[str, Path]) -> None:
             remedy = (
                 "It holds the data of a node: name a new directory, or stop that node and move this one away"
                 if (path / "identity").exists()
-                else "Name a new directory, or remove this one if an interrupted run has left it"
+                else "Name a new directory, or move this one away"
             )
             raise FileExistsError(f"{path} is not empty. {remedy}")
 

@@ -23,9 +23,10 @@ from ironkv.errors import Fault
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
+from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import FORMAT, REFETCH_FILE, first_of, locked, release
 from ironkv.storage.integrity_check import check_files
-from ironkv.storage.journal import AFTER_A_LOSS, Journal
+from ironkv.storage.journal import Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.store import Manifest, SnapshotStore
@@ -76,7 +77,7 @@ class OfflineNode:
         """Reason why the directory may lack acknowledged writes, or None."""
         if self.loss is not None and not accept_loss:
             self.close()
-            raise Fault(f"{self.loss}. {AFTER_A_LOSS}")
+            raise Fault(f"{self.loss}. Acknowledged writes may be missing. {after_damage(path)}")
 
     def __enter__(self) -> Self:
         return self

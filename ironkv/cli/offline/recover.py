@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import shlex
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -29,8 +30,8 @@ A directory whose journal has lost its last writes is refused. If there is no be
 uses the entries before the damage.
 
 The old directory is not changed. The new cluster needs another name, so that no node of the old cluster can
-join it. Set `cluster.name`, leave only this node in `cluster.nodes`, and start it. Then add new nodes with
-`--join`.
+join it. The tool prints the flags with which the node starts on its old settings. Then add new nodes with
+`--join`. The directory of a single server becomes that of a single server again.
 
 A shard keeps its name, and needs `--rejoin` with the address of a node of another shard."""
 
@@ -83,15 +84,17 @@ def run(options: argparse.Namespace) -> int:
     with node:
         name = str(node.identity["node"])
         old = node.identity.get("cluster")
+        is_member = bool(node.first.voters)
         if old == options.cluster and not options.rejoin:
             raise Refused(
-                f"the old cluster is named {old!r} too, and its nodes could join: choose another name"
+                f"the old data has the name {old!r} too, and could be mistaken for the new: choose another"
             )
         if not node.last:
             raise Refused(f"{options.directory} holds no entries")
         node.must_be_complete()
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
+        was_shard = machine.keyspace.slot_ownership is not None
         for step in _STEPS:
             step.adapt(machine.keyspace, options)
         members = sorted(machine.membership[1].everybody - {name})
@@ -110,15 +113,20 @@ def run(options: argparse.Namespace) -> int:
             raise Refused("not confirmed, so nothing was created (--yes skips the question)")
         for step in _STEPS:
             step.begin_history(machine.keyspace, options)
-        alone = founders({name: into}, machine.keyspace.slot_ownership, joinable=True)
+        alone = founders({name: into}, machine.keyspace.slot_ownership, joinable=is_member)
         with output.progress(options.quiet) as report:
             manifest = build(
                 machine, node.last_term, {name: into}, options.cluster, report, alone, source=node.ancestry()
             )
+    flags = ["--dir", str(into.absolute()), "--cluster.name", options.cluster]
+    if was_shard and machine.keyspace.slot_ownership is None:
+        flags += ["--cluster.sharded", "no"]
     if options.json:
-        as_json({**facts, "directory": str(into), "digest": manifest.digest.hex()})
+        as_json({**facts, "directory": str(into), "digest": manifest.digest.hex(), "flags": flags})
     else:
         line(f"cluster {options.cluster}: {name} in {into}; state {manifest.digest.hex()}")
+        line(f"Next, start {name} with its usual `ironkv serve` command, and from now on add these flags:")
+        line(f"  {shlex.join(flags)}")
     return 0
 
 
@@ -128,8 +136,10 @@ def _print(options: argparse.Namespace, facts: dict[str, object]) -> None:
             as_json(facts)
         return
     for name, value in facts.items():
-        line(f"{name:>19}  {', '.join(value) if isinstance(value, list) else value}")
-    line("Entries that only the other nodes hold are lost. Unconfirmed entries become committed.")
+        if value != []:
+            line(f"{name:>19}  {', '.join(value) if isinstance(value, list) else value}")
+    if facts["other nodes"]:
+        line("Entries that only the other nodes hold are lost. Unconfirmed entries become committed.")
 
 
 def _agreed(cluster: str) -> bool:

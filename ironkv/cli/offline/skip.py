@@ -27,6 +27,7 @@ from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred
+from ironkv.storage.advice import is_single_server
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
 
@@ -124,8 +125,8 @@ def _find(options: argparse.Namespace) -> int:
     failure = first_failure(options.directory, options.timeout, options.quiet)
     if failure is None:
         text = (
-            "every entry can be applied: there is nothing to skip, unless every node logs that one entry has "
-            "blocked it. Then run the command in that message"
+            "every entry can be applied: there is nothing to skip, unless the log says that one entry has "
+            "blocked the node. Then follow that message"
         )
         _print(options, text, found=None)
         return 0
@@ -170,10 +171,13 @@ def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: 
         "item": item or None, "bytes": len(entry.data), "holds": contents,
     }  # fmt: skip
     text = [heading, *(f"  {each}" for each in contents)]
-    text += [
-        "To lose these writes and continue, stop all nodes and run this for each node's directory:",
-        f"  {command}",
-    ]
+    if is_single_server(options.directory):
+        text.append("To lose these writes and continue, copy the directory and run this:")
+    else:
+        text.append(
+            "To lose these writes and continue, stop all nodes and run this for each node's directory:"
+        )
+    text.append(f"  {command}")
     _print(options, "\n".join(text), found=found)
 
 
@@ -325,10 +329,13 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
     name = options.directory
     newest = node.manifests[-1].index if node.manifests else 0
     if index <= max(newest, node.journal.first_index - 1):
-        raise Refused(
-            f"{name} has applied entry {index}: its snapshot at {newest} includes it. Do not skip it on any "
-            "node. This node's version can apply it: run that version on the other nodes"
+        advice = (
+            "Do not skip it on any node. This node's version can apply it: run that version on the "
+            "other nodes"
         )
+        if is_single_server(name):
+            advice = "It can no longer be skipped"
+        raise Refused(f"{name} has applied entry {index}: its snapshot at {newest} includes it. {advice}")
     if index > node.journal.last_index:
         record_skip(name, skip)  # the archive's uploader may ask this node
         last = node.journal.last_index

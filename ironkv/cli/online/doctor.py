@@ -48,7 +48,11 @@ def run(options: argparse.Namespace) -> int:
     except Unreachable as error:
         if is_rejected_login(error):
             raise
-        found = [trouble("nodes", f"the node does not answer: {error}. Ask another node of the cluster")]
+        found = [
+            trouble(
+                "nodes", f"the node does not answer: {error}. Check that it runs, and read the end of its log"
+            )
+        ]
     if options.data_dir is not None:
         found += disk.judge(options.data_dir)
     _print(found, options.json)

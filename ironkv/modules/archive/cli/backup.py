@@ -179,7 +179,9 @@ def _check_replaceable(folder: Path, names: Collection[str], *, force: bool) -> 
     if not folder.exists():
         return
     if not folder.is_dir():
-        raise Refused(f"{folder} is not the backup of a sharded cluster: remove it, or choose another name")
+        raise Refused(
+            f"{folder} is not the backup of a sharded cluster: move it away, or choose another name"
+        )
     for file in sorted(folder.iterdir()):
         if file.name not in names or not file.is_file():
             raise Refused(

@@ -686,7 +686,7 @@ def _discard(found: Sequence[TargetShard], following: Sequence[TargetShard]) -> 
         if each not in following and each.leader.call("DBSIZE"):
             raise Refused(
                 f"{each.name} has keys and accepts writes, so a switch may have been interrupted: repeat "
-                "--finish, or delete its keys with FLUSHALL"
+                "--finish. To give the migration up, save its writes with `ironkv backup`, and send FLUSHALL"
             )
     for each in following:
         each.leader.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
