@@ -83,7 +83,8 @@ class PausedForLevel(Gate):
     blocks = True
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        return None if command.level or command.runs_lua else command
+        needs_level = command.level and command.route is WRITE
+        return None if needs_level or command.runs_lua else command
 
 
 class Pause(Feature):

@@ -138,3 +138,17 @@ def test_snapshots_keep_the_feature_level() -> None:
         assert other.feature_level == INITIAL
     with pytest.raises(Fault, match="upgrade this node"):
         slot_codec.decode_globals(Keyspace(), image)
+
+
+@pytest.mark.parametrize("rule", ["-mark", "+MARK|key", "(~a +mark)"])
+def test_no_acl_rule_names_a_command_before_all_nodes_know_it(make_cluster: Maker, rule: str) -> None:
+    cluster = make_cluster().boot()
+    cluster.elect("node1")
+    upgrade(cluster, "node2", "node3")
+    client = cluster.elect("node2").client()
+    assert "upgrade node1" in client.ask(f"ACL SETUSER ann {rule}")[0]
+    assert client.ask("ACL SETUSER bob -get") == [b"OK"]
+    upgrade(cluster, "node1")
+    assert client.ask(f"ACL SETUSER ann {rule}") == [b"OK"]
+    cluster.advance(500)
+    assert len({slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1

@@ -2,6 +2,7 @@
 
     test_data_directories   the present code reads directories that the previous version wrote
     test_refusals           it refuses data that is older, or that it would replay with another result
+    test_acl_names          both versions agree about each ACL rule that a leader logs
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
     test_remedy             data of version 0.3.0 loads once it has passed through 0.4.0 (nightly)
     record                  writes those directories; it runs with the previous version's package

@@ -24,9 +24,13 @@ def declare(
     keys: tuple[int, int, int] = NO_KEYS,
     key_flags: str = "",
     secrets_from: int = 0,
+    level: int = 0,
 ) -> None:
     """Add the row of a LOCAL command that a feature serves. The arguments are those of `table.command`."""
-    command(name, arity, LOCAL, flags, keys=keys, key_flags=key_flags, secrets_from=secrets_from)(unserved)
+    enter = command(
+        name, arity, LOCAL, flags, keys=keys, key_flags=key_flags, secrets_from=secrets_from, level=level
+    )
+    enter(unserved)
 
 
 def unserved(client: object, args: Args) -> Reply:

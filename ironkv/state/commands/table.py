@@ -293,7 +293,7 @@ class Command(Traits):
         self.lower_name = name.lower()
         """Name as in error messages and COMMAND INFO: `get`, `client|list`."""
         self.level = level
-        """WRITE: minimum feature level of the cluster, 0 for any."""
+        """Minimum feature level for a write, 0 for any. A number also holds for ACL rules with its name."""
         self.is_checked = bool(check or level)
         """WRITE: whether `verify` checks anything."""
         if level and not callable(level):

@@ -234,6 +234,7 @@ declare(
     3,
     "noscript stale fast no_auth no_multi allow_busy skip_monitor skip_slowlog +of_proxy +is_poll "
     "+direct_only +always_admitted +needs_current_state",
+    level=RECORDED_SWITCH,
 )
 
 

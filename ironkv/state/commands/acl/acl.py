@@ -11,7 +11,7 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.acl.rules import changed, merged, without_passwords
+from ironkv.state.commands.acl.rules import changed, level_of, merged, without_passwords
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.table import CATEGORIES, Args, Route, command, every
@@ -61,6 +61,13 @@ WHOAMI
 # -- changing users
 
 
+def _level_of_setuser(args: Args) -> int:
+    try:
+        return level_of(merged(args[3:]))
+    except CommandError:  # `check_setuser` reports it
+        return 0
+
+
 def check_setuser(args: Args) -> None:
     """Check an ACL SETUSER, and replace passwords in `args` by their hashes. Raises CommandError.
 
@@ -77,6 +84,7 @@ def check_setuser(args: Args) -> None:
     Route.WRITE,
     "admin noscript loading stale +heavy +changes_users +for_all_shards +for_replicas +has_password +audited",
     check=check_setuser,
+    level=_level_of_setuser,
 )
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL SETUSER username [rule [rule ...]]."""

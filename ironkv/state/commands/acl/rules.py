@@ -211,6 +211,31 @@ def _with_channel(selector: Selector, pattern: bytes) -> Selector:
     return replace(selector, channels=tuple(dict.fromkeys((*selector.channels, pattern))))
 
 
+def level_of(words: Iterable[bytes]) -> int:
+    """Return the feature level from which all nodes know the commands that these rules name.
+
+    The leader checks this before it logs the rules. Apply cannot: version 0.5.0 has accepted some of them
+    at a lower level, and a replay that refused one could give a revoked right back.
+    """
+    level = 0
+    for word in words:
+        rules = (split_words(word[1:-1]) or []) if word[:1] == b"(" else [word]
+        for rule in rules:
+            if rule[:1] in (b"+", b"-"):
+                level = max(level, _level_of_name(rule[1:].lower()))
+    return level
+
+
+def _level_of_name(name: bytes) -> int:
+    container, _, sub = name.upper().partition(b"|")
+    command = TABLE.get(container)
+    if command is None:
+        return 0
+    rows = command, command.subcommands.get(sub, command)
+    level = max(row.level if isinstance(row.level, int) else 0 for row in rows)
+    return 0 if is_absent(name, level - 1) else level
+
+
 def _check_level(word: bytes, level: int) -> None:
     """Refuse a rule that names a command or a category above the feature level.
 

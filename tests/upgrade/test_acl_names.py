@@ -1,0 +1,52 @@
+"""The previous version and this one agree about each name in an ACL rule that a leader may log."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import pytest
+
+from ironkv.state.commands.acl.rules import applied, level_of
+from ironkv.state.tables.users import User
+from ironkv.testing import surroundings
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
+
+ACCEPTED = f"""
+import contextlib, json, sys
+import ironkv.state.commands.registry
+from ironkv.state.commands.acl.names import ABSENT
+from ironkv.state.commands.acl.rules import InvalidRule, applied
+from ironkv.state.commands.table import CATEGORIES, every
+from ironkv.state.tables.users import User
+
+names = [row.lower_name for each in every() for row in (each, *each.subcommands.values())]
+names += [*("@" + each for each in CATEGORIES), *map(bytes.decode, ABSENT)]
+accepted = []
+for rule in [*sys.argv[1:], *("-" + name for name in names)]:
+    with contextlib.suppress(InvalidRule):
+        applied(User(b"u"), rule.encode(), {PREVIOUS_LEVEL})
+        accepted.append(rule)
+print(json.dumps(accepted))
+"""
+"""Program that prints which rules a version accepts, for its own names and from its arguments."""
+
+
+@pytest.mark.system
+def test_a_rule_that_the_previous_version_refuses_is_not_logged_at_its_level(tmp_path: Path) -> None:
+    def accepted(environment: Mapping[str, str], rules: Iterable[str] = ()) -> set[str]:
+        command = [sys.executable, "-c", ACCEPTED, *rules]
+        return {*json.loads(subprocess.check_output(command, cwd=tmp_path, env=environment))}
+
+    present = surroundings()
+    by_previous = accepted({**present, **environment_of(PREVIOUS_COMMIT, tmp_path)}, accepted(present))
+    logged = {rule for rule in accepted(present, by_previous) if level_of([rule.encode()]) <= PREVIOUS_LEVEL}
+    assert logged == by_previous, "a new row needs `level=`, and a removed one belongs in ABSENT"
+
+
+def test_a_replay_keeps_the_revocation_that_version_0_5_0_has_logged_too_early() -> None:
+    assert level_of([b"-ironkv|relay"]) == 5
+    assert applied(User(b"u"), b"-ironkv|relay", 4).root.commands == (b"-ironkv|relay",)
