@@ -136,10 +136,15 @@ def encode_hard(hard: Hard, version: int = HARD_FORMAT) -> bytes:
     return _CRC.pack(crc32(body)) + body
 
 
+def is_intact(record: bytes) -> bool:
+    """Return whether a record other than an entry has the right checksum."""
+    return crc32(record[_CRC.size :]) == stored_crc(record)
+
+
 def decode_hard(record: bytes) -> Hard:
     """Decode the hard state. Raises Fault if it is damaged or has an unknown format."""
     body = record[_CRC.size :]
-    if len(body) < _HARD.size or crc32(body) != int.from_bytes(record[: _CRC.size], "little"):
+    if len(body) < _HARD.size or not is_intact(record):
         raise Fault("the journal's record of term and vote is damaged: this node must not vote any more")
     if HARD_FORMAT < body[0] < HARD_WITH_WAL:
         raise TooOld(f"the journal has format {body[0]}")
@@ -184,7 +189,7 @@ def encode_base(base: Base) -> bytes:
 def decode_base(record: bytes) -> Base:
     """Decode the base. Raises Fault if it is damaged or has an unknown format."""
     body = record[_CRC.size :]
-    if len(body) != _BASE.size or crc32(body) != int.from_bytes(record[: _CRC.size], "little"):
+    if len(body) != _BASE.size or not is_intact(record):
         raise Fault("the journal's record of its first entry is damaged")
     version, *base = _BASE.unpack(body)
     if version != BASE_FORMAT:
@@ -201,7 +206,7 @@ def encode_wal(identity: int, number: int) -> bytes:
 def decode_wal(record: bytes) -> tuple[int, int]:
     """Decode the id of a journal and the number of one of its writes. Raises Fault."""
     body = record[_CRC.size :]
-    if len(body) != _WAL.size or crc32(body) != int.from_bytes(record[: _CRC.size], "little"):
+    if len(body) != _WAL.size or not is_intact(record):
         raise Fault("the journal's record of its write-ahead log is damaged")
     version, identity, number = _WAL.unpack(body)
     if version != WAL_FORMAT:

@@ -11,6 +11,7 @@ import faulthandler
 import os
 import resource
 import signal
+from collections.abc import Iterable
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final
@@ -30,15 +31,16 @@ _META: Final = Struct("=IIQQI44s48sQQ")
 TABLES_MAX: Final = 16
 
 
-def check_files(directory: Path) -> None:
+def check_files(directory: Path, parts: Iterable[str] = PARTS) -> None:
     """Read all keys, and the end of each value, in a data directory that this process has locked.
 
     Raises Fault if a file is damaged.
     """
-    for part in PARTS:
+    for part in parts:
         file = directory / part / DATA
         if file.exists() and (why := _damage(file)):
-            raise Fault(f"{file} is damaged: {why}. {after_damage(directory, can_salvage=False)}")
+            advice = after_damage(directory, can_salvage=part == "journal")
+            raise Fault(f"{file} is damaged: {why}. {advice}")
 
 
 def check_unlocked(directory: Path) -> None:

@@ -159,7 +159,7 @@ class Journal:
     def _read_hard(self) -> None:
         """Read term and vote, and the records of the write-ahead log that LMDB does not contain."""
         with self._env.begin(db=self._node) as txn:
-            hard = txn.get(_HARD)
+            hard = self._stored_hard(txn)
             wal = txn.get(_WAL)
             self._node_copy = self._node_records(txn)
         self.hard = codec.decode_hard(hard) if hard is not None else None
@@ -184,6 +184,9 @@ class Journal:
             self._tail.update(zip(range(first, first + len(records)), records, strict=True))
         if needs_wal and not self._wal.size:
             self._give_up_wal()
+
+    def _stored_hard(self, txn: lmdb.Transaction) -> bytes | None:
+        return txn.get(_HARD)
 
     def _compare_with_mark(self) -> None:
         """Set `loss` if the high-water mark knows of writes that this journal lacks."""
@@ -310,11 +313,16 @@ class Journal:
         # Terms never decrease (J2), so the intact entries around a damaged one mostly tell its term.
         before = self._first_intact(range(index - 1, base.index, -1)) or base
         after = self._first_intact(range(index + 1, self.last_index + 1))
-        newest = after or codec.decode_hard(self._tail_hard or self._node_copy[_HARD])
-        if before.term != newest.term:
+        if before.term != (after.term if after is not None else self._highest_term()):
             assert self.damage is not None
             raise self.damage
         return before.term
+
+    def _highest_term(self) -> int:
+        """Return the term of the hard state, which no entry exceeds (J2)."""
+        if not self.writes:
+            return self.term_now
+        return codec.decode_hard(self._tail_hard or self._node_copy[_HARD]).term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
         """Return verified entries low..high: at most `max_bytes`, but at least one entry.
@@ -817,6 +825,34 @@ class Journal:
         self._wal.close()
         self._mark.close()
         self._env.close()
+
+
+class DamagedJournal(Journal):
+    """Read-only journal for a salvage. It opens although its term, its vote or some entries are damaged."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path, readonly=True, accept_loss=True)
+
+    def _stored_hard(self, txn: lmdb.Transaction) -> bytes | None:
+        """Return the record of term and vote. A damaged one counts as empty: a salvage needs neither."""
+        record = txn.get(_HARD)
+        if record is not None and not codec.is_intact(record):
+            return codec.encode_hard(codec.Hard(), codec.HARD_WITH_WAL)
+        return record
+
+    def _read_bounds(self) -> None:
+        """Count the entries, because the keys of the first and the last one may be damaged."""
+        with self._env.begin() as txn:
+            base = txn.get(_BASE, db=self._node)
+            count = dict(txn.stat(self._entries))["entries"]
+            if base is None and count and txn.get(codec.key_of(1), db=self._entries) is None:
+                raise Fault(f"journal {self.path} has lost the record of its first entry")
+        self._base = codec.decode_base(base) if base is not None else codec.Base()
+        self._gone = self._base.index
+        self.last_index = max([self._gone + count, self.commit, *self._tail])
+
+    def _check(self) -> None:
+        """Do nothing: a reader finds out which entries are missing."""
 
 
 def _missing(index: int) -> DamagedEntry:

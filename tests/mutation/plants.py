@@ -3450,6 +3450,20 @@ PLANTS: Final = (
         ("tests/replication/test_relocation.py",),
     ),
     Plant(
+        "salvage: an older image takes the place of a damaged one",
+        "storage/snapshots/salvage.py",
+        "if oldest <= index <= manifest.index:",
+        "if key and oldest <= index <= manifest.index:",
+        ("tests/cli/test_salvage.py",),
+    ),
+    Plant(
+        "salvage: a large value is loaded without some of its pieces",
+        "storage/snapshots/salvage.py",
+        "loader.skip_gap()",
+        "pass",
+        ("tests/cli/test_salvage.py",),
+    ),
+    Plant(
         "scrubbing, S5: a snapshot shares images that it has not checked",
         "storage/snapshots/writer.py",
         "in snapshots.check(manifest, expected):",

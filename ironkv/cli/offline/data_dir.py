@@ -12,6 +12,8 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from contextlib import ExitStack
+from itertools import islice
 from pathlib import Path
 from typing import Any, Self
 
@@ -32,7 +34,7 @@ from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.store import Manifest, SnapshotStore
 
 
-def _silent(doing: str, done: float | None) -> None:
+def silent(doing: str, done: float | None) -> None:
     pass
 
 
@@ -63,18 +65,16 @@ class OfflineNode:
         self.identity = _identity(path / "identity")
         self.first = first_of(self.identity)
         """Members of the cluster when the directory was created."""
-        self._locks = _taken(path)
-        try:
-            check_files(path)
-            self.journal = Journal(path / "journal", readonly=not writable, accept_loss=True)
-            there = (path / "snapshots" / "data.mdb").exists()
-            self.snapshots = SnapshotStore(path / "snapshots", readonly=True) if there else None
-        except BaseException:
-            release(self._locks)
-            raise
-        mismatch = find_mismatch(self.journal, self.snapshots) if self.snapshots is not None else None
-        self.loss = mismatch or self.journal.loss
-        """Reason why the directory may lack acknowledged writes, or None."""
+        with ExitStack() as opened:
+            opened.callback(release, _taken(path))
+            self.journal = self._open_journal(opened, writable=writable)
+            opened.callback(self.journal.close)
+            self.snapshots = self._open_snapshots()
+            if self.snapshots is not None:
+                opened.callback(self.snapshots.close)
+            self.loss = self._find_loss()
+            """Reason why the directory may lack acknowledged writes, or None."""
+            self._opened = opened.pop_all()
         if self.loss is not None and not accept_loss:
             self.close()
             raise Fault(f"{self.loss}. Acknowledged writes may be missing. {after_damage(path)}")
@@ -86,10 +86,22 @@ class OfflineNode:
         self.close()
 
     def close(self) -> None:
-        self.journal.close()
-        if self.snapshots is not None:
-            self.snapshots.close()
-        release(self._locks)
+        self._opened.close()
+
+    def _open_journal(self, opened: ExitStack, *, writable: bool) -> Journal:
+        """Open the journal. `opened` takes whatever else must be released with the directory."""
+        check_files(self.path, ["journal"])
+        return Journal(self.path / "journal", readonly=not writable, accept_loss=True)
+
+    def _open_snapshots(self) -> SnapshotStore | None:
+        if not (self.path / "snapshots" / "data.mdb").exists():
+            return None
+        check_files(self.path, ["snapshots"])
+        return SnapshotStore(self.path / "snapshots", readonly=True)
+
+    def _find_loss(self) -> str | None:
+        mismatch = find_mismatch(self.journal, self.snapshots) if self.snapshots is not None else None
+        return mismatch or self.journal.loss
 
     def ancestry(self) -> Ancestry:
         """Return the origins, and the id of a node that ran alone. The id of a cluster is in its state."""
@@ -193,24 +205,35 @@ class OfflineNode:
     def entries(self, first: int = 0, last: int = 1 << 62) -> Iterator[Entry]:
         """Yield the journal's entries from `first` to `last`, each verified as it is read."""
         last = min(last, self.last)
-        for entry in self.journal.replay(first):
-            if entry.index > last:
-                return
-            yield entry
+        # No entry behind the last one is read, because it may be damaged.
+        count = max(last + 1 - max(first, self.journal.first_index), 0)
+        yield from islice(self.journal.replay(first), count)
 
-    def state(self, index: int | None = None, progress: Report = _silent) -> StateMachine:
+    def state(self, index: int | None = None, progress: Report = silent) -> StateMachine:
         """Return the state machine as of entry `index` (default: `committed`). Raises Fault."""
         index = self.committed if index is None else index
+        return self._replay(self._load(self._snapshot_before(index), progress), index, progress)
+
+    def _machine_at(self, begin: Manifest | None) -> StateMachine:
+        """Return a state machine without data that continues after a snapshot, or begins with entry 1."""
         machine = StateMachine()
         machine.membership = 0, self.first
-        begin = self._snapshot_before(index)
+        if begin is not None:
+            machine.applied = begin.index
+            if begin.membership[0]:
+                machine.membership = begin.membership
+        return machine
+
+    def _load(self, begin: Manifest | None, progress: Report) -> StateMachine:
+        machine = self._machine_at(begin)
         if begin is not None:
             assert self.snapshots is not None
             for done in self.snapshots.load(begin, machine.keyspace):
                 progress("loading the snapshot", done)
-            machine.applied = begin.index
-            if begin.membership[0]:
-                machine.membership = begin.membership
+        return machine
+
+    def _replay(self, machine: StateMachine, index: int, progress: Report) -> StateMachine:
+        """Apply the entries up to `index`, and return the machine."""
         first = machine.applied + 1
         for entry in self.entries(first, index):
             try:

@@ -19,6 +19,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
 from ironkv.cli.offline.key_listing import Key
+from ironkv.cli.offline.salvage import SalvagedNode, open_node
 from ironkv.cli.offline.state_listing import StateListing
 from ironkv.cli.output import as_json, out, quoted, shown, styled, table
 from ironkv.errors import Fault
@@ -56,9 +57,7 @@ _NOT_FOR_OTHERS: Final = {b"NOOP", b"TICK", b"MEMBERS"}.union(*(each.own_names f
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     arguments.add_directory(parser)
-    parser.add_argument(
-        "--accept-loss", action="store_true", help="show a journal that has lost its last writes"
-    )
+    parser.add_argument("--accept-loss", action="store_true", help="show what is left in a damaged directory")
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--log", action="store_true", help="the journal's entries, one command per line")
     what.add_argument("--keys", metavar="PATTERN", help="the keys that match a glob pattern")
@@ -93,7 +92,7 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--from and --to need --log")
     if options.first > options.last:
         raise WrongUsage("--from must not be above --to")
-    with OfflineNode(options.directory, accept_loss=options.accept_loss) as node:
+    with open_node(options.directory, accept_loss=options.accept_loss) as node:
         if options.log:
             _log(node, options)
         else:
@@ -107,7 +106,8 @@ def run(options: argparse.Namespace) -> int:
 def _log(node: OfflineNode, options: argparse.Namespace) -> None:
     writer = csv.writer(sys.stdout) if options.format == "csv" else None
     last = min(options.last, node.committed) if options.certain else options.last
-    for entry in node.entries(options.first, last):
+    read = node.intact_entries if isinstance(node, SalvagedNode) else node.entries
+    for entry in read(options.first, last):
         sure = entry.index <= node.committed
         stamp_ms, lines = lines_of(entry)
         for database, words in lines:

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.create import build, founders, must_be_empty
-from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.salvage import CONSEQUENCES, SalvagedNode, open_node
 from ironkv.cli.output import as_json, line
 from ironkv.modules.registry import provided
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -26,8 +26,8 @@ If several have this term, choose the highest index (`ironkv dump DIR`). A longe
 the newer entries. Entries that only the lost nodes held are lost. Entries of this directory that were never
 acknowledged become committed.
 
-A directory whose journal has lost its last writes is refused. If there is no better one, `--accept-loss`
-uses the entries before the damage.
+A damaged directory is refused. If there is no better one, `--accept-loss` saves the snapshot without its
+damaged chunks, and the journal up to its first damaged entry. It names the slots and entries that are lost.
 
 The old directory is not changed. The new cluster needs another name, so that no node of the old cluster can
 join it. The tool prints the flags with which the node starts on its old settings. Then add new nodes with
@@ -64,9 +64,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
     )
-    parser.add_argument(
-        "--accept-loss", action="store_true", help="use a journal that has lost its last writes"
-    )
+    parser.add_argument("--accept-loss", action="store_true", help="save what is left in a damaged directory")
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument("--dry-run", action="store_true", help="show what would be done")
     arguments.add_json(parser)
@@ -80,7 +78,7 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--json cannot ask for confirmation: add --yes or --dry-run")
     into: Path = options.into
     must_be_empty({"": into})
-    node = OfflineNode(options.directory, accept_loss=options.accept_loss)
+    node = open_node(options.directory, accept_loss=options.accept_loss)
     with node:
         name = str(node.identity["node"])
         old = node.identity.get("cluster")
@@ -90,10 +88,14 @@ def run(options: argparse.Namespace) -> int:
                 f"the old data has the name {old!r} too, and could be mistaken for the new: choose another"
             )
         if not node.last:
-            raise Refused(f"{options.directory} holds no entries")
+            raise Refused(f"{options.directory} holds no entries that can be used")
         node.must_be_complete()
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
+        losses = {}
+        if isinstance(node, SalvagedNode):
+            node.must_have_tables()
+            losses = node.losses()
         was_shard = machine.keyspace.slot_ownership is not None
         for step in _STEPS:
             step.adapt(machine.keyspace, options)
@@ -101,12 +103,13 @@ def run(options: argparse.Namespace) -> int:
         facts = {
             "node": name, "cluster": options.cluster, "old cluster": old, "other nodes": members,
             "last entry": node.last, "last term": node.last_term,
-            "unconfirmed entries": node.last - node.committed,
+            "unconfirmed entries": max(node.last - node.committed, 0),
             "keys": sum(len(database) for database in machine.keyspace.used()),
         }  # fmt: skip
-        if node.loss is not None:
-            facts["accepted loss"] = node.loss
+        facts |= losses
         _print(options, facts)
+        if losses:
+            output.warn(CONSEQUENCES)
         if options.dry_run:
             return 0
         if not (options.yes or _agreed(options.cluster)):

@@ -211,6 +211,12 @@ class SlotLoader:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._unfinished: _Unfinished | None = None
+        self._has_gap = False
+
+    def skip_gap(self) -> None:
+        """Continue after lost parts. Large values that may have had pieces among them are left out."""
+        self._unfinished = None
+        self._has_gap = True
 
     def add(self, slot: int, part: bytes) -> None:
         """Read the next part. The parts of one slot must follow each other."""
@@ -224,7 +230,7 @@ class SlotLoader:
                 _load_whole(self._database, slot, *rest)
             elif kind == _BEGIN:
                 self._unfinished = _Unfinished(*rest)
-            else:
+            elif not (kind == _PIECE and self._has_gap):
                 raise Fault(f"an image of slot {slot} has a part of unknown kind {kind!r}")
         except _UNREADABLE as error:
             raise Fault(f"an image of slot {slot} cannot be read: {error!r}") from error

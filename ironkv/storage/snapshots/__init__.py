@@ -12,5 +12,6 @@ Reading order
     writer           the steps of taking one
     policy           when one is taken, and how much of the log stays
     transfer         how a follower gets one
+    salvage          what the offline tools can still load from a damaged one
     journal_check    how a journal that is older than the snapshot is noticed
 """

@@ -64,7 +64,7 @@ CHECK_RECORDS: Final = 200
 WHOLE: Final = 1 << 62
 """Size limit in bytes that no image reaches."""
 
-_KEY: Final = Struct(">BHQI")
+KEY: Final = Struct(">BHQI")
 _INDEX: Final = Struct(">Q")
 _HEAD: Final = Struct("<IBB")
 _ZSTD = 1
@@ -247,7 +247,7 @@ class SnapshotStore:
             keys = list(cursor.iternext(values=False))
             cursor.first()
             for before, key, after in zip([b"", *keys], keys, [*keys[1:], b"\xff\xff"], strict=False):
-                if (len(key) == _KEY.size and before < key < after) or _is_intact(key, cursor.value()):
+                if (len(key) == KEY.size and before < key < after) or is_intact(key, cursor.value()):
                     cursor.next()
                 else:
                     cursor.delete()
@@ -284,7 +284,7 @@ class SnapshotStore:
         return f"snapshots {self.path} could not be written: {why}"
 
     def _record(self, index: int, chunk: Chunk) -> Record:
-        key = _KEY.pack(*chunk.group, index, chunk.number)
+        key = KEY.pack(*chunk.group, index, chunk.number)
         flags = _LAST if chunk.last else 0
         body: bytes = b""
         if chunk.content:
@@ -345,7 +345,7 @@ class SnapshotStore:
         held: list[bytes] = []
         of: tuple[int, int, int] | None = None
         for key, index in self._all_keys():
-            database, group, _, _ = _KEY.unpack(key)
+            database, group, _, _ = KEY.unpack(key)
             if of != (database, group, index):
                 replaced = of is not None and of[:2] == (database, group) and index <= oldest.index
                 if replaced or (of is not None and of[2] < oldest.base):
@@ -361,10 +361,15 @@ class SnapshotStore:
         with self._env.begin(db=self._images) as txn:
             keys = list(txn.cursor().iternext(values=False))
         for before, key in pairwise([b"", *keys]):
-            if len(key) != _KEY.size or key <= before:
+            if len(key) != KEY.size or key <= before:
                 raise Damaged(f"{self.path} has an image under {key[:32]!r}, which is not a valid key there")
         for key in keys:
-            yield key, _KEY.unpack(key)[2]
+            yield key, KEY.unpack(key)[2]
+
+    def all_records(self) -> list[Record]:
+        """Return the records of all images as they are stored, without any check."""
+        with self._env.begin(db=self._images) as txn:
+            return list(txn.cursor())
 
     def image_indexes(self) -> Iterator[int]:
         """Return the snapshot index of every stored chunk."""
@@ -391,7 +396,7 @@ class SnapshotStore:
         newest: dict[Group, int] = {}
         for key, index in self._all_keys():
             if manifest.base <= index <= manifest.index:
-                database, group, _, _ = _KEY.unpack(key)
+                database, group, _, _ = KEY.unpack(key)
                 newest[database, group] = index
         return list(newest.items())
 
@@ -400,7 +405,7 @@ class SnapshotStore:
 
         Return none if the image does not have that chunk. Raises Damaged if records are missing.
         """
-        begin = _KEY.pack(*group, index, max(after, 0))
+        begin = KEY.pack(*group, index, max(after, 0))
         found: list[Record] = []
         size = 0
         cut = False
@@ -412,7 +417,7 @@ class SnapshotStore:
                     break
                 found.append((key, value))
                 size += len(value) if self.chunk_of(key) > after else 0
-                if cut := size > maximum and not _is_last(value):
+                if cut := size > maximum and not is_last(value):
                     break
         if found or after < 0:
             check_whole(self.path, group, found, f" of snapshot {index}", first=max(after, 0), cut=cut)
@@ -421,13 +426,13 @@ class SnapshotStore:
     @staticmethod
     def group_of(key: bytes) -> Group:
         """Return the group of a record."""
-        database, group, _, _ = _KEY.unpack(key)
+        database, group, _, _ = KEY.unpack(key)
         return database, group
 
     @staticmethod
     def chunk_of(key: bytes) -> int:
         """Return the number of a record's chunk within its group."""
-        chunk: int = _KEY.unpack(key)[3]
+        chunk: int = KEY.unpack(key)[3]
         return chunk
 
     def load(self, manifest: Manifest, keyspace: Keyspace) -> Iterator[float]:
@@ -468,7 +473,7 @@ class SnapshotStore:
         while records := self.records(group, index, after, LOAD_BYTES):
             yield from records
             key, record = records[-1]
-            if _is_last(record):
+            if is_last(record):
                 return
             after = self.chunk_of(key)
 
@@ -507,7 +512,7 @@ class SnapshotStore:
             images = (self._image(group, index) for group, index in sorted(expected.items()))
             size = 0
             for count, (key, record) in enumerate(chain.from_iterable(images), 1):
-                if not _is_intact(key, record):
+                if not is_intact(key, record):
                     raise Damaged(f"{_named(self.path, key)} is damaged (checksum)")
                 size += len(record)
                 if size >= CHECK_BYTES or count % CHECK_RECORDS == 0:
@@ -533,7 +538,7 @@ class SnapshotStore:
         if newest is None or not self._is_expected(newest):
             return  # a snapshot that was just received and verified is not loaded yet
         with self.noting_damage(), self._env.begin(db=self._manifests) as txn:
-            if not all(_is_intact(key, record) for key, record in txn.cursor()):
+            if not all(is_intact(key, record) for key, record in txn.cursor()):
                 raise Damaged(f"{self.path}: a manifest is damaged (checksum)")
         for _ in self.check(newest, self.expected):
             yield
@@ -598,7 +603,7 @@ def _sealed(key: bytes, flags: int, body: bytes) -> bytes:
     return crc32(body, crc32(head, crc32(key))).to_bytes(4, "little") + head + body
 
 
-def _is_intact(key: bytes, record: bytes) -> bool:
+def is_intact(key: bytes, record: bytes) -> bool:
     """Return whether a record has the right checksum."""
     crc = int.from_bytes(record[:4], "little")
     return len(record) >= _HEAD.size and crc == crc32(memoryview(record)[4:], crc32(key))
@@ -609,7 +614,7 @@ def _verified(key: bytes, record: bytes, what: str) -> bytes:
     if len(record) < _HEAD.size:
         raise Damaged(f"{what} is cut short")
     _, version, _ = _HEAD.unpack_from(record)
-    if not _is_intact(key, record):
+    if not is_intact(key, record):
         raise Damaged(f"{what} is damaged (checksum)")
     if version != FORMAT:
         raise Fault(f"{what} has format {version}, this ironkv reads {FORMAT}")
@@ -635,27 +640,27 @@ def open_record(path: Path, key: bytes, record: bytes) -> list[Any]:
 
 def rekeyed(path: Path, key: bytes, record: bytes, index: int) -> Record:
     """Return the same record for the snapshot at `index`. Raises Damaged."""
-    database, group, _, chunk = _KEY.unpack(key)
+    database, group, _, chunk = KEY.unpack(key)
     body = _verified(key, record, _named(path, key))
-    new = _KEY.pack(database, group, index, chunk)
+    new = KEY.pack(database, group, index, chunk)
     return new, _sealed(new, record[5], body)
 
 
 def unsealed(path: Path, sent: Any, index: int) -> Record:
     """Verify and return a record of the snapshot at `index` that another node sent. Raises Damaged."""
     match sent:
-        case [bytes(key), bytes(record)] if len(key) == _KEY.size:
+        case [bytes(key), bytes(record)] if len(key) == KEY.size:
             pass
         case _:
             raise Damaged("a node sent something that is not a snapshot record")
-    if _KEY.unpack(key)[2] != index:
+    if KEY.unpack(key)[2] != index:
         raise Damaged("a node sent a record of another snapshot")
     _verified(key, record, _named(path, key))
     return key, record
 
 
 def _named(path: Path, key: bytes) -> str:
-    database, group, index, chunk = _KEY.unpack(key)
+    database, group, index, chunk = KEY.unpack(key)
     return f"{path}: chunk {chunk} of database {database}, group {group}, of snapshot {index}"
 
 
@@ -666,12 +671,12 @@ def check_whole(
 
     `cut`: the last chunks were not requested.
     """
-    numbers = [_KEY.unpack(key)[3] for key, _ in records]
-    lasts = [_is_last(value) for _, value in records]
+    numbers = [KEY.unpack(key)[3] for key, _ in records]
+    lasts = [is_last(value) for _, value in records]
     expected = [False] * (len(records) - 1) + [not cut]
     if numbers != list(range(first, first + len(records))) or lasts != expected:
         raise Damaged(f"{path}: the image of database {group[0]}, group {group[1]}{of} is not whole")
 
 
-def _is_last(record: bytes) -> bool:
+def is_last(record: bytes) -> bool:
     return len(record) > 5 and bool(record[5] & _LAST)

@@ -1,0 +1,186 @@
+"""Salvage: what `--accept-loss` reads from a damaged directory, and the statement of what is lost.
+
+The state is that of the newest snapshot and of the entries behind it, up to the first damaged one. If that
+snapshot is damaged, the journal may still rebuild it without a loss: from an older snapshot, or from entry 1.
+Otherwise its intact chunks are loaded (`storage.snapshots.salvage`).
+
+Such a state may lack acknowledged writes. So it can only begin a new cluster, and never rejoins its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import lmdb
+
+from ironkv.cli.failure import Refused
+from ironkv.cli.offline.data_dir import CannotApply, OfflineNode, silent
+from ironkv.cli.output import Report, warn
+from ironkv.errors import DamagedEntry, Fault
+from ironkv.raft.messages import Entry
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.slot_ranges import format_slots
+from ironkv.state.tables.feature_level import TooOld
+from ironkv.storage.integrity_check import check_files
+from ironkv.storage.journal import DamagedJournal, Journal
+from ironkv.storage.snapshots.salvage import SnapshotLoss, load_intact_chunks
+from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
+
+CONSEQUENCES: Final = (
+    "Writes that came after the lost data may have other results than their clients were told, also in other "
+    "keys. Users, passwords and rights that were revoked may be valid again: check ACL LIST."
+)
+
+
+def open_node(path: Path, *, accept_loss: bool) -> OfflineNode:
+    """Open a directory for a tool that has the option `--accept-loss`."""
+    return SalvagedNode(path) if accept_loss else OfflineNode(path)
+
+
+class SalvagedNode(OfflineNode):
+    """Data directory that is read as far as it is intact."""
+
+    def __init__(self, path: Path) -> None:
+        self._journal_failure = ""
+        """Reason why the journal cannot be read at all; empty if it can."""
+        self._snapshot_loss = SnapshotLoss()
+        super().__init__(path, accept_loss=True)
+        self._stored_last = self.journal.last_index
+        """Index of the last entry, damaged or not."""
+        with suppress(DamagedEntry):
+            self._stored_last = super().last
+        self._last = self._last_intact()
+
+    def _open_journal(self, opened: ExitStack, *, writable: bool) -> Journal:
+        """Open the journal, or an empty one in its place, so that the snapshot can still be saved."""
+        try:
+            check_files(self.path, ["journal"])
+            return DamagedJournal(self.path / "journal")
+        except TooOld:
+            raise
+        except (Fault, lmdb.Error) as failure:
+            self._journal_failure = str(failure).partition(". ")[0]  # without the advice
+        return Journal(Path(opened.enter_context(TemporaryDirectory())) / "journal")
+
+    def _open_snapshots(self) -> SnapshotStore | None:
+        try:
+            return super()._open_snapshots()
+        except (Fault, lmdb.Error):
+            if self.journal.first_index > 1 or not self.journal.last_index:
+                raise
+            return None  # the journal has all entries
+
+    def _find_loss(self) -> str | None:
+        if self._journal_failure:
+            return self._journal_failure
+        with suppress(DamagedEntry):  # the snapshot covers that entry
+            return super()._find_loss()
+        return self.journal.loss
+
+    # -- the journal
+
+    @property
+    def last(self) -> int:
+        """Index of the last entry that can be applied."""
+        return self._last
+
+    def _last_intact(self) -> int:
+        """Return the last entry up to which the journal continues the newest snapshot without damage."""
+        last = self.manifests[-1].index if self.manifests else 0
+        if self.journal.first_index <= last + 1:
+            with suppress(DamagedEntry):
+                for entry in self.journal.replay(last + 1):
+                    last = entry.index
+        return min(last, self._stored_last)
+
+    def intact_entries(self, first: int, last: int) -> Iterator[Entry]:
+        """Yield all intact entries, also those behind damage, so that an operator can repeat their writes."""
+        index = max(first, self.journal.first_index)
+        last = min(last, self._stored_last, self.journal.last_index)
+        while index <= last:
+            try:
+                entries = self.journal.entries(index, last, 4 << 20)
+            except DamagedEntry:
+                warn(f"entry {index} is damaged, and is left out")
+                index += 1
+            else:
+                yield from entries
+                index += len(entries)
+        if self.loss is not None:
+            warn(f"later entries may be lost: {self.loss}")
+
+    # -- the state
+
+    def state(self, index: int | None = None, progress: Report = silent) -> StateMachine:
+        """Return what is left of the state as of an entry. `losses` then says what it lacks."""
+        index = min(self.committed if index is None else index, self.last)
+        newest = self._snapshot_before(index)
+        if newest is None:
+            return super().state(index, progress)
+        for begin in [newest, *self._ways_to(newest)]:
+            with suppress(Damaged, DamagedEntry):
+                return self._replay(self._load(begin, progress), index, progress)
+        try:
+            return self._replay(self._load_intact(newest), index, progress)
+        except CannotApply as failure:  # the entry needs something that is lost
+            self._last = failure.index - 1
+        return self._replay(self._load_intact(newest), self.last, progress)
+
+    def _ways_to(self, manifest: Manifest) -> Iterator[Manifest | None]:
+        """Yield the older snapshots from which the journal leads to this one. None is the empty state."""
+        try:
+            if self.journal.term(manifest.index) != manifest.term:
+                return  # the snapshot was received, and has replaced this log
+        except (KeyError, DamagedEntry):
+            return
+        yield from (
+            each for each in self.manifests[::-1] if each.index < manifest.index and self._joins(each)
+        )
+        if self.journal.first_index == 1:
+            yield None
+
+    def _load_intact(self, manifest: Manifest) -> StateMachine:
+        assert self.snapshots is not None
+        machine = self._machine_at(manifest)
+        self._snapshot_loss = load_intact_chunks(self.snapshots, manifest, machine.keyspace)
+        return machine
+
+    # -- the loss
+
+    def losses(self) -> dict[str, str]:
+        """Return what the directory and the last result of `state` lack, by its kind."""
+        found = {}
+        loss = self._snapshot_loss
+        slots = [f"{format_slots(bits)} of database {number}" for number, bits in sorted(loss.slots.items())]
+        if loss.has_unknown_slots:
+            slots.append("unknown ones, whose keys may also have older values")
+        if slots:
+            found["lost slots"] = "; ".join(slots)
+        if self.loss is not None:
+            found["lost entries"] = f"any from {self.last + 1} on: {self.loss}"
+        elif self.last < self._stored_last:
+            found["lost entries"] = f"{self.last + 1} to {self._stored_last}"
+        if loss.has_lost_tables:
+            found["lost tables"] = "users, functions, indexes and all other state outside the keys"
+        return found
+
+    def warn_of_doubts(self, shown: StateMachine) -> None:
+        super().warn_of_doubts(shown)
+        losses = self.losses()
+        for kind, what in losses.items():
+            warn(f"{kind}: {what}")
+        if losses:
+            warn(CONSEQUENCES)
+
+    def must_have_tables(self) -> None:
+        """Raise Refused if the last result of `state` lacks the users and the other tables."""
+        if self._snapshot_loss.has_lost_tables:
+            raise Refused(
+                f"the users and the other tables in the snapshot of {self.path} are damaged, and a cluster "
+                "without them could admit anybody. Restore a backup, or copy the keys into a new server with "
+                f"`ironkv dump {self.path} --accept-loss --format resp | redis-cli --pipe`"
+            )

@@ -1,0 +1,195 @@
+"""`--accept-loss` on a damaged only copy: the right data, a stated loss, or a clear refusal."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from ironkv.cli.__main__ import main
+from ironkv.cli.offline import key_listing
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.slot_ranges import parse_ranges, slots_in
+from ironkv.state.slots import slot_of
+from ironkv.storage import codec
+from ironkv.storage.snapshots import chunks
+from ironkv.storage.snapshots.store import EXTRAS, KEY
+from tests.node.conftest import make_cluster as make_cluster
+from tests.node.virtual import Cluster, Maker
+from tests.profiles import scaled
+from tests.replication.test_damaged_files import files_of
+from tests.replication.test_scrubbing import NO_TAIL, TERM_AT, flip, flip_in, records_of, save
+
+pytestmark = pytest.mark.system
+Captured = pytest.CaptureFixture[str]
+FLIPS = scaled(100, in_ci=4)
+"""Number of random bits that are flipped in each of the larger files, one at a time."""
+
+
+def values_of(keyspace: Keyspace) -> dict[bytes, Any]:
+    return {key.name: key_listing.plain(key.value) for key in key_listing.keys(keyspace)}
+
+
+class OnlyCopy:
+    """A killed server with two snapshots, and with later entries in LMDB and in the write-ahead log."""
+
+    def __init__(self, cluster: Cluster, captured: Captured) -> None:
+        self._captured = captured
+        self.path = cluster.path / "node1"
+        self.new = cluster.path / "new"
+        node = cluster.boot().elect()
+        client = node.client()
+        for value in ("stale", "current"):
+            client.ask(*(f"SET key{number} {value}{number}" for number in range(20)))
+            client.ask("SET {a}first 1", f"RPUSH {{a}}list {' '.join(map(str, range(200)))}", "SET {a}last 1")
+            assert save(node) == b"OK"
+        cluster.advance(500)
+        self.snapshot = node.state_machine.applied
+        self.states = {self.snapshot: values_of(node.keyspace)}
+        for number in range(12):
+            client.ask(f"SET key{number} later{number}")
+            self.states[node.state_machine.applied] = values_of(node.keyspace)
+            if number == 7:
+                node.persistence.writer._trim()
+        self.last = max(self.states)
+        self._records = {table: dict(records_of(node, table)[1]) for table in ("images", "entries", "node")}
+        cluster.crash("node1")
+
+    def damage_chunk(self, key: bytes | None, chunk: int = 0, offset: int = -1) -> None:
+        """Flip a bit in the LMDB key or the record of the image with this key, or of the tables."""
+        group = EXTRAS if key is None else (0, slot_of(key) // slot_codec.GROUP_SLOTS)
+        name = KEY.pack(*group, self.snapshot, chunk)
+        flip_in(self.path / "snapshots/data.mdb", name + self._records["images"][name], offset)
+
+    def damage_journal(self, table: str, key: bytes, offset: int = -1) -> None:
+        flip_in(self.path / "journal/data.mdb", key + self._records[table][key], offset, bit=6)
+
+    def run(self, tool: str, *options: str) -> int:
+        self._captured.readouterr()
+        if tool == "recover":
+            shutil.rmtree(self.new, ignore_errors=True)
+            options += ("--into", str(self.new), "--cluster", "new", "--yes", "--json")
+        status = main([tool, str(self.path), *options])
+        self.out, self.err = self._captured.readouterr()
+        return status
+
+    def recover(self, *options: str) -> str:
+        """Compare the result of `recover` with what it has stated. Return `right`, `loss` or `refusal`."""
+        if self.run("recover", *options):
+            assert "ironkv recover: error: " in self.err
+            assert "internal error" not in self.err
+            assert not self.new.exists()
+            return "refusal"
+        facts = self.facts = json.loads(self.out)
+        with OfflineNode(self.new) as node:
+            self.values = values_of(node.state().keyspace)
+        last = facts["last entry"]
+        assert last == self.last or str(last + 1) in facts["lost entries"]
+        stated = facts.get("lost slots", "")
+        if "unknown" not in stated:
+            slots = slots_in(parse_ranges(stated.removesuffix(" of database 0"))) if stated else []
+            expected = self.states[last]
+            assert self.values == {
+                key: value
+                for key, value in expected.items()
+                if key in self.values or slot_of(key) not in slots
+            }
+        has_loss = "lost slots" in facts or "lost entries" in facts
+        assert has_loss == ("may have other results" in self.err) == ("revoked" in self.err)
+        return "loss" if has_loss else "right"
+
+
+@pytest.fixture
+def copy(make_cluster: Maker, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> OnlyCopy:
+    monkeypatch.setattr(chunks, "CHUNK_BYTES", 200)
+    monkeypatch.setattr(slot_codec, "PART_BYTES", 200)
+    monkeypatch.setattr(slot_codec, "PIECE_ITEMS", 50)
+    return OnlyCopy(make_cluster(1, snapshot={**NO_TAIL, "retain": 2}), capsys)
+
+
+def test_damaged_chunk_is_left_out_and_no_older_image_replaces_it(copy: OnlyCopy) -> None:
+    copy.damage_chunk(b"key15")
+    before = files_of(copy.path)
+    assert copy.recover() == "refusal"
+    assert copy.recover("--accept-loss") == "loss"
+    assert {*copy.states[copy.last]} - {*copy.values} == {b"key15"}
+    assert copy.run("dump", "--keys", "*") != 0
+    assert copy.run("dump", "--keys", "*", "--accept-loss") == 0
+    assert f"lost slots: {copy.facts['lost slots']}" in copy.err
+    assert files_of(copy.path) == before
+
+
+def test_large_value_is_lost_as_a_whole_but_the_rest_of_its_slot_stays(copy: OnlyCopy) -> None:
+    copy.damage_chunk(b"{a}list", chunk=1)
+    assert copy.recover("--accept-loss") == "loss"
+    assert {*copy.states[copy.last]} - {*copy.values} == {b"{a}list"}
+
+
+def test_flipped_bit_in_the_key_of_a_chunk_or_in_the_vote_loses_nothing(copy: OnlyCopy) -> None:
+    copy.damage_chunk(b"key15", offset=2)
+    copy.damage_journal("node", b"hard")
+    assert copy.recover("--accept-loss") == "right"
+
+
+def test_whole_journal_replaces_a_damaged_snapshot(make_cluster: Maker, capsys: Captured) -> None:
+    copy = OnlyCopy(make_cluster(1), capsys)
+    copy.damage_chunk(None)
+    assert copy.recover("--accept-loss") == "right"
+    (copy.path / "snapshots/data.mdb").write_bytes(b"damaged")
+    assert copy.recover("--accept-loss") == "right"
+
+
+@pytest.mark.parametrize(("behind", "offset"), [(1, -1), (8, 0), (8, 8 + TERM_AT)])
+def test_journal_ends_before_its_first_damaged_entry(copy: OnlyCopy, behind: int, offset: int) -> None:
+    index = copy.snapshot + behind
+    copy.damage_journal("entries", codec.key_of(index), offset)
+    assert copy.recover() == "refusal"
+    assert copy.recover("--accept-loss") == "loss"
+    assert copy.facts["lost entries"] == f"{index} to {copy.last}"
+    assert copy.run("dump", "--accept-loss") == 0
+    assert copy.run("dump", "--accept-loss", "--log") == 0
+    assert "later11" in copy.out
+    assert f"entry {index} is damaged" in copy.err
+
+
+def test_snapshot_is_saved_without_a_journal(copy: OnlyCopy) -> None:
+    (copy.path / "journal/data.mdb").write_bytes(b"damaged")
+    assert copy.recover("--accept-loss") == "loss"
+    assert copy.values == copy.states[copy.snapshot]
+
+
+def test_damaged_tables_are_refused_but_dump_shows_the_keys(copy: OnlyCopy) -> None:
+    copy.damage_chunk(None)
+    assert copy.recover("--accept-loss") == "refusal"
+    assert "users" in copy.err
+    assert copy.run("dump", "--accept-loss", "--keys", "*", "--json") == 0
+    assert len(copy.out.splitlines()) == len(copy.states[copy.last])
+    assert "lost tables" in copy.err
+
+
+def test_random_bits_of_each_file(copy: OnlyCopy) -> None:
+    """`tests/replication/test_damaged_files.py` and `test_scrubbing.py` do this to nodes."""
+    outcomes: Counter[tuple[str, str]] = Counter()
+    for name, content in sorted(files_of(copy.path).items()):
+        chance = random.Random(name)
+        used = [at for at in range(0, len(content), 8) if any(content[at : at + 8])]
+        count = FLIPS if name.endswith(("data.mdb", "wal")) else 1 + FLIPS // 20
+        for start in chance.sample(used, min(count, len(used))):
+            at = min(start + chance.randrange(8), len(content) - 1)
+            bit = chance.randrange(8)
+            flip(copy.path / name, at, bit)
+            try:
+                outcome = copy.recover()
+                assert outcome != "loss"
+                outcomes[name, copy.recover("--accept-loss") if outcome == "refusal" else outcome] += 1
+            except Exception as failure:
+                failure.add_note(f"bit {bit} of byte {at} in {name}")
+                raise
+            flip(copy.path / name, at, bit)
+    print(outcomes)
