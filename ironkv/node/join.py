@@ -18,6 +18,7 @@ from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, ma
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.errors import Fault
 from ironkv.raft.configuration import Address, Configuration
+from ironkv.storage.directory import refuse_if_moved
 from ironkv.system import tls
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ def first_configuration(settings: Settings) -> Configuration:
     if not cluster.enabled:
         return Configuration()
     if cluster.join and not (Path(settings.node.data_dir) / "identity").exists():
+        refuse_if_moved(Path(settings.node.data_dir))
         return _join_with_retry(settings)
     return Configuration(frozenset(node.id for node in cluster.nodes))
 

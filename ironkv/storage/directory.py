@@ -3,6 +3,7 @@
 DIR/LOCK       locked (flock) by the process that uses the directory, as is the directory itself
 DIR/identity   JSON: format, node, cluster, members, birth, and addresses if the node joined a running
                cluster; written once, before anything else
+DIR/identity.moved-N, identity.arriving-N  the identity after and during `ironkv compact --into`
 DIR/journal/   LMDB environment of the log
 DIR/journal.mark  number of the journal's last write (`storage.high_water`)
 DIR/address    where the node last ran (`node.address_check`); optional
@@ -41,6 +42,9 @@ from ironkv.storage.flush import flush, sync_directory, sync_own_name
 log = logging.getLogger(__name__)
 
 FORMAT: Final = 3
+MOVED: Final = "identity.moved-"
+ARRIVING: Final = "identity.arriving-"
+"""Prefixes of the identity file in the old and the new directory of a move. A random number follows both."""
 REFETCH_FILE: Final = "refetch"
 
 
@@ -86,6 +90,7 @@ class DataDirectory:
         try:
             found = json.loads(file.read_bytes())
         except FileNotFoundError:
+            refuse_if_moved(self.path)
             for part in ("journal", "snapshots"):
                 if (self.path / part).exists():
                     raise Fault(
@@ -138,6 +143,15 @@ class DataDirectory:
     def close(self) -> None:
         """Unlock the directory for other processes."""
         release(self._locks)
+
+
+def refuse_if_moved(path: Path) -> None:
+    """Raise Fault if `ironkv compact --into` is the reason why a directory has no identity file."""
+    again = "If that command was interrupted, run it again"
+    if any(path.glob(f"{MOVED}*")):
+        raise Fault(f"data directory {path} was moved by `ironkv compact --into`: use the new one. {again}")
+    if any(path.glob(f"{ARRIVING}*")):
+        raise Fault(f"`ironkv compact --into {path}` has not finished. {again}")
 
 
 def _warn_if_readable(path: Path) -> None:

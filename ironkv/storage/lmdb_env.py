@@ -14,10 +14,14 @@ import mmap
 import os
 import shutil
 from pathlib import Path
+from typing import Final
 
 import lmdb
 
 from ironkv.storage.flush import sync_directory, sync_own_name
+
+LOCK_BYTES: Final = 8192
+"""Size of LMDB's lock file for 126 readers."""
 
 
 def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool) -> lmdb.Environment:
@@ -61,6 +65,8 @@ def _make(path: Path, map_size: int, tables: tuple[bytes, ...]) -> None:
     temporary = path.with_name(path.name + ".new")
     shutil.rmtree(temporary, ignore_errors=True)
     temporary.mkdir(parents=True)
+    # LMDB would map a sparse file, and on a full disk its first write there would end the process (SIGBUS).
+    (temporary / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
     with lmdb.open(str(temporary), map_size=map_size, max_dbs=len(tables), subdir=True) as environment:
         for table in tables:
             environment.open_db(table)

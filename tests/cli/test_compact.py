@@ -16,8 +16,10 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.errors import Fault
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import archive_marks
+from ironkv.storage.directory import DataDirectory
 from tests.cli.conftest import Builder, fill
 from tests.profiles import chosen
 from tests.small_disk import small_disk
@@ -162,3 +164,61 @@ def test_empty_log_has_nothing_to_fold(builder: Builder, capsys: pytest.CaptureF
     path = builder.stop()
     assert main(["compact", str(path)]) == 0
     assert "nothing to compact" in capsys.readouterr().out
+
+
+def can_start(path: Path) -> bool:
+    try:
+        DataDirectory(path, "n1", "c").close()
+    except Fault:
+        return False
+    return True
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("has_commits", [True, False])
+def test_into_moves_the_whole_node(builder: Builder, tmp_path: Path, has_commits: bool) -> None:
+    if has_commits:
+        fill(builder)
+    builder.write("SET unsure x", commit=False)
+    old = builder.stop()
+    new = tmp_path / "other disk" / "node"
+    (old / "address").write_text("10.0.0.1:6380")
+    (old / "last-backup").touch()
+    os.utime(old / "last-backup", (1_000, 1_000))
+
+    def facts(path: Path) -> object:
+        with OfflineNode(path) as node:
+            log = node.identity, node.journal.hard, [*node.entries(node.committed + 1)]
+        return log, state(path), (path / "address").read_text(), (path / "last-backup").stat().st_mtime
+
+    expected = facts(old)
+    assert main(["compact", str(old), "--into", str(new), "--dry-run"]) == 0
+    assert not new.exists()
+    assert main(["compact", str(old), "--into", str(old / "inner")]) == 64
+    assert main(["compact", str(old), "--into", str(old.parent)]) != 0
+    assert main(["compact", str(old), "--into", str(new)]) == 0
+    assert facts(new) == expected
+    assert (can_start(old), can_start(new)) == (False, True)
+    assert main(["compact", str(old), "--into", str(tmp_path / "third")]) == 70
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("at", ["journal", "copy", "retire", "arrive"])
+def test_interrupted_move_never_leaves_two_nodes(builder: Builder, tmp_path: Path, at: str) -> None:
+    fill(builder)
+    old = builder.stop()
+    expected = state(old)
+    first = tmp_path / "first"
+
+    def step(name: str) -> None:
+        if name == at:
+            raise Crash
+
+    with OfflineNode(old) as node, pytest.raises(Crash):
+        compact.compact_into(node, first, silent, step)
+    assert (can_start(old), can_start(first)) == (at != "arrive", False)
+    new = first if at == "arrive" else tmp_path / "second"
+    assert main(["compact", str(old), "--into", str(new)]) == 0
+    assert main(["compact", str(old), "--into", str(first)]) != 0
+    assert {path for path in (old, first, new) if can_start(path)} == {new}
+    assert state(new) == expected

@@ -4,28 +4,38 @@ The tool writes both LMDB environments to `compact.new` and flushes them. It ope
 state. Then one rename replaces each old data file, the snapshots first. Between the two renames, a new
 snapshot stands beside the old journal. That is a valid directory: its journal only reaches back further than
 necessary. So an interruption at any point loses nothing. The next run removes `compact.new`.
+
+With `--into`, the new files form another directory, which is the same node. If both directories could start,
+that node could vote twice, or forget acknowledged writes. So the old one loses its identity file before the
+new one gets it. Both steps are renames, which work on a full disk. After an interruption between them neither
+directory starts, and the next run does the second rename.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import secrets
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import lmdb
 
 from ironkv.cli import arguments, output
-from ironkv.cli.offline.create import verify_parts, write_snapshot
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline.create import NOT_DATA, must_be_empty, verify_parts, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, line, size
 from ironkv.errors import IronKVError
 from ironkv.raft.messages import Persist, WriteId
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage.archive_marks import needed_entries, read_marks
-from ironkv.storage.flush import sync_directory
+from ironkv.storage.directory import ARRIVING, MOVED, locked, release
+from ironkv.storage.disk_space import is_full
+from ironkv.storage.flush import flush, sync_directory, sync_own_name
 from ironkv.storage.journal import Journal
 
 TEMPORARY: Final = "compact.new"
@@ -36,7 +46,10 @@ BATCH_BYTES: Final = 4 << 20
 EPILOG = """\
 The state as of the last entry known to be committed becomes a snapshot. Entries after it stay in the journal,
 and so do those that an archive still needs. The node must be stopped. The disk needs space for the new files
-beside the old ones. The directory is not changed until the new files are complete."""
+beside the old ones. The directory is not changed until the new files are complete.
+
+If the disk lacks that space, --into builds the new directory on another one. It is the same node, with its
+term, its vote and all other files. The old directory keeps its data, but can no longer be started."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -45,6 +58,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.epilog = EPILOG
     arguments.add_directory(parser)
+    parser.add_argument(
+        "--into", type=arguments.path, metavar="NEW", help="move the node to this new or empty directory"
+    )
     parser.add_argument("--dry-run", action="store_true", help="show what would be done")
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -52,18 +68,35 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     path: Path = options.directory
+    into: Path | None = options.into
+    if into is not None:
+        if not options.dry_run and _finish_move(path, into):
+            with arguments.commentary(options):
+                line(f"finished the interrupted move. {_next_step(path, into)}")
+            if options.json:
+                as_json({"directory": str(into)})
+            return 0
+        _check_target(path, into)
+    result = path if options.dry_run or into is None else into
     with OfflineNode(path) as node, output.progress(options.quiet) as report:
         before = sum(_sizes(path).values())
         free = _free(node)
         backlog = _backlog(node)
         kept = node.last - node.committed + backlog
         digest = ""
-        if not options.dry_run and node.committed:
+        if not options.dry_run and into is not None:
+            digest = compact_into(node, into, report)
+        elif not options.dry_run and node.committed:
             digest = compact(node, report)
-        after = sum(_sizes(path).values())
+        after = sum(_sizes(result).values())
         compacted = node.committed
     if options.json:
-        facts = {"directory": str(path), "compacted_up_to": compacted, "entries_kept": kept, "digest": digest}
+        facts = {
+            "directory": str(result),
+            "compacted_up_to": compacted,
+            "entries_kept": kept,
+            "digest": digest,
+        }
         as_json({**facts, "bytes_before": before, "free_before": free, "bytes_after": after})
     elif not compacted:
         line(f"{path}: no entry is known to be committed here, so there is nothing to compact")
@@ -75,7 +108,23 @@ def run(options: argparse.Namespace) -> int:
         line(f"compacted up to entry {compacted:,}, kept {kept:,} entries; state {digest}")
     if backlog and not options.json:
         line(f"an archive still needs {backlog:,} of these entries: compact again once it has them")
+    if into is not None and not options.json:
+        line(f"would move the node to {into}" if options.dry_run else _next_step(path, into))
     return 0
+
+
+def _next_step(old: Path, new: Path) -> str:
+    return (
+        f"The node is now in {new}: start it with this directory as --dir or node.data_dir. "
+        f"{old} can no longer start, and may be deleted once the node runs"
+    )
+
+
+def _check_target(old: Path, new: Path) -> None:
+    """Raise WrongUsage or FileExistsError if the node cannot move to `new`."""
+    if new.resolve().is_relative_to(old.resolve()):
+        raise WrongUsage(f"--into must name a directory outside of {old}")
+    must_be_empty({"": new})
 
 
 def _sizes(path: Path) -> dict[str, int]:
@@ -109,26 +158,18 @@ def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lam
     temporary = node.path / TEMPORARY
     step("clear")
     shutil.rmtree(temporary, ignore_errors=True)
-    temporary.mkdir()
     try:
-        return _compacted(node, temporary, report, step)
-    except (IronKVError, OSError, lmdb.Error):
-        shutil.rmtree(temporary, ignore_errors=True)  # the disk may be full
+        temporary.mkdir()
+        digest = _build(node, temporary, report, step)
+    except (IronKVError, OSError, lmdb.Error) as error:
+        lacks_space = is_full(node.path)
+        shutil.rmtree(temporary, ignore_errors=True)
+        if lacks_space:
+            raise Refused(
+                f"the disk of {node.path} has no space for the new files. Nothing was changed. "
+                "Build them on another disk with --into"
+            ) from error
         raise
-
-
-def _compacted(node: OfflineNode, temporary: Path, report: Report, step: Callable[[str], None]) -> str:
-    machine = node.state(progress=report)
-    digest = slot_codec.digest_of_keyspace(machine.keyspace)
-    step("snapshots")
-    term = _term(node, machine.applied)
-    ahead = node.journal.last_index < machine.applied
-    write_snapshot(temporary / "snapshots", machine, term, report, received=ahead)
-    step("journal")
-    backlog = _backlog(node)
-    _write_journal(temporary / "journal", node, machine.applied - backlog)
-    step("verify")
-    verify_parts(temporary, machine.applied, digest, report, backlog)
     for part in ("snapshots", "journal"):
         step(f"swap {part}")
         (node.path / part).mkdir(exist_ok=True)
@@ -137,6 +178,89 @@ def _compacted(node: OfflineNode, temporary: Path, report: Report, step: Callabl
         sync_directory(node.path)
     step("tidy")
     shutil.rmtree(temporary, ignore_errors=True)
+    return digest
+
+
+def compact_into(
+    node: OfflineNode, new: Path, report: Report, step: Callable[[str], None] = lambda name: None
+) -> str:
+    """Do the same in an empty directory, which then replaces that of the node. Raises Fault, OSError."""
+    node.must_be_owner()
+    new.mkdir(parents=True, exist_ok=True)
+    locks = locked(new, make=False)
+    try:
+        _check_target(node.path, new)  # again under the lock, because a failure empties the directory
+        number = secrets.token_hex(8)
+        try:
+            digest = _build(node, new, report, step) if node.committed else ""
+            step("copy")
+            for file in node.path.iterdir():
+                if file.name not in ("identity", "LOCK", TEMPORARY, *NOT_DATA, *os.listdir(new)):
+                    _copy(file, new / file.name)
+            _copy(node.path / "identity", new / f"{ARRIVING}{number}")
+            sync_directory(new)
+            sync_own_name(new)
+        except (IronKVError, OSError, lmdb.Error, KeyboardInterrupt):
+            _empty(new)
+            raise
+        step("retire")
+        (node.path / "identity").rename(node.path / f"{MOVED}{number}")
+        step("arrive")
+        _finish_move(node.path, new)
+        return digest
+    finally:
+        release(locks)
+
+
+def _finish_move(old: Path, new: Path) -> bool:
+    """Give `new` its identity file if `old` has given up its own for it. Return whether it has."""
+    for moved in old.glob(f"{MOVED}*"):
+        arriving = new / moved.name.replace(MOVED, ARRIVING)
+        if arriving.exists():
+            sync_directory(old)
+            arriving.rename(new / "identity")
+            sync_directory(new)
+            return True
+    return False
+
+
+def _copy(source: Path, target: Path) -> None:
+    """Copy a file or a folder durably. Files keep their times, and sockets are left out."""
+    if source.is_symlink():
+        target.symlink_to(source.resolve())
+    elif source.is_dir():
+        target.mkdir()
+        for file in source.iterdir():
+            _copy(file, target / file.name)
+        sync_directory(target)
+    elif source.is_file():
+        shutil.copy2(source, target)
+        with target.open("rb") as copy:
+            flush(copy.fileno())
+
+
+def _empty(path: Path) -> None:
+    """Remove what a failed run has written. The directory itself may be a mount point."""
+    for file in path.iterdir():
+        if file.name not in NOT_DATA:
+            shutil.rmtree(file, ignore_errors=True)
+            with suppress(OSError):
+                file.unlink()
+
+
+def _build(node: OfflineNode, folder: Path, report: Report, step: Callable[[str], None]) -> str:
+    """Write and verify the new snapshot and journal. Return the state's digest in hexadecimal."""
+    machine = node.state(progress=report)
+    digest = slot_codec.digest_of_keyspace(machine.keyspace)
+    step("snapshots")
+    term = _term(node, machine.applied)
+    ahead = node.journal.last_index < machine.applied
+    write_snapshot(folder / "snapshots", machine, term, report, received=ahead)
+    step("journal")
+    backlog = _backlog(node)
+    _write_journal(folder / "journal", node, machine.applied - backlog)
+    step("verify")
+    verify_parts(folder, machine.applied, digest, report, backlog)
     return digest.hex()
 
 

@@ -26,7 +26,7 @@ from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import after_damage
-from ironkv.storage.directory import FORMAT, REFETCH_FILE, first_of, locked, release
+from ironkv.storage.directory import FORMAT, REFETCH_FILE, first_of, locked, refuse_if_moved, release
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id
@@ -56,6 +56,7 @@ class OfflineNode:
     def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
         self.path = path
         if not (must_exist(path) / "identity").is_file():
+            refuse_if_moved(path)
             why = f"{path} is not the data directory of an IronKV node: it has no identity file"
             if (path / "journal").exists() or (path / "snapshots").exists():
                 raise Fault(why)
