@@ -139,7 +139,8 @@ class Node:
         if cluster.enabled:
             self.group.links.dial()
         else:  # a single node is its own majority, so clients never need to see it without a leader
-            await wait_until(self.group, lambda: self.group.driver.settled)
+            driver = self.group.driver
+            await wait_until(self.group, lambda: driver.settled or driver.core.reads_alone)
         self.group.serve()
         self.features.warm_up.begin()
         log.info("%s is ready", self.settings.node.id)

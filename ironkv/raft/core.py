@@ -92,6 +92,8 @@ class RaftCore:
         self.taken_over_in: int | None = None
         """Last term that this node has begun because a leader transferred the leadership to it."""
         self._lead: Leader | None = None
+        self.reads_alone = False
+        """Whether this candidate grants reads, which it does after `commit_alone`."""
         # A node that took long to load its state has waited enough, except for the call of a present leader.
         self._deadline = max(since + self._draw_timeout(), now + CALL_HEARTBEATS * config.heartbeat_ms)
         self._stickiness = LeaderStickiness(self._timeout, hard.term, since)
@@ -226,10 +228,25 @@ class RaftCore:
         self._outbox.clear()
         return messages
 
+    def commit_alone(self) -> None:
+        """Commit the durable log and grant reads, if this node is the only voter and waits for its own vote.
+
+        This is for a disk that is too full to store a new term. No other node can be elected without this
+        log, or commit anything without this disk. So the durable entries are final, and include every
+        acknowledged write. Nothing is appended or sent in the new term, which a restart may forget.
+
+        The configuration must be committed. Otherwise the voters of the previous one may elect a leader.
+        """
+        if self.role is CANDIDATE and self._is_only_voter and self._members.index <= self._log.commit:
+            self._log.commit = max(self._log.commit, self._log.durable)
+            self.reads_alone = not self._hard.recovering
+
     def read(self, read_id: int, now: float) -> None:
         """Request a linearizable read. A later Ready grants it, or says that it cannot be granted."""
         if self._lead is not None:
             self._lead.read(read_id, None, now)
+        elif self.reads_alone:
+            self._grants.append(ReadGrant(read_id, self._log.commit))
         elif self.leader is None:
             self._grants.append(ReadGrant(read_id, None))
         else:
@@ -502,6 +519,7 @@ class RaftCore:
         if leader != self.leader:
             self._forwarded.fail()
         self.role = FOLLOWER
+        self.reads_alone = False
         self.leader = leader
         self._election.withdraw()
 
@@ -676,6 +694,7 @@ class RaftCore:
         if self._hard.recovering:
             self._hard.finish_recovery(self._me)  # all voters have voted for this node
         self.role = LEADER
+        self.reads_alone = False
         self.leader = self._me
         self._election.withdraw()
         self._lead = Leader(

@@ -16,6 +16,7 @@ Reading order
     catch_up, confirmations    whether this node may have missed a change of users
     recovery, persistence     the start of a node, and snapshots
     scrubbing                 damage in the files of a running node, and its repair
+    disk_monitor, full_disks  a lack of space on this node, and on a majority
     priority                  the preferred leader
     membership, comparison    changes of the members, and replicas that differ
     address_book, relocation  where the members are, and how all of them can move

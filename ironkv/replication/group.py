@@ -22,6 +22,7 @@ from ironkv.replication.cron import Cron
 from ironkv.replication.driver import Driver
 from ironkv.replication.environment import Environment
 from ironkv.replication.events import GroupEvents
+from ironkv.replication.full_disks import FullDisks
 from ironkv.replication.membership import Membership
 from ironkv.replication.membership_record import MembershipRecord
 from ironkv.replication.no_leader_warning import NoLeaderWarning
@@ -117,7 +118,9 @@ class Group:
         self.address_book = AddressBook(settings)
         self.relocation = Relocation(self)
         self.membership_record = MembershipRecord(settings)
-        self.redirects = Redirects(settings, self.address_book, self.leader)
+        self.redirects = Redirects(
+            settings, self.address_book, self.leader, lambda: self.full_disks.refusal()
+        )
         self.reads = ReadIndexQueue()
         self.proposals = Proposals(
             self.machine,
@@ -151,6 +154,14 @@ class Group:
         if settings.cluster.enabled:
             self.cron.every(RELOCATION_INTERVAL_S, self.relocation.poll)
         self.cron.every(1.0, self._warn_without_leader)
+        self.full_disks: FullDisks = FullDisks(
+            settings.node.id,
+            self.environment,
+            self.persistence,
+            self.channel,
+            self.cron,
+            changed=self.events.disk_changed,
+        )
 
     def start(self) -> None:
         """Build the Raft core from the recovered state."""
@@ -243,6 +254,8 @@ class Group:
 
     def leader_time_ms(self) -> int:
         """Return the cluster time in ms: the current time on the leader, else the last time that one sent."""
+        if not (self.leading or self.loading) and self.driver.core.reads_alone:
+            return max(self.time.now_ms(clock.boot_ms()), int(self.scheduler.wall_ms()))
         # A follower's own estimate only ever moves forward, so it gains on the leader if its clock is faster.
         return self.time.now_ms(clock.boot_ms()) if self.leading else int(self.time.last_shown[1])
 
@@ -382,4 +395,6 @@ class Group:
     def _warn_without_leader(self) -> None:
         if not self.address_book.is_removed:
             others = {*self.links.peers, *self.membership_record.others}
-            self._no_leader_warning.check(self.leader(), others, self.cron.now_s)
+            self._no_leader_warning.check(
+                self.leader(), others, self.cron.now_s, self.full_disks.why_no_leader()
+            )

@@ -40,6 +40,8 @@ docs/internals/forwarding.md shows the messages of one request.
         ARCHIVE_TROUBLE  name, is_loss, reason   An uploader has failed, or has found objects to be lost.
     between any two nodes (`archive_evidence`)
         ARCHIVE_EVIDENCE  evidence    The sender's evidence for each archive, as JSON.
+    between any two nodes (`full_disks`)
+        DISK_FULL  reason, journal_waits   The sender is short of disk space. It repeats this while it is.
     between any two nodes (`lineage`)
         ORIGINS  ancestry             The cluster's id and its origins, as JSON.
     between any two nodes (`features.health.exchange`)
@@ -111,6 +113,7 @@ ASK_FACTS: Final = 112
 FACTS: Final = 113
 PRESENT: Final = 96
 TOPOLOGY: Final = 97
+DISK_FULL: Final = 104
 REQUEST_COUNTS: Final = 120
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
 FROM_LEADER: Final = (PART, KEYS_READ, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)

@@ -24,7 +24,10 @@ class NoLeaderWarning:
         self._since_s: float | None = None
         self._warned = False
 
-    def check(self, leader: str | None, others: Iterable[str], now_s: float) -> None:
+    def check(
+        self, leader: str | None, others: Iterable[str], now_s: float, reason: str | None = None
+    ) -> None:
+        """Warn if it is time to. `reason` says why there is no leader, if the caller knows."""
         if leader is not None:
             self._since_s = None
             self._warned = False
@@ -32,7 +35,7 @@ class NoLeaderWarning:
             self._since_s = now_s
         elif not self._warned and now_s - self._since_s >= self._after_s:
             self._warned = True
-            log.warning("no leader for %.0f s: %s", now_s - self._since_s, self._why(others))
+            log.warning("no leader for %.0f s: %s", now_s - self._since_s, reason or self._why(others))
 
     def _why(self, others: Iterable[str]) -> str:
         away = sorted(each for each in others if not self._reaches(each))

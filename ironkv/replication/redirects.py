@@ -28,8 +28,14 @@ class Redirects:
     """Errors with the leader's address. `leader` returns the leader as far as this node knows."""
 
     def __init__(
-        self, settings: Settings, address_book: AddressBook, leader: Callable[[], str | None]
+        self,
+        settings: Settings,
+        address_book: AddressBook,
+        leader: Callable[[], str | None],
+        full_disks: Callable[[], NotAvailable | None] = lambda: None,
     ) -> None:
+        """`full_disks` is `FullDisks.refusal`."""
+        self._full_disks = full_disks
         self._settings = settings
         self._address_book = address_book
         self._leader = leader
@@ -93,6 +99,6 @@ class Redirects:
     def no_quorum(self) -> NotAvailable:
         if self._address_book.is_removed:
             return NotAvailable("CLUSTERDOWN this node is not a member of the cluster")
-        return NotAvailable(
+        return self._full_disks() or NotAvailable(
             "CLUSTERDOWN no leader is known: an election is under way or too few nodes are up"
         )

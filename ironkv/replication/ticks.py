@@ -69,10 +69,11 @@ class Ticks:
                 self.waiting.append(wait)
 
     def _check(self) -> None:
-        """Repeat the request, which may be lost, and fail reads that have waited for too long."""
+        """Repeat the request, which may be lost, and fail reads that have waited too long or in vain."""
         if self.waiting:
             now = self._group.scheduler.steady_ms()
-            self._end(lambda wait: now >= wait.gives_up_ms, is_logged=False)
+            is_in_vain = self._group.full_disks.cannot_commit
+            self._end(lambda wait: is_in_vain or now >= wait.gives_up_ms, is_logged=False)
         if self.waiting:
             self.ask(max(wait.time_ms for wait in self.waiting))
 

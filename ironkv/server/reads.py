@@ -95,8 +95,15 @@ class Reads:
         try:
             reply = self.execute(client, command, database, args, keyspace.now_ms, budget)
         except ExpiryNotLogged:
+            if self._group.full_disks.cannot_commit:
+                client.answer(self._group.redirects.no_quorum())
+                return True
             # A deferred read cannot block, and a read on a draft is not tracked.
-            if not self._group.leading or command.blocks or (command.is_cached and client.next_reply_is_kept):
+            if (
+                not self._is_tick_certain
+                or command.blocks
+                or (command.is_cached and client.next_reply_is_kept)
+            ):
                 self.wait_for_tick(client)
                 return False
             if client.next_reply_is_kept:
@@ -209,6 +216,11 @@ class Reads:
             patience_ms=self._patience_ms,
         )
 
+    @property
+    def _is_tick_certain(self) -> bool:
+        """Whether a read may join the entry of a tick. On a full disk, that entry could wait for ever."""
+        return self._group.leading and self._group.persistence.disk.lacking is None
+
     def wait_for_tick(self, client: Client) -> None:
         """Suspend a client until the time of its current read is logged."""
         count = client.queued - client.later + 1
@@ -218,11 +230,11 @@ class Reads:
         self._ticks.wait(time_ms, partial(self._continue, client, count, time_ms))
 
     def waits_for_tick(self, client: Client) -> bool:
-        """Call `wait_for_tick` if a read on a follower may meet an expiry that is not logged.
+        """Call `wait_for_tick` if a read may meet an expiry that this node cannot simply log.
 
         This is for transactions and scripts, which cannot simply begin again when they meet one.
         """
-        if self._group.leading or self._ticks.is_logged(self._keyspace.now_ms):
+        if self._is_tick_certain or self._ticks.is_logged(self._keyspace.now_ms):
             return False
         self.wait_for_tick(client)
         return True

@@ -165,6 +165,11 @@ class DiskUsage(NamedTuple):
         return self.space - max(with_file, with_share)
 
     @property
+    def spare_at_best(self) -> int:
+        """`spare` if the unsaved entries turn out to have added nothing."""
+        return self._replace(unsaved=0).spare
+
+    @property
     def growth_max(self) -> int:
         """Size of the new entries at which a snapshot must begin.
 
@@ -172,8 +177,7 @@ class DiskUsage(NamedTuple):
         have taken about a third of the spare bytes or of the journal's share. The rest is for the writes that
         arrive meanwhile.
         """
-        spare = self._replace(unsaved=0).spare
-        return max(GROWTH_MIN, min(self.journal_share // 3, spare // 8))
+        return max(GROWTH_MIN, min(self.journal_share // 3, self.spare_at_best // 8))
 
     @property
     def snapshots_max(self) -> int:
@@ -264,7 +268,8 @@ class DiskSpace:
         margin = usage.reserve * (AGAIN - 1)
         if missing <= (-margin if refusing else 0):
             return None
-        text = f"the disk is nearly full: {_missing(missing + margin)} for the next snapshot and the reserve"
+        state = "full" if usage.free < FULL_BYTES else "nearly full"
+        text = f"the disk is {state}: {_missing(missing + margin)} for the next snapshot and the reserve"
         if usage.journal_free > 2 * usage.journal_share + missing:  # deleting keys may not be enough
             text += f", while the journal has {_mib(usage.journal_free)} that only `ironkv compact` returns"
         return text

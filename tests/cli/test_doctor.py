@@ -124,9 +124,9 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_journal_p50_usec": "15"}, Level.WARNING, "disk speed", "a drive that lies"),
         ({"host_journal_p99_usec": "90000"}, Level.WARNING, "disk speed", "90 ms"),
         ({"host_journal_p99_usec": "400000"}, Level.TROUBLE, "disk speed", "election timeout"),
-        ({"host_disk_free": str(100 << 20)}, Level.TROUBLE, "disk space", "rejects commands"),
-        ({"host_disk_free": str(GIB)}, Level.WARNING, "disk space", "next snapshot"),
-        ({"host_disk_free": str(5 * GIB)}, Level.WARNING, "disk space", "5 % of the disk"),
+        ({"host_disk_free": str(100 << 20)}, Level.WARNING, "disk space", "rejects commands"),
+        ({"host_disk_free": str(GIB)}, Level.WARNING, "disk space", "spare 960.0 MiB"),
+        ({"host_disk_free": str(5 * GIB)}, Level.WARNING, "disk space", "5.00 GiB left"),
         ({"connected_clients": "10000"}, Level.TROUBLE, "clients", "rejects more"),
         ({"raft_leader": ""}, Level.TROUBLE, "leader", "not followed by node2"),
         ({"paused_all_milliseconds": "9000"}, Level.TROUBLE, "clients", "for another 9 s"),
@@ -323,3 +323,17 @@ def test_rotation_is_a_reminder_and_no_difference() -> None:
     )  # fmt: skip
     (found,) = credential_checks.judge(rotating)
     assert "node2 still accepts cluster.previous_secret" in found.text
+
+
+def test_full_disk_is_reported_once_and_only_while_it_is_full() -> None:
+    nodes = cluster(host_disk_free=str(70 << 20))
+    facts = {
+        "ironkv_writes_refused": "the disk is nearly full: 9 MiB missing",
+        "ironkv_disk_bytes_spare": "0",
+        "rdb_last_bgsave_status": "err",
+    }
+    (finding,) = wrong([nodes[0], replace(nodes[1], info={**nodes[1].info, **facts}), nodes[2]])
+    assert "9 MiB missing" in finding.text
+    # Deletes free pages inside the files, and nothing on the file system.
+    nodes[1] = replace(nodes[1], info={**nodes[1].info, "ironkv_disk_bytes_spare": str(40 * GIB)})
+    assert wrong(nodes) == []

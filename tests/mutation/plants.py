@@ -26,6 +26,7 @@ STATE: Final = ("tests/state/machine/test_state_machine.py", WHOLE, "tests/stora
 ROUTING: Final = ("tests/proxy/test_shards.py", SHARDS)
 LARGE_VALUES: Final = ("tests/modules/shards/node/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
+FULL_DISKS: Final = ("tests/replication/test_full_disks.py",)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
 SCRUBBING: Final = ("tests/replication/test_scrubbing.py",)
 SNAPSHOTS: Final = ("tests/storage/snapshots/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
@@ -2164,6 +2165,34 @@ PLANTS: Final = (
         "if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):",
         "if newest is not None and (forgot or journal.last_index < index):",
         ("tests/replication/test_recovery.py",),
+    ),
+    Plant(
+        "a candidate with a full disk reads although there are other voters",
+        "raft/core.py",
+        "if self.role is CANDIDATE and self._is_only_voter and",
+        "if self.role is CANDIDATE and",
+        FULL_DISKS,
+    ),
+    Plant(
+        "the only voter reads on a full disk although its configuration is not committed",
+        "raft/core.py",
+        "CANDIDATE and self._is_only_voter and self._members.index <= self._log.commit:",
+        "CANDIDATE and self._is_only_voter:",
+        FULL_DISKS,
+    ),
+    Plant(
+        "the only voter reads on a full disk at its commit hint",
+        "raft/core.py",
+        "            self._log.commit = max(self._log.commit, self._log.durable)\n",
+        "",
+        FULL_DISKS,
+    ),
+    Plant(
+        "the only voter reads on a full disk at the time of its last entry",
+        "replication/group.py",
+        "and self.driver.core.reads_alone:",
+        "and False:",
+        FULL_DISKS,
     ),
     Plant(
         "leftovers of an unfinished snapshot stay",

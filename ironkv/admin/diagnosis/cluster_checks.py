@@ -198,6 +198,8 @@ def _leader(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[F
             why = "Nodes wait for an operator, because addresses have changed"
         elif any(node.loading for node in nodes):
             why = "Nodes are still loading"
+        if full := [node.id for node in up if node.journal_waits]:
+            why = f"An election must be stored, and the disk is full on {', '.join(full)}"
         yield trouble("leader", f"no node leads, so nothing can be written. {why}")
     elif astray := [node.id for node in up if node.info.get("raft_leader") != leader.id]:
         yield trouble(

@@ -161,25 +161,18 @@ def quick(place: str, us: float) -> Finding:
 
 
 def _room(node: NodeStatus) -> Iterator[Finding]:
+    """Warn before a node refuses writes. Its files never shrink, so the free space alone says little."""
     free = node.number("host_disk_free")
     whole = node.number("host_disk_total")
-    held = max(node.number("ironkv_snapshot_bytes"), 0)
-    reserve = _reserve(node)
-    if free < 0:
+    if free < 0 or node.lacks_disk_space:
         return
-    if free < 2 * reserve:
-        yield trouble(
-            "disk space",
-            f"{node.id} has {size(free)} left. Below {size(reserve)} it rejects commands that add data",
-        )
-    elif free < held + reserve:
+    spare = node.number("ironkv_disk_bytes_spare")
+    if spare < 0:  # a node of version 0.5.0
+        spare = max(0, free - _reserve(node))
+    if spare < 0.1 * whole:
         yield warning(
             "disk space",
-            f"{node.id} has {size(free)} left. The next snapshot may need {size(held)} before the last one is deleted",
-        )
-    elif free < 0.1 * whole:
-        yield warning(
-            "disk space", f"{node.id} has {size(free)} left, {100 * free / whole:.0f} % of the disk"
+            f"{node.id} has {size(free)} left, and can spare {size(spare)} before it rejects commands that add data",
         )
 
 

@@ -13,6 +13,7 @@ from ironkv.system.units import duration, size
 NEAR: Final = 0.9
 """Share of `maxclients` or `maxmemory` from which the limit is near."""
 JOURNAL_FULL: Final = 0.8
+FULL_DISK_GUIDE: Final = "See docs/guides/repair.md#a-full-disk"
 STUCK_S: Final = 5
 """Seconds after which an entry that is still not applied means that writes have stalled."""
 BEHIND_S: Final = 10
@@ -114,10 +115,12 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
             advice = "Delete keys, or raise disk.quota in its settings and restart it"
         elif "map size" in reason:
             advice = "Raise journal.map_size in its settings, and restart it"
+        elif node.journal_waits:
+            advice = f"It cannot store deletes either. Free space on its disk. {FULL_DISK_GUIDE}"
         else:
-            advice = "Free space on its disk, or delete keys"
+            advice = f"Free space on its disk, or delete keys. {FULL_DISK_GUIDE}"
         yield trouble("writes", f"{node.id} refuses commands that add data: {reason}. {advice}")
-    elif node.info.get("aof_last_write_status") == "err":
+    elif node.journal_waits:
         yield trouble("writes", f"{node.id}: a write waits for disk space. Free space on its disk")
     elif (count := node.number("recent_refused_writes")) > 0:
         yield warning(
@@ -167,7 +170,7 @@ def _storage(node: NodeStatus) -> Iterator[Finding]:
             "If they were moved, move them back. Otherwise run `ironkv backup` now. Once that has "
             f"succeeded, {remedy}",
         )
-    if node.info.get("rdb_last_bgsave_status") == "err":
+    if node.info.get("rdb_last_bgsave_status") == "err" and not node.lacks_disk_space:
         yield trouble(
             "snapshots",
             f"{node.id}: the last snapshot failed, so its journal keeps growing. Its log says why. BGSAVE "
@@ -203,7 +206,7 @@ def _damage(node: NodeStatus) -> Iterator[Finding]:
 def _progress(node: NodeStatus) -> Iterator[Finding]:
     if node.role != LEADER:
         return
-    if (waited_s := node.number("raft_unapplied_seconds")) >= STUCK_S:
+    if (waited_s := node.number("raft_unapplied_seconds")) >= STUCK_S and not node.journal_waits:
         yield trouble(
             "writes",
             f"writes have waited at {node.id} for {duration(waited_s)}. Check the disk{_everywhere(node)}",

@@ -56,6 +56,16 @@ class NodeStatus:
         return not (self.why or self.loading)
 
     @property
+    def journal_waits(self) -> bool:
+        """Whether the disk is so full that the node can store nothing, not even a vote."""
+        return self.info.get("aof_last_write_status") == "err"
+
+    @property
+    def lacks_disk_space(self) -> bool:
+        """Whether the node refuses writes for its disk. Only the check of `writes` reports that."""
+        return self.journal_waits or self.info.get("ironkv_writes_refused", "").startswith("the disk")
+
+    @property
     def is_recovering(self) -> bool:
         """Whether the node has started with an empty directory, and counts for no majority yet."""
         return self.info.get("raft_fresh") == "1"

@@ -147,6 +147,7 @@ class Snapshots(Feature):
         yield "aof_last_write_status", "err" if snapshot.journal_waits else "ok"
         full = "maxmemory is reached" if self.server.admission.no_room is OUT_OF_MEMORY else "no"
         yield "ironkv_writes_refused", snapshot.lacking or full
+        yield "ironkv_disk_bytes_spare", max(0, persistence.disk.usage.spare_at_best)
         yield "aof_current_size", journal["bytes_used"]
         yield "ironkv_journal_first_index", journal["first_index"]
         yield "ironkv_journal_last_index", journal["last_index"]

@@ -36,11 +36,18 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
     return {
         "loaded": stats["snapshot"]["difference"] if stats["snapshot"]["suspect"] else "",
         "running": "stopping" if stats["stopping"] else "",
-        "leader": "" if raft["leader"] else _NO_LEADER,
+        "leader": _leader(stats),
         "complete": _RECOVERING if raft["fresh"] else "",
         "warm": stats["warm_up"]["work"] if stats["warm_up"]["delays_readiness"] else "",
         **_history(stats),
     }
+
+
+def _leader(stats: Mapping[str, Any]) -> str:
+    """Check that a leader is known. The only voter needs none for reads."""
+    if stats["raft"]["leader"] or stats["raft"]["reads_alone"]:
+        return ""
+    return "no leader is known, and the disk is full" if stats["snapshot"]["journal_waits"] else _NO_LEADER
 
 
 def _history(stats: Mapping[str, Any]) -> Checks:

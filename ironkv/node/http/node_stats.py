@@ -100,6 +100,7 @@ def _raft(node: Node) -> dict[str, Any]:
         "proposals": meter.proposals,
         "proposals_refused": meter.proposals_refused,
         "in_flight_bytes": node.group.proposals.in_flight.bytes,
+        "reads_alone": not node.group.loading and node.group.driver.core.reads_alone,
         "lease": not node.group.loading and node.group.has_lease(),
     }
 

@@ -194,6 +194,7 @@ CONSTANTS: Final[Table] = {
     "storage.snapshots.writer.QUEUED_MAX": (600,),
     "storage.snapshots.store.PRUNE_KEYS": (2, 10),
     "storage.disk_space.GROWTH_MIN": (2_000,),
+    "replication.full_disks.VALID_S": (0.05, 0.3),
     "replication.disk_monitor.CHECK_BYTES": (1, 500),
     "state.keyspace.slot_codec.PART_BYTES": (40, 200),
     "state.keyspace.slot_codec.PIECE_ITEMS": (2, 4),

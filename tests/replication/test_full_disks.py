@@ -1,0 +1,126 @@
+"""Disks that another program has filled: what a single server and a cluster still serve, and say."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from ironkv.raft.config import HardState, RaftConfig
+from ironkv.raft.configuration import Configuration
+from ironkv.raft.core import RaftCore
+from ironkv.raft.messages import CANDIDATE, Entry, EntryKind, Persist, WriteId
+from ironkv.storage import disk_space
+from ironkv.storage.journal import Journal
+from tests.node.virtual import Cluster, Maker
+
+
+def fill_disks(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, restart: bool) -> None:
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0)
+    cluster.automatic_disk = False
+    if restart:
+        for name in cluster.names:
+            cluster.crash(name)
+        cluster.boot()
+    for node in cluster.nodes.values():
+        node.persistence.writer.full = True
+    cluster.advance(1_500)
+
+
+def free_disks(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 1 << 40)
+    cluster.automatic_disk = True
+    cluster.advance(2_000)
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_single_server_reads_but_shows_no_expiry_that_it_cannot_store(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, restart: bool
+) -> None:
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+    for request in ("SET a old", "SET lock x PX 5000", "SET a new"):
+        client.ask(request)
+    fill_disks(cluster, monkeypatch, restart=restart)
+    node = cluster.nodes["node1"]
+    client = node.client()
+    assert client.ask("GET a", "GET lock", "PTTL lock") == [b"new", b"x", 3_500]
+    assert client.ask("MULTI", "GET a", "EXEC")[-1] == [b"new"]
+    assert str(client.ask("SET a newer")[0]).startswith("-MISCONF the disk is full")
+    cluster.advance(4_000)
+    refusal, value = client.ask("GET lock", "GET a")
+    assert str(refusal).startswith("-MISCONF")
+    assert value == b"new"
+    client.send("MULTI", "GET lock", "EXEC")
+    cluster.advance(200)
+    assert "MISCONF" in str(client.take()[-1])
+    assert node.core.log.last_term == 1, "no entry has a term that is not stored"
+    free_disks(cluster, monkeypatch)
+    assert client.ask("GET lock", "SET a newer") == [None, b"OK"]
+
+
+def test_read_fails_if_its_own_tick_is_the_first_write_without_space(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    node.driver.set_active_expiry(False)
+    client = node.client()
+    client.ask("SET lock x PX 100")
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0)
+    cluster.advance(1_500)
+    cluster.automatic_disk = False
+    assert client.ask("GET lock") == []
+    node.persistence.writer.full = True
+    cluster.advance(200)
+    assert str(client.take()[0]).startswith("-MISCONF")
+
+
+def test_cluster_that_cannot_elect_names_its_full_disks(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(3).boot()
+    cluster.elect().client().ask("SET a 1")
+    cluster.advance(1_500)
+    fill_disks(cluster, monkeypatch, restart=True)
+    for node in cluster.nodes.values():
+        for refusal in map(str, node.client().ask("GET a", "SET a 2")):
+            assert refusal.startswith("-CLUSTERDOWN no leader can be elected: too many disks are full")
+            assert refusal.count("MiB missing") == 3
+    free_disks(cluster, monkeypatch)
+    assert cluster.elect().client().ask("SET a 2") == [b"OK"]
+    assert [node.group.full_disks.refusal() for node in cluster.nodes.values()] == [None] * 3
+
+
+def test_leader_refuses_data_only_if_no_majority_has_space(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(3).boot()
+    client = cluster.elect("node1").client()
+    short = {"node2"}
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 2 << 20 if path.name in short else 1 << 40)
+    cluster.advance(1_500)
+    assert client.ask("SET a 1") == [b"OK"]
+    short.add("node3")
+    cluster.advance(1_500)
+    assert str(client.ask("SET a 2")[0]).startswith("-MISCONF too many disks are full (node2: ")
+    assert client.ask("DEL a") == [1]
+    short.remove("node2")
+    cluster.advance(2_000)
+    assert client.ask("SET a 3") == [b"OK"]
+
+
+def test_only_voter_of_an_uncommitted_configuration_does_not_read(tmp_path: Path) -> None:
+    three = Configuration(frozenset("abc"))
+    one = Configuration(frozenset("a"))
+    with closing(Journal(tmp_path / "journal")) as journal:
+        entry = Entry(index=1, term=1, kind=EntryKind.CONFIG, data=one.encode())
+        journal.write(Persist(WriteId(1, 1, 1), 1, "a", 0, (entry,), False))
+        config = RaftConfig("a", three.voters)
+        core = RaftCore(config, HardState(1, "a", 0, False), journal, Random(1), 0, 0, [(0, three), (1, one)])
+        core.tick(60_000)
+        assert core.role is CANDIDATE
+        core.commit_alone()
+        assert (core.commit, core.reads_alone) == (0, False)
