@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 class Environment:
-    """Implements `DriverEnv`, `MembershipEnv` and `PersistenceEnv` for one group."""
+    """Implements `DriverEnv`, `MembershipEnv`, `PersistenceEnv` and `RelocationEnv` for one group."""
 
     def __init__(self, group: Group, requests_seen: Callable[[], int]) -> None:
         self._group = group
@@ -174,6 +174,7 @@ class Environment:
         group.membership.poll()
         group.membership_record.update(core.configuration, recovering=core.recovering)
         group.links.cluster_id = applied.cluster_id
+        group.links.replies_to_callers = core.recovering
         group.links.set_peers(book.peers, book.founders)
         if book.is_removed and not was_removed:
             if index:

@@ -116,7 +116,9 @@ class Group:
         self.environment = Environment(self, requests_seen)
         self.persistence = Persistence(settings, self.machine, self.environment, first)
         self.address_book = AddressBook(settings)
-        self.relocation = Relocation(self)
+        self.relocation = Relocation(
+            self.environment, settings.node.id, self.address_book, self.persistence.directory.path
+        )
         self.membership_record = MembershipRecord(settings)
         self.redirects = Redirects(
             settings, self.address_book, self.leader, lambda: self.full_disks.refusal()

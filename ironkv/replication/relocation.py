@@ -13,15 +13,18 @@ from __future__ import annotations
 import contextlib
 import logging
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol
 
 from ironkv.errors import NotAvailable
 from ironkv.raft.configuration import Configuration
-from ironkv.replication.address_book import AddressSource
+from ironkv.replication.address_book import AddressBook, AddressSource
 from ironkv.storage.relocation_record import RelocationRecord, read_relocation, remove_relocation
 
 if TYPE_CHECKING:
-    from ironkv.replication.group import Group
+    from ironkv.replication.driver import Driver
+    from ironkv.replication.peers.links import Links
+    from ironkv.replication.scheduler import Scheduler
 
 log = logging.getLogger(__name__)
 
@@ -32,13 +35,30 @@ HOW_TO_RELOCATE: Final = (
 )
 
 
+class RelocationEnv(Protocol):
+    """What a relocation needs of its node."""
+
+    @property
+    def scheduler(self) -> Scheduler: ...
+
+    @property
+    def links(self) -> Links: ...
+
+    @property
+    def driver(self) -> Driver: ...
+
+    def members_changed(self) -> None:
+        """Update the address book and the connections."""
+
+
 class Relocation:
     """Decision whether the log or the settings have the right addresses. The constructor raises Fault."""
 
-    def __init__(self, group: Group) -> None:
-        self._group = group
-        self._book = group.address_book
-        self._directory = group.persistence.directory.path
+    def __init__(self, env: RelocationEnv, me: str, book: AddressBook, directory: Path) -> None:
+        self._env = env
+        self._me = me
+        self._book = book
+        self._directory = directory
         self._record = read_relocation(self._directory)
         # The declaration holds for one address. It must not admit a copy that is made in the meantime.
         if self._record is not None and self._record.own != self._book.own:
@@ -54,26 +74,26 @@ class Relocation:
         """Source from which the address book must take the addresses now."""
         if self.is_active:
             return AddressSource.ONLY_SETTINGS
-        # A node that began empty first receives old entries or an old snapshot. If it dialled the leader's
-        # address of that time, the leader would get no more replies, and never send the rest.
-        if self._group.driver.core.recovering:
+        # A node that began empty first receives old entries or an old snapshot. Their addresses may be from
+        # before a move.
+        if self._env.driver.core.recovering:
             return AddressSource.SETTINGS
         return AddressSource.LOG
 
     def poll(self) -> None:
         """Log the new addresses if this node leads, and return to those of the log when it has them."""
-        group = self._group
+        env = self._env
         if self._record is not None and self._knows_newest_members():
-            members = group.driver.core.configuration
+            members = env.driver.core.configuration
             if not self._is_outdated(members, self._record):
                 remove_relocation(self._directory)
                 self._record = None
                 log.info("the relocation is complete")
-            elif group.leading and self._relocated(members) != members:
+            elif env.driver.leading and self._relocated(members) != members:
                 with contextlib.suppress(NotAvailable):  # the next call tries again
-                    group.driver.change(self._relocated)
+                    env.driver.change(self._relocated)
         if self._book.source is not self.source:
-            group.scheduler.guard(group.environment.members_changed)
+            env.scheduler.guard(env.members_changed)
 
     def _knows_newest_members(self) -> bool:
         """Return whether this node has all changes from before the move, applied and on its disk.
@@ -81,7 +101,7 @@ class Relocation:
         The old nodes have stopped, so any leader was elected after the move. An entry of its term comes after
         all those changes.
         """
-        driver = self._group.driver
+        driver = self._env.driver
         core = driver.core
         index, applied = driver.machine.membership
         has_caught_up = core.leader is not None and driver.applied_term == core.term
@@ -93,9 +113,8 @@ class Relocation:
         Not every difference from the settings counts. If this node starts late, another member may have moved
         again, and the log is right about that one.
         """
-        me = self._group.settings.node.id
         return any(
-            node == me or (node, where) in record.old
+            node == self._me or (node, where) in record.old
             for node, where in members.addresses
             if where != self._book.configured.get(node)
         )
@@ -107,9 +126,9 @@ class Relocation:
 
     def advice(self) -> str:
         """Return what to do if this node may reach no leader because the log has old addresses; else ""."""
-        group = self._group
-        leader = group.leader()
-        if group.leading or (leader is not None and group.links.online(leader)):
+        env = self._env
+        leader = env.driver.core.leader
+        if env.driver.leading or (leader is not None and env.links.online(leader)):
             return ""
         voters = self._book.rules.voters
         moved = sorted(
@@ -117,7 +136,7 @@ class Relocation:
             for node, where in self._book.addresses.items()
             if node in voters
             and self._book.configured.get(node, where) != where
-            and not group.links.online(node)
+            and not env.links.online(node)
         )
         # A few differences are normal, because the settings need no change when a member is replaced.
         if 2 * len(moved) <= len(voters):

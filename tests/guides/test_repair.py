@@ -31,6 +31,8 @@ def refusal_of(node: Node) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["node1", "node3"], ids=["founder", "replacement"])
 def test_a_node_whose_disk_is_damaged(cluster: Cluster, name: str) -> None:
+    # The settings of the founder have the address of the first node3.
+    shell(f"ironkv members transfer node3 -p {cluster['node2'].port}", cluster.directory)
     node = cluster[name]
     node.kill()
     (node.data_dir / "snapshots" / "data.mdb").write_bytes(b"damage")

@@ -491,7 +491,7 @@ PLANTS: Final = (
     Plant(
         "connections do not follow the members",
         "replication/environment.py",
-        "        book.set_members(core.configuration, applied)\n",
+        "        book.set_members(core.configuration, applied, group.relocation.source)\n",
         "",
         (*ORDERS, WHOLE),
     ),
@@ -3474,7 +3474,7 @@ PLANTS: Final = (
     Plant(
         "an empty node dials the addresses of an old snapshot",
         "replication/relocation.py",
-        "if self._group.driver.core.recovering:",
+        "if self._env.driver.core.recovering:",
         "if False:",
         ("tests/replication/test_relocation.py",),
     ),

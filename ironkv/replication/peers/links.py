@@ -131,6 +131,12 @@ class Links:
         self.node_id = node_id
         self.peers = dict(peers)
         """Addresses of the peers to dial."""
+        self.replies_to_callers = False
+        """Whether a peer that cannot be dialled gets its messages on the connection that it has made.
+
+        A node that began empty needs this. Its settings may have an old address of the leader, and it learns
+        the new one only from entries, which the leader sends only after a reply.
+        """
         self.founders: Mapping[str, Address] = {}
         """Addresses of former founders, which must learn that the cluster exists."""
         self.hosts = {peer: host for peer, (host, _) in peers.items()}
@@ -301,7 +307,7 @@ class Links:
         frame = b""
         packed = None
         for peer, outgoing in by_peer.items():
-            link = self._dialled.get(peer) or self._inbound.get(peer)
+            link = self._dialled.get(peer) or self._inbound.get(peer) or self._caller(peer)
             if link is not None and link.can_send():
                 content = wire.plain(outgoing)
                 if content != packed:  # followers usually get the same messages, so reuse the frame
@@ -318,11 +324,18 @@ class Links:
 
     def send_frame(self, peer: str, frame: bytes) -> bool:
         """Send a frame. Return False if the peer is unreachable or does not read."""
-        link = self._dialled.get(peer) or self._inbound.get(peer)
+        link = self._dialled.get(peer) or self._inbound.get(peer) or self._caller(peer)
         if link is None or not link.can_send():
             return False
         link.transport.write(frame)
         return True
+
+    def _caller(self, peer: str) -> _AcceptedLink | None:
+        """Return the connection on which the peer sends, if `replies_to_callers` allows replies there."""
+        if not self.replies_to_callers:
+            return None
+        number = self._newest_accepted.get(peer)
+        return next((link for link in self._accepted if link.number == number), None)
 
     def forward(self, peer: str, frame: bytes) -> bool:
         """Send a forwarded frame.
