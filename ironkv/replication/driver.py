@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Final
 
-from ironkv.errors import Fault, NotAvailable
+from ironkv.errors import CommandError, Fault, NotAvailable
 from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
@@ -37,7 +37,7 @@ from ironkv.replication.proposals import Proposals
 from ironkv.replication.read_index import ReadIndexQueue
 from ironkv.replication.transfer import RequestedTransfer
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.system.clock import SLOW_RATE, ClusterClock, seconds_to_lose
+from ironkv.system.clock import FAR_AHEAD_MS, SLOW_RATE, ClusterClock, seconds_to_lose
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +57,8 @@ TICK_EVERY_MS: Final = 100.0
 """Interval in ms at which a leader checks for expired keys."""
 TICK_LEEWAY_MS: Final = 5.0
 """Time in ms by which a tick may be early or late, so that it shares a wake-up with a heartbeat."""
+LOG_TIME_EVERY_MS: Final = 1_000
+"""Time between two ticks of an idle leader whose clock is far ahead."""
 TICK_AGAIN_MS: Final = 25.0
 """Interval in ms while ticks are needed. Each frees only 1,000 keys, and a million may have expired."""
 STORE_COMMIT_MS: Final = 1_000.0
@@ -299,12 +301,17 @@ class Driver:
             self.core.store_commit()
 
     def _pace_clock(self, now: float) -> None:
-        """Let a leader's clock run slowly while it is ahead of most voters."""
+        """Let a leader's clock follow most voters: forward by a step, and back by running slowly."""
         if not self.leading:
             return
         clock = self.clock
         before = clock.rate
-        clock.pace(now, self._env.wall_ms(), self.core.other_voters)
+        wall_ms = self._env.wall_ms()
+        others = self.core.other_voters
+        if step_ms := clock.catch_up(now, wall_ms, others):
+            log.warning("the cluster's time steps %.1f s forward, to that of most machines", step_ms / 1000)
+        clock.pace(now, wall_ms, others)
+        self._guard_deadlines()
         if clock.rate < before:
             log.warning(
                 "the cluster's time is %.1f s ahead of most machines: it runs at %d %% for about %d s",
@@ -313,14 +320,47 @@ class Driver:
         elif clock.rate > before:
             log.info("the cluster's time agrees with the machines again")
 
+    def _guard_deadlines(self) -> None:
+        """Have the deadlines in clients' writes checked, but only while the cluster's time is far ahead."""
+        self.machine.keyspace.check_deadlines_with(self._check_deadline if self.clock.is_far_ahead else None)
+
+    def _check_deadline(self, deadline_ms: int) -> None:
+        """Raise CommandError if a Unix time has passed by the cluster's time, but not on most machines.
+
+        The write would reply OK and delete its key. The thread of a script may call this, too.
+        """
+        now_ms = self.clock.now_ms(self._env.steady_ms())
+        skew_ms = self.clock.skew_ms
+        if now_ms - skew_ms < deadline_ms <= now_ms:
+            raise CommandError(
+                f"ERR the expire time has passed only by the cluster's time, which is {skew_ms / 1000:.0f} s "
+                "ahead of its machines. Use a relative time, or set the cluster's time back with "
+                "'ironkv recover --reset-time' (docs/guides/repair.md#the-cluster-time-is-ahead)"
+            )
+
     def _tick(self, now: float) -> None:
         """Propose a tick if keys may have expired and no entry is about to advance the state's time.
 
         A batch that only waits does not count: its scripts may log nothing, and more may keep coming.
         """
-        if self.leading and not self.proposals.in_flight.batches and self._frees_dead_keys(now):
+        if not self.leading or self.proposals.in_flight.batches:
+            return
+        if self._frees_dead_keys(now) or self._must_log_time(now):
             self.proposals.open_batch.ticks = True
             self._tick_at = now + TICK_AGAIN_MS
+
+    def _must_log_time(self, now: float) -> bool:
+        """Return whether a time that is far ahead is due to be logged.
+
+        No machine has that time, so a restart or `--reset-time` continues at the last entry. Without these
+        ticks, all keys would get back the time for which the cluster was idle.
+        """
+        keyspace = self.machine.keyspace
+        return (
+            self.clock.is_far_ahead
+            and self.clock.now_ms(now) >= keyspace.stamp_ms + LOG_TIME_EVERY_MS
+            and keyspace.due_from_ms() is not None
+        )
 
     def _frees_dead_keys(self, now: float) -> bool:
         """Return whether an entry with the current timestamp would free expired keys."""
@@ -529,6 +569,8 @@ class Driver:
         Otherwise no key would expire until a slow clock has caught up with the time of an earlier leader.
         """
         self.clock.heard_leader(self.machine.keyspace.stamp_ms, now)
+        if self.clock.skew_ms > FAR_AHEAD_MS:  # after a crash, only the last entries may show that
+            self._guard_deadlines()
 
     def _role_changed(self, now: float) -> None:
         core = self.core
@@ -542,11 +584,12 @@ class Driver:
             self.proposals.in_flight.orphan(now + self._unknown_after_ms)
         if leads and (not led or before[1] != core.term):
             self._advance_clock(now)
-            off = self.clock.anchor(now, self._env.wall_ms())
+            off = self.clock.anchor(now, self._env.wall_ms(), core.other_voters)
             if abs(off) > 1000:
                 log.warning(
                     "this machine's clock is %+.1f s off the cluster's: using the cluster's time", off / 1000
                 )
+        self._guard_deadlines()
         self.leading = leads
         self._expected = 0
         if not leads:

@@ -21,6 +21,12 @@ _SOURCE: Final = Path("/sys/devices/system/clocksource/clocksource0/current_cloc
 STOPPABLE: Final = ("kvm-clock", "hyperv", "xen")
 """Prefixes of Linux clock sources that stop while a hypervisor pauses the machine."""
 
+STEP_MIN_MS: Final = 500.0
+"""The cluster clock steps forward once it is more than this behind most of its machines."""
+FRESH_MS: Final = 1_000.0
+"""Age up to which a peer's report of its clock can move the cluster clock forward."""
+FAR_AHEAD_MS: Final = 10_000.0
+"""Lead over most machines above which the cluster's time counts as wrong (`ClusterClock.is_far_ahead`)."""
 SLOW_RATE: Final = 0.9
 """Rate of a cluster clock that is ahead of most of its machines."""
 AHEAD_MIN_MS: Final = 500.0
@@ -101,13 +107,15 @@ def wall_ms() -> float:
 
 
 class ClusterClock:
-    """The clock for a leader's entries. An election sets it, and then it runs steadily.
+    """The clock for a leader's entries. It follows the majority of the voters' clocks, and never goes back.
 
-    One machine's system clock may be wrong, or may be changed while the node runs. So a new leader does not
-    use its own clock alone. It takes the lower median of its own time and the times that its peers last
-    reported. It never takes less than the time of an earlier leader. After that, only the steady clock
-    advances it.
+    One machine's system clock may be wrong, or may be changed while the node runs. So a leader does not use
+    its own clock alone. At its election, it takes the latest time that a majority of all voters has reached,
+    but never less than the time of an earlier leader. After that, the steady clock advances it.
     So one clock of three that is a year ahead expires nothing, and a time to live never rises at a failover.
+
+    If most machines are set forward, the cluster time steps after them at once. Every key that is written
+    before the step loses that much of its life, so a later step would only hit more keys.
 
     If most machines were ahead and have been corrected, the cluster time is ahead of them. Setting it back
     would revive expired keys, and stopping it would keep locks from expiring. So it runs at `SLOW_RATE` until
@@ -122,8 +130,10 @@ class ClusterClock:
         """The cluster time is `rate` times the steady clock, plus this."""
         self.ahead_ms = 0.0
         """Time that the leader's clock has yet to lose by running slowly; 0 at its normal rate."""
-        self._peers: dict[str, float] = {}
-        """The system clock of each peer minus the steady clock."""
+        self.skew_ms = 0.0
+        """Time by which the leader's clock was ahead of most voters at the last comparison, else 0."""
+        self._reports: dict[str, tuple[float, float]] = {}
+        """The last report of each peer: (its system clock minus the steady clock, steady time of arrival)."""
         self._floor = -inf
         """The clock of the last leader minus the steady clock, if that leader has not slowed down since."""
         self._newest_ms = -inf
@@ -137,7 +147,7 @@ class ClusterClock:
 
     def heard(self, peer: str, wall: float, now: float) -> None:
         """Record the wall clock time that a peer reported."""
-        self._peers[peer] = wall - now
+        self._reports[peer] = wall - now, now
 
     def heard_leader(self, cluster_ms: float, now: float) -> None:
         """Record a leader's cluster time, which is the minimum from now on."""
@@ -145,6 +155,7 @@ class ClusterClock:
             behind_ms = cluster_ms - (self.rate * now + self.offset_ms)
             if behind_ms > 0:
                 self.offset_ms += behind_ms
+                self.skew_ms += behind_ms
             return
         if cluster_ms > self._newest_ms:
             # The leader's clock may be running slowly, and this node cannot tell that from a delayed message.
@@ -161,14 +172,16 @@ class ClusterClock:
         """Record that the clock of the leader of `term` has shown this time."""
         self.last_shown = max(self.last_shown, (term, cluster_ms))
 
-    def anchor(self, now: float, wall: float) -> float:
-        """Set the cluster time at an election.
+    def anchor(self, now: float, wall: float, others: Collection[str]) -> float:
+        """Set the cluster time at an election. `others` are the other voters.
 
         Return by how many ms this machine's own clock is ahead of it.
         """
-        offsets = sorted([*self._peers.values(), wall - now])
-        self.offset_ms = max(offsets[(len(offsets) - 1) // 2], self._floor)
+        # After a slow election, too few reports may be fresh. The earliest clock expires nothing wrongly.
+        earliest = min(self._offsets(now, wall, others, missing=inf))
+        self.offset_ms = max(self._reached(now, wall, others), earliest, self._floor)
         self._leads = True
+        self.skew_ms = self._lead_ms(now, wall, others)
         return wall - now - self.offset_ms
 
     def step_down(self, now: float) -> None:
@@ -178,13 +191,23 @@ class ClusterClock:
         self._floor = self.offset_ms
         self._newest_ms = now + self.offset_ms
         self.ahead_ms = 0.0
+        self.skew_ms = 0.0
+
+    def catch_up(self, now: float, wall: float, others: Collection[str]) -> float:
+        """Step a leader's clock forward if most voters are ahead of it. Return the step in ms, or 0."""
+        behind_ms = now + self._reached(now, wall, others) - (self.rate * now + self.offset_ms)
+        if behind_ms <= STEP_MIN_MS:
+            return 0.0
+        self.offset_ms += behind_ms
+        return behind_ms
 
     def pace(self, now: float, wall: float, others: Collection[str]) -> None:
         """Choose the rate of a leader's clock. `others` are the other voters. Call it ten times a second."""
-        offsets = sorted([wall - now, *(self._peers.get(peer, inf) for peer in others)])
-        ahead_ms = self.rate * now + self.offset_ms - (now + offsets[len(offsets) // 2])
+        ahead_ms = self._lead_ms(now, wall, others)
         # After a pause of this node, the reports of its peers are old, and their clocks only seem behind.
-        if ahead_ms <= AHEAD_MIN_MS or now - self._paced_at > PAUSE_MS:
+        has_paused = now - self._paced_at > PAUSE_MS
+        self.skew_ms = min(ahead_ms, self.skew_ms) if has_paused else ahead_ms
+        if ahead_ms <= AHEAD_MIN_MS or has_paused:
             self._ahead_since = inf
         elif self._ahead_since == inf:
             self._ahead_since = now
@@ -192,6 +215,37 @@ class ClusterClock:
         is_slow = ahead_ms > 0 and (self.rate < 1 or now - self._ahead_since >= AHEAD_FOR_MS)
         self._set_rate(SLOW_RATE if is_slow else 1.0, now)
         self.ahead_ms = ahead_ms if is_slow else 0.0
+
+    @property
+    def is_far_ahead(self) -> bool:
+        """Whether this node leads, and its time is so far ahead that clients' deadlines have no meaning."""
+        return self.skew_ms > FAR_AHEAD_MS
+
+    def _reached(self, now: float, wall: float, others: Collection[str]) -> float:
+        """Return the highest offset that fresh reports of a majority of all voters have reached, or -inf.
+
+        A silent voter counts as behind. Otherwise one wrong clock could decide while another node is down.
+        """
+        offsets = self._offsets(now, wall, others, missing=-inf, since=now - FRESH_MS)
+        return offsets[(len(offsets) - 1) // 2]
+
+    def _lead_ms(self, now: float, wall: float, others: Collection[str]) -> float:
+        """Return by how much the cluster time is ahead of a majority of all voters, or 0."""
+        offsets = self._offsets(now, wall, others, missing=inf)
+        return max(0.0, self.rate * now + self.offset_ms - (now + offsets[len(offsets) // 2]))
+
+    def _offsets(
+        self, now: float, wall: float, others: Collection[str], *, missing: float, since: float = -inf
+    ) -> list[float]:
+        """Return each voter's system clock minus the steady clock, in ascending order.
+
+        `missing` stands for a voter from which no report has arrived since the steady time `since`.
+        """
+        offsets = [wall - now]
+        for peer in others:
+            offset, heard_at = self._reports.get(peer, (missing, now))
+            offsets.append(offset if heard_at >= since else missing)
+        return sorted(offsets)
 
     def _set_rate(self, rate: float, now: float) -> None:
         if rate != self.rate:

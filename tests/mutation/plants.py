@@ -1635,6 +1635,41 @@ PLANTS: Final = (
     ),
     # -- time
     Plant(
+        "the cluster's time follows corrected clocks only at an election",
+        "system/clock.py",
+        "if behind_ms <= STEP_MIN_MS:",
+        "if True:",
+        ("tests/replication/test_corrected_clocks.py", WHOLE),
+    ),
+    Plant(
+        "the cluster's time steps after a single clock",
+        "system/clock.py",
+        "return offsets[(len(offsets) - 1) // 2]",
+        "return offsets[-1]",
+        (*CLOCK, WHOLE),
+    ),
+    Plant(
+        "a silent voter counts for a step of the cluster's time",
+        "system/clock.py",
+        "missing=-inf, since",
+        "missing=inf, since",
+        CLOCK,
+    ),
+    Plant(
+        "an old report counts for a step of the cluster's time",
+        "system/clock.py",
+        ", since=now - FRESH_MS",
+        "",
+        CLOCK,
+    ),
+    Plant(
+        "a script's SET loses its key while the cluster's time is ahead",
+        "state/commands/scripting/redis_call.py",
+        " or self.db.keyspace.check_deadline is not None",
+        "",
+        ("tests/replication/test_corrected_clocks.py",),
+    ),
+    Plant(
         "V7: a cluster clock that is ahead stays ahead",
         "replication/driver.py",
         "            self._pace_clock(now)\n",
@@ -1658,15 +1693,15 @@ PLANTS: Final = (
     Plant(
         "a leader takes its own clock for the cluster's",
         "system/clock.py",
-        "self.offset_ms = max(offsets[(len(offsets) - 1) // 2], self._floor)",
+        "self.offset_ms = max(self._reached(now, wall, others), earliest, self._floor)",
         "self.offset_ms = wall - now",
         CLOCK,
     ),
     Plant(
         "a new leader's time may lie behind the old one's",
         "system/clock.py",
-        "self.offset_ms = max(offsets[(len(offsets) - 1) // 2], self._floor)",
-        "self.offset_ms = offsets[(len(offsets) - 1) // 2]",
+        "self.offset_ms = max(self._reached(now, wall, others), earliest, self._floor)",
+        "self.offset_ms = max(self._reached(now, wall, others), earliest)",
         CLOCK,
     ),
     Plant(

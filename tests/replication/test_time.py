@@ -68,17 +68,6 @@ def test_ttl_never_rises_at_a_failover(make_cluster: Maker) -> None:
             left = now_left
 
 
-def test_a_jump_of_the_system_clock_expires_nothing(make_cluster: Maker) -> None:
-    cluster = make_cluster().boot()
-    leader = cluster.elect()
-    client = leader.client()
-    assert client.ask("SET a 1 EX 3600") == [b"OK"]
-    for node in cluster.nodes.values():
-        node.wall_off_ms = YEAR
-    cluster.advance(5_000)
-    assert client.ask("SET b 1", "GET a") == [b"OK", b"1"]
-
-
 def test_idle_cluster_writes_nothing(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     client = cluster.elect().client()

@@ -48,6 +48,7 @@ def test_each_drawn_constant_exists() -> None:
         *knobs.OF_QUERIES,
         *knobs.IN_FLIGHT,
         *knobs.LIMITS,
+        *knobs.OF_CLOCKS,
         *knobs.OF_MEMORY_LIMITS,
     ):
         assert knobs.holders(path)

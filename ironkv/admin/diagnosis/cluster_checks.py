@@ -8,6 +8,7 @@ from typing import Final
 
 from ironkv.admin.diagnosis.findings import SINCE, Finding, advice, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, by_value, fields, leader_of
+from ironkv.system.clock import FAR_AHEAD_MS, seconds_to_lose
 from ironkv.system.tls import is_loopback
 
 CLOCKS_S: Final = 1.0
@@ -32,6 +33,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _versions(there)
     yield from _leases(there)
     yield from _clocks(there)
+    yield from _cluster_time(up)
     yield from _doors(there)
 
 
@@ -336,6 +338,19 @@ def _clocks(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if not bad:
         worst = max((abs(seconds) for seconds in off.values()), default=0.0)
         yield fine("clocks", f"within {max(1000 * worst, 1):.0f} ms of each other")
+
+
+def _cluster_time(up: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Report a cluster time that is far ahead of the machines. Only the leader knows of it."""
+    ahead_ms = max((node.number("raft_time_ahead_ms") for node in up), default=0)
+    if ahead_ms > FAR_AHEAD_MS:
+        minutes = seconds_to_lose(ahead_ms) / 60
+        wait = f"{minutes:.0f} minutes" if minutes < 120 else f"{minutes / 60:,.0f} hours"
+        yield trouble(
+            "clocks", f"the cluster's time is {ahead_ms / 1000:,.0f} s ahead of most machines, so EXPIREAT and EXAT expire keys "
+            f"early or are refused. If the machines' clocks are wrong, correct them. Otherwise wait about {wait}, or set the time "
+            "back with `ironkv recover --reset-time` (docs/guides/repair.md#the-cluster-time-is-ahead)",
+        )  # fmt: skip
 
 
 def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:

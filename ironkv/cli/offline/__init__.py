@@ -6,4 +6,5 @@ dump, verify    show and check a directory (`key_listing`, `state_listing`)
 compact, skip   the two subcommands that change the log
 relocate        the declaration that all nodes have new addresses
 recover         a new directory from a survivor of a lost cluster
+reset_time      the option that sets the time of a new cluster back
 """

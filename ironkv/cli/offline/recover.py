@@ -9,6 +9,7 @@ from typing import Final, Protocol
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import build, founders, must_be_empty
 from ironkv.cli.offline.salvage import CONSEQUENCES, SalvagedNode, open_node
 from ironkv.cli.output import as_json, line
@@ -32,6 +33,9 @@ damaged chunks, and the journal up to its first damaged entry. It names the slot
 The old directory is not changed. The new cluster needs another name, so that no node of the old cluster can
 join it. The tool prints the flags with which the node starts on its old settings. Then add new nodes with
 `--join`. The directory of a single server becomes that of a single server again.
+
+With `--reset-time`, the tool also repairs a cluster whose time is far ahead because its clocks once were.
+Stop all of its nodes first.
 
 A shard keeps its name, and needs `--rejoin` with the address of a node of another shard."""
 
@@ -65,6 +69,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
     )
     parser.add_argument("--accept-loss", action="store_true", help="save what is left in a damaged directory")
+    reset_time.add_option(parser)
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument("--dry-run", action="store_true", help="show what would be done")
     arguments.add_json(parser)
@@ -107,6 +112,8 @@ def run(options: argparse.Namespace) -> int:
             "keys": sum(len(database) for database in machine.keyspace.used()),
         }  # fmt: skip
         facts |= losses
+        if options.reset_time:
+            facts["seconds set back"] = _reset_time(machine.keyspace)
         _print(options, facts)
         if losses:
             output.warn(CONSEQUENCES)
@@ -131,6 +138,17 @@ def run(options: argparse.Namespace) -> int:
         line(f"Next, start {name} with its usual `ironkv serve` command, and from now on add these flags:")
         line(f"  {shlex.join(flags)}")
     return 0
+
+
+def _reset_time(keyspace: Keyspace) -> float:
+    """Set the time of the state back, and return by how many seconds. Raises Refused."""
+    by_ms = reset_time.apply(keyspace)
+    if not by_ms:
+        raise Refused(
+            "the time of the last entry is not ahead of this machine's clock. If that clock is right, no new "
+            "cluster is needed: stop all nodes, and then start them again"
+        )
+    return by_ms / 1000
 
 
 def _print(options: argparse.Namespace, facts: dict[str, object]) -> None:

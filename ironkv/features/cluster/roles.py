@@ -71,6 +71,7 @@ class Roles(Feature):
         yield "raft_commit_index", raft.commit
         yield "raft_applied_index", raft.applied
         yield "raft_last_index", raft.last_index
+        yield "raft_time_ahead_ms", int(self.group.time.skew_ms)
         yield "raft_nodes", len(raft.nodes)
         for position, member in enumerate(raft.nodes):
             yield f"raft_node{position}", _member(member)

@@ -279,6 +279,11 @@ def _keyspace(stats: Stats) -> Iterator[Metric]:
     expires = {db: each["expires"] for db, each in by_db.items()}
     yield labelled(GaugeMetricFamily, "keys", "Keys.", "db", keys)
     yield labelled(GaugeMetricFamily, "keys_expiring", "Keys with an expiry time.", "db", expires)
+    yield gauge(
+        "cluster_time_ahead_seconds",
+        "Time by which the cluster's time is ahead of most voters' clocks; 0 on a follower.",
+        stats["time_ahead_s"],
+    )
     yield counter("expired_keys_total", "Expired keys.", stats["expired"])
     yield counter("evicted_keys_total", "Keys evicted to make room.", stats["evicted"])
 

@@ -60,6 +60,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         ],
         "hits": node.keyspace.counters.hits,
         "misses": node.keyspace.counters.misses,
+        "time_ahead_s": node.group.time.skew_ms / 1000,
         "expired": node.keyspace.counters.expired,
         "evicted": node.keyspace.counters.evicted,
         "journal": {**group.persistence.journal.view(), "loading": group.loading},

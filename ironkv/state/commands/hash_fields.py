@@ -136,6 +136,7 @@ def _set_deadlines(
     if deadline_ms <= db.keyspace.stamp_ms:
         for field in fields:
             hash_.remove(field)
+        db.keyspace.counters.expired_fields += len(fields)
         return
     if not isinstance(hash_, ExpiringHash):
         hash_ = ExpiringHash.sharing(hash_)
@@ -207,6 +208,7 @@ def hpexpire(db: Database, args: Args, now_ms: int) -> Reply:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hexpireat,
+    find_expiry=lambda args: parse_hexpireat(args).expiry,
 )
 def hexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
@@ -221,6 +223,7 @@ def hexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hpexpireat,
+    find_expiry=lambda args: parse_hpexpireat(args).expiry,
 )
 def hpexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
@@ -404,6 +407,7 @@ def parse_hsetex(args: Args) -> SetRequest:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_hsetex,
+    find_expiry=lambda args: parse_hsetex(args).expiry,
 )
 def hsetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set fields and their deadline, and reply whether the condition was met.
@@ -458,6 +462,7 @@ def parse_hgetex(args: Args) -> GetRequest:
     "write fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
     check=parse_hgetex,
+    find_expiry=lambda args: parse_hgetex(args).expiry,
 )
 def hgetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the values of fields, and set or remove their deadlines.
@@ -473,6 +478,7 @@ def hgetex(db: Database, args: Args, now_ms: int) -> Reply:
     if deadline_ms is not None:
         db.log_as([b"HGETEX", key, *_until(deadline_ms, len(request.fields)), *request.fields])
     if deadline_ms is not None and deadline_ms <= db.keyspace.stamp_ms:
+        db.keyspace.counters.expired_fields += len({field for field in request.fields if field in hash_})
         return _take(db, key, hash_, request.fields)
     if request.persists and sum([_persist(hash_, field) for field in request.fields]):
         db.notify(b"hpersist", key)

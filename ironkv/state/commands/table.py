@@ -37,6 +37,7 @@ from ironkv.state.types.definitions.value_type import ValueType
 from ironkv.state.types.value_types import VALUE_TYPES
 
 if TYPE_CHECKING:
+    from ironkv.state.commands.arguments import Expiry
     from ironkv.state.commands.costs.model import Allocation, Estimate
     from ironkv.state.keyspace.keyspace import Keyspace
 
@@ -174,6 +175,7 @@ class Command(Traits):
         "enlarges",
         "estimated_from",
         "fills",
+        "find_expiry",
         "find_keys",
         "find_prefixes",
         "flags",
@@ -223,6 +225,7 @@ class Command(Traits):
         keys: tuple[int, int, int] = NO_KEYS,
         check: Check | None = None,
         unchecked_size: int = 0,
+        find_expiry: Callable[[Args], Expiry | None] | None = None,
         find_keys: Callable[[Args], Sequence[bytes]] | None = None,
         key_flags: str = "",
         key_flags_of: Callable[[Args], str] | None = None,
@@ -268,6 +271,8 @@ class Command(Traits):
         self.has_one_key = keys == ONE_KEY and find_keys is None
         """Whether its first argument is its only key."""
         self.check = check
+        self.find_expiry = find_expiry
+        """Finds the expiry time in a checked request of a write that can take it as a Unix time."""
         self.find_keys = find_keys
         """Finds the keys of commands that (first, last, step) cannot describe."""
         self.find_prefixes: FindPrefixes | None = None
@@ -367,6 +372,10 @@ class Command(Traits):
             )
         if self.check is not None:
             self.check(args)
+        if keyspace.check_deadline is not None and self.find_expiry is not None:
+            expiry = self.find_expiry(args)
+            if expiry is not None and not expiry.relative:
+                keyspace.check_deadline(expiry.amount_ms)
 
     def key_args(self, args: Args) -> Sequence[bytes]:
         """Return the keys among `args`. May raise CommandError."""
@@ -431,6 +440,7 @@ def command(
     keys: tuple[int, int, int] = NO_KEYS,
     check: Check | None = None,
     unchecked_size: int = 0,
+    find_expiry: Callable[[Args], Expiry | None] | None = None,
     find_keys: Callable[[Args], Sequence[bytes]] | None = None,
     key_flags: str = "",
     key_flags_of: Callable[[Args], str] | None = None,
@@ -459,6 +469,7 @@ def command(
             keys=keys,
             check=check,
             unchecked_size=unchecked_size,
+            find_expiry=find_expiry,
             find_keys=find_keys,
             key_flags=key_flags,
             key_flags_of=key_flags_of,

@@ -62,8 +62,8 @@ class Keyspace:
     """The replicated state, and what this node needs in order to run commands on it."""
 
     __slots__ = (
-        "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "counters", "databases",
-        "for_others", "garbage", "limits", "logged_form", "now_ms", "observers",
+        "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "check_deadline",
+        "counters", "databases", "for_others", "garbage", "limits", "logged_form", "now_ms", "observers",
         "outdated_members", "packing_due", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables",
         "unpacked",
     )  # fmt: skip
@@ -118,6 +118,8 @@ class Keyspace:
         self._make_accesses: Callable[[int], Accesses | None] = _no_accesses
 
         # -- what only this node knows. It may keep a command out of the log, but never affects apply.
+        self.check_deadline: Callable[[int], None] | None = None
+        """The leader's check of a Unix time in ms in a client's write, if any. It raises CommandError."""
         self.outdated_members: tuple[str, ...] = ()
         """Members that keep the feature level from rising. Only the leader knows them."""
         self.reported_scripts: dict[bytes, bytes] = {}
@@ -153,6 +155,10 @@ class Keyspace:
         finally:
             self.applying = False
 
+    def check_deadlines_with(self, check: Callable[[int], None] | None) -> None:
+        """Set or remove `check_deadline`."""
+        self.check_deadline = check
+
     def note_outdated_members(self, members: Iterable[str]) -> None:
         """Remember which members keep the feature level from rising, so that errors can name them."""
         self.outdated_members = tuple(members)
@@ -176,6 +182,13 @@ class Keyspace:
         elif stamp_ms > self.stamp_ms:
             self.stamp_ms = stamp_ms
         self.now_ms = self.stamp_ms
+
+    def set_time_back(self, by_ms: int) -> None:
+        """Set the time of the state back, and all deadlines with it. Only offline tools may do that."""
+        self.stamp_ms -= by_ms
+        self.now_ms = self.stamp_ms
+        for database in self.used():
+            database.set_time_back(by_ms)
 
     def purge(self, maximum: int) -> int:
         """Remove up to `maximum` expired keys and fields from memory, and return how many were removed."""

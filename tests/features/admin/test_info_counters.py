@@ -51,10 +51,6 @@ DIFFERENT = {
     },
     "WATCH a; SET a 1; MULTI; EXEC": {"cmdstat_exec.calls": (0, 1)},
     "SADD s a b c": {CHANGES: (1, 3)},
-    "SET a 1; SET a 1 PXAT 1; HSET h f 1; HPEXPIREAT h 1 FIELDS 1 f": {
-        "expired_keys": (0, 1),
-        "expired_subkeys": (0, 1),
-    },
     "HSET h f 1; HEXPIRE h 100 FIELDS 1 f; HPERSIST h FIELDS 1 f": {"db0.subexpiry": (0, 1)},
     "CLIENT TRACKING on; GET a; CLIENT TRACKING off": {
         "tracking_total_keys": (0, 1),
@@ -67,6 +63,20 @@ DIFFERENT = {
     },
 }
 """Commands -> the counters that differ, with the values of IronKV and of Redis."""
+WITH_PAST_DEADLINE = [
+    "SET a 1 EXAT 1",
+    "SET a 1 NX PXAT 1",
+    "MSETEX 2 a 1 b 2 EXAT 1",
+    "INCREX a EXAT 1",
+    "RESTORE a 1 payload ABSTTL REPLACE",
+    "GETEX a EXAT 1",
+    "EXPIREAT a 1",
+    "HEXPIREAT h 1 FIELDS 3 f f other",
+    "HSETEX h EXAT 1 FIELDS 2 f 1 other 2",
+    "HGETEX h EXAT 1 FIELDS 3 f f other",
+]
+DUMPED = b"\x00\xc0\n\t\x00\xbem\x06\x89Z(\x00\n"
+"""The string 10, as DUMP returns it."""
 
 
 def counters(ask: Callable[[list[bytes]], bytes]) -> dict[str, int]:
@@ -99,6 +109,20 @@ def test_counters_are_those_of_redis(session: Session, oracle: Oracle, commands:
     optional = {name for name in {*ours, *theirs} if name.startswith(("cmdstat_", "errorstat_", "db"))}
     pairs = {name: (ours.get(name, 0), theirs.get(name, 0)) for name in optional | ({*ours} & {*theirs})}
     assert {name: pair for name, pair in pairs.items() if pair[0] != pair[1]} == DIFFERENT.get(commands, {})
+
+
+@pytest.mark.parametrize("form", ["{}", "MULTI; {}; EXEC", "EVAL return(redis.call(unpack(ARGV))) 0 {}"])
+def test_deadlines_in_the_past_count_as_in_redis(session: Session, oracle: Oracle, form: str) -> None:
+    def expired(ask: Callable[[list[bytes]], bytes], commands: str) -> list[bytes]:
+        # Redis counts the keys of MSETEX only when it finds them again.
+        for line in f"FLUSHALL; CONFIG RESETSTAT; {commands}; EXISTS a b".encode().split(b";"):
+            ask([DUMPED if word == b"payload" else word for word in line.split()])
+        return sorted(re.findall(rb"\bexpired_(?:sub)?keys:\d+", ask([b"INFO", b"stats"])))
+
+    for write in WITH_PAST_DEADLINE:
+        for before in ("PING", "SET a 1; HSET h f 1 g 2"):
+            commands = f"{before}; {form.format(write)}"
+            assert expired(session.ask, commands) == expired(oracle.ask, commands), commands
 
 
 def test_each_difference_is_documented() -> None:

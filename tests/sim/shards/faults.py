@@ -258,7 +258,7 @@ class Faults:
                 self._for_a_while(lambda: setattr(leader, "is_short_of_memory", False))
             case "exception":
                 self._errors.append(chance.choice((PlantedMemoryError(), Planted())))
-            case "clock":  # only an election sets the time of a shard
+            case "clock":  # a small difference counts only at an election
                 wall_off_ms = cluster.wall_off()
                 for machine in shard.machines:
                     machine.wall_off_ms = wall_off_ms

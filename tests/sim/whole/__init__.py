@@ -15,6 +15,7 @@ simulated:
     computer    a machine: its clock and disk, and the process that runs on it
     cluster     the network between the computers, and the run: a storm, then a calm
     troubles    the faults in one run, and their rates
+    clocks      steps of the wall clocks, and the check that keys live as long as their TTL says
     exceptions  exceptions at drawn places, in marked requests and in background work
     callers     connections to the nodes, with requests and replies
     clients     clients, their commands, and the checks of the replies

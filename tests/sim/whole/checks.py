@@ -70,7 +70,7 @@ class Checks:
         self.messages = Messages()
         self.history = History()
         storm = cluster.storm
-        if storm.drift or storm.clocks_off or "clock jump" in storm.troubles:
+        if storm.drift or storm.clocks_off:
             self.history.early_by = self.history.late_by = inf
         else:
             self.history.early_by = self.history.late_by = 200 + 4 * storm.delay + storm.late_by
@@ -156,6 +156,7 @@ class Checks:
 
         process.features.sessions.open = watched_open  # type: ignore[method-assign]
         self.messages.watch(process)
+        self.cluster.clocks.watch(computer, process)
         process.persistence.on_hashed = watched_hashed
         process.persistence.refetch = watched_refetch  # type: ignore[method-assign]
         process.state_machine.run = watched_run  # type: ignore[method-assign]

@@ -45,6 +45,7 @@ from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.change_feeds import FeedClients
 from tests.sim.whole.checks import FIRST_USER, Checks, state_of_database
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
+from tests.sim.whole.clocks import WallClocks
 from tests.sim.whole.computer import Broken, Computer, Process
 from tests.sim.whole.cycles import Cycles
 from tests.sim.whole.decay import Decay
@@ -154,7 +155,6 @@ class Cluster:
         self.keep_entries = chance.choice((0, 5, 50, 100_000))
         self.snapshot_every = chance.choice((150, 600, 2500))
         self.client_every = chance.choice((8, 25, 80))
-        self.clocks_jumped = self.weather.clocks_off > 0
         self.installed = self.wiped = self.damaged = self.snapshots = 0
         self.founders = [f"n{number + 1}" for number in range(chance.choice((3, 3, 3, 5)))]
         self.names = list(self.founders)
@@ -232,6 +232,8 @@ class Cluster:
         )
         self.searches = Searches(self) if may_index and self.knobs.chance("indexes").random() < 0.5 else None
         """Indexes and their clients. The serial oracle has none, and tight limits refuse FT.CREATE."""
+        if seed not in seeds.WITH_SINGLE_CLOCK_STEPS:
+            self.knobs.draw_for_clocks()
         if seed not in seeds.WITH_ROOM:
             self.knobs.draw_in_flight()
             if self.searches is not None:
@@ -256,6 +258,7 @@ class Cluster:
         self.streams = Streams(self)
         self.checks = Checks(self)
         self.computers = {name: Computer(self, name) for name in self.names}
+        self.clocks = WallClocks(self)
         has_clients = not (self.is_serial or self.is_feed_history)
         self.clients = [Client(self, number) for number in range(CLIENTS * has_clients)]
         self.document_clients = [] if self.is_feed_history else documents.clients_of(self, seed)
@@ -569,6 +572,7 @@ class Cluster:
             moves = self.knobs.chance("relocation")
             if self.changing and self.seed not in seeds.UNMOVED and moves.random() < 0.3:
                 self.world.after(moves.uniform(1500, STORM_MS), lambda: relocation.move_all(self))
+            self.clocks.plan_steps()
             self.world.run_until(STORM_MS)
             self._calm()
             if self.planting:

@@ -231,6 +231,14 @@ OF_QUERIES: Final[Table] = {
 }
 """Thresholds that also change what the clients of indexes send and meet (`searches.py`)."""
 
+OF_CLOCKS: Final[Table] = {
+    "system.clock.STEP_MIN_MS": (1.0, 50.0),
+    "system.clock.FRESH_MS": (150.0, 5_000.0),
+    "system.clock.FAR_AHEAD_MS": (800.0,),
+    "replication.driver.LOG_TIME_EVERY_MS": (50,),
+}
+"""Thresholds by which the cluster's time follows the wall clocks."""
+
 OF_MEMORY_LIMITS: Final[Table] = {
     "features.forwarding.forwarder.UNCHECKED_BYTES": (0,),
     "features.memory.free_memory.REPORT_S": (0.0, 0.2),
@@ -331,6 +339,10 @@ class Knobs:
         """Draw `OF_SCRUBBING`, and let the nodes check their files all the time."""
         self.constants |= self._draw(OF_SCRUBBING, 0.4)
         self.settings["disk.scrub_interval_s"] = 1
+
+    def draw_for_clocks(self) -> None:
+        """Draw `OF_CLOCKS`."""
+        self.constants |= self._draw(OF_CLOCKS, 0.3)
 
     def draw_limits(self) -> None:
         """Draw `LIMITS`. The serial oracle cannot have them, because its Redis refuses no such write."""

@@ -55,10 +55,7 @@ class Proxies:
         self.world = cluster.world
         self.chance = chance = cluster.knobs.chance("proxy")
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
-        ages_at_once = 2 * cluster.weather.clocks_off >= KEPT_MS  # a leader may advance the log's time so far
-        self._has_tight_limits = (
-            self.timeout_s < 1 or ages_at_once or cluster.knobs.concern("sessions", "kept")
-        )
+        self._has_tight_limits = self.timeout_s < 1 or cluster.knobs.concern("sessions", "kept")
         self._ends: list[tuple[Computer, End]] = []
         self._muted: set[Computer] = set()
         nodes = tuple(NodeAddress("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
@@ -76,9 +73,10 @@ class Proxies:
 
     @property
     def may_be_unknown(self) -> bool:
-        """Whether a timeout, a limit on sessions or a failed effect may leave an outcome unknown."""
+        """Whether a timeout, a limit on sessions, a step or a failed effect may hide an outcome."""
         checks = self.cluster.checks
-        return self._has_tight_limits or checks.has_refused_session or checks.has_withheld
+        has_aged = self.cluster.clocks.advanced_ms >= KEPT_MS
+        return self._has_tight_limits or has_aged or checks.has_refused_session or checks.has_withheld
 
     def note_term(self) -> int:
         """Return the position of the proxy's present term among those that it has followed."""

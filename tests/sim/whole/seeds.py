@@ -45,3 +45,5 @@ NEVER_HELD: Final = frozenset(FAILED[: FAILED.index(12000113) + 1])
 """Seeds that failed before a signal could arrive outside of a read, and hold the request loop."""
 WITHOUT_DECAY: Final = frozenset(FAILED[: FAILED.index(15) + 1])
 """Seeds that failed before records of running nodes were damaged."""
+WITH_SINGLE_CLOCK_STEPS: Final = frozenset(FAILED[: FAILED.index(15) + 1])
+"""Seeds that failed before several clocks were set at once, and before runs drew `knobs.OF_CLOCKS`."""

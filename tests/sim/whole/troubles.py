@@ -291,10 +291,9 @@ def transfer(cluster: Cluster, computer: Computer) -> None:
 
 
 def clock_jump(cluster: Cluster, computer: Computer) -> None:
-    """Set the wall clock of one machine wrong, by 0.9 s, an hour or a year."""
-    computer.wall_off_ms = cluster.chance.choice((-1, 1)) * cluster.chance.choice((900, 3_600_000, 3.2e10))
-    cluster.clocks_jumped = True
-    cluster.tell(f"the clock of {computer.name} is set {computer.wall_off_ms:+.0f} ms off")
+    """Set the wall clock of one machine, of most or of all wrong, by 0.9 s, an hour or a year."""
+    off_ms = cluster.chance.choice((-1, 1)) * cluster.chance.choice((900, 3_600_000, 3.2e10))
+    cluster.clocks.step(computer, off_ms)
 
 
 def die(cluster: Cluster, computer: Computer) -> None:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
@@ -102,6 +103,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--history", action="append", default=[], metavar="ID",
         help="with a URL: the history to restore, if that is in doubt; may be repeated for further shards",
     )  # fmt: skip
+    reset_time.add_option(parser)
     backups.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -155,7 +157,7 @@ def _read_log(options: argparse.Namespace, limit: Limit, stack: ExitStack) -> Re
 
 def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     """Return the new cluster for one log. If it is the log of a shard, the options say what it becomes."""
-    if not (options.rejoin or options.unsharded or _may_be_in_migration(section)):
+    if not (options.rejoin or options.unsharded or options.reset_time or _may_be_in_migration(section)):
         refuse_shard = partial(one_shard.check, options=options)
         return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
 
@@ -163,6 +165,8 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
         machine, term = replay(section, report)
         end_migration(machine.keyspace, options.program)
         one_shard.adapt(machine.keyspace, options)
+        if options.reset_time:
+            reset_time.apply(machine.keyspace)
         one_shard.begin_history(machine.keyspace, options)
         return machine, term
 

@@ -21,6 +21,7 @@ from typing import NamedTuple, TypeAlias
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, counted, line
@@ -124,7 +125,7 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
         if absent and not options.accept_loss:
             raise Refused(f"{absent[0]}. With --accept-loss, the restore uses older keys of other shards")
         names, new_map = _new_map(found, copies, into, addresses, options)
-        results = _second_pass(found, copies, names, new_map, into, report, options.program)
+        results = _second_pass(found, copies, names, new_map, into, report, options)
     for warning in (*replaced, *absent):
         print(f"{options.program}: warning: {warning}", file=sys.stderr)
     for old in names:
@@ -395,7 +396,7 @@ def _second_pass(
     new_map: ShardMap,
     into: Mapping[str, dict[str, Path]],
     report: Report,
-    program: str,
+    options: argparse.Namespace,
 ) -> list[dict[str, object]]:
     """Make the directories of all shards, or of none."""
     shared = found[next(iter(names))].shared
@@ -406,7 +407,9 @@ def _second_pass(
 
     def make_state(old: str, shard: Shard, report: Report) -> tuple[StateMachine, int]:
         machine, term = _assemble(found[old], [each for each in copies if each.shard == old], report)
-        end_migration(machine.keyspace, program)
+        end_migration(machine.keyspace, options.program)
+        if options.reset_time:
+            reset_time.apply(machine.keyspace)
         shared.install(machine.keyspace)
         sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
         machine.keyspace.tables.replace(SHARDING, sharding)

@@ -8,8 +8,8 @@ from ironkv.errors import CommandError, LimitExceeded, SyntaxFault
 from ironkv.modules.registry import UnknownData
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
-from ironkv.state.commands.arguments import INT64_MAX, integer
-from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.arguments import INT64_MAX, Expiry, integer
+from ironkv.state.commands.deletion import expire_at_once
 from ironkv.state.commands.streams.stream_ids import check_names
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
@@ -40,6 +40,10 @@ class RestoreOptions(NamedTuple):
     is_absolute: bool
     idle_s: int | None = None
     frequency: int | None = None
+
+    @property
+    def expiry(self) -> Expiry | None:
+        return Expiry(self.ttl_ms, not self.is_absolute, "restore") if self.ttl_ms else None
 
     def deadline_ms(self, now_ms: int) -> int | None:
         if not self.ttl_ms:
@@ -94,6 +98,7 @@ def _invalid_ttl() -> CommandError:
     keys=ONE_KEY,
     key_flags="OW update",
     check=parse_restore,
+    find_expiry=lambda args: parse_restore(args).expiry,
     fills=fills.first_key,
 )
 def restore(db: Database, args: Args, now_ms: int) -> Reply:
@@ -132,7 +137,7 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     if deadline_ms is not None and not options.is_absolute:
         db.log_as([b"RESTORE", key, b"%d" % deadline_ms, *args[3:], b"ABSTTL"])
     if deadline_ms is not None and deadline_ms <= now_ms:
-        delete(db, key)
+        expire_at_once(db, key)
         return OK
     db.set(key, value, as_new=True)
     if deadline_ms is not None:

@@ -131,6 +131,7 @@ def pexpire(db: Database, args: Args, now_ms: int) -> Reply:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_expireat,
+    find_expiry=lambda args: parse_expireat(args)[0],
 )
 def expireat(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's deadline: EXPIREAT key unix-time-seconds [NX | XX | GT | LT]."""
@@ -145,6 +146,7 @@ def expireat(db: Database, args: Args, now_ms: int) -> Reply:
     keys=ONE_KEY,
     key_flags="RW update",
     check=parse_pexpireat,
+    find_expiry=lambda args: parse_pexpireat(args)[0],
 )
 def pexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's deadline: PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]."""

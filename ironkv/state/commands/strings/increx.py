@@ -20,6 +20,7 @@ from ironkv.state.commands.arguments import (
     next_word,
     positive_expiry,
 )
+from ironkv.state.commands.deletion import expire_at_once
 from ironkv.state.commands.strings import long_double
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
@@ -171,7 +172,13 @@ def parse_increx(args: Args) -> Increment:
 
 
 @command(
-    "INCREX", -2, Route.WRITE, "write denyoom fast @string +counts_changes", keys=ONE_KEY, check=parse_increx
+    "INCREX",
+    -2,
+    Route.WRITE,
+    "write denyoom fast @string +counts_changes",
+    keys=ONE_KEY,
+    check=parse_increx,
+    find_expiry=lambda args: parse_increx(args).expiry,
 )
 def increx(db: Database, args: Args, now_ms: int) -> Reply:
     """Add a number within bounds, and return the new value and what was added.
@@ -197,8 +204,7 @@ def increx(db: Database, args: Args, now_ms: int) -> Reply:
     if only_new and db.deadline(key) is not None:
         deadline_ms = None
     if deadline_ms is not None and deadline_ms <= now_ms:
-        if db.remove(key):
-            db.notify(b"del", key)
+        expire_at_once(db, key)
         return reply
     db.update(key, numbers.text(total))
     db.notify(numbers.event, key)

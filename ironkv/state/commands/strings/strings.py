@@ -24,7 +24,7 @@ from ironkv.state.commands.arguments import (
     next_word,
     positive_expiry,
 )
-from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.deletion import expire_at_once
 from ironkv.state.commands.numkeys import number_between
 from ironkv.state.commands.strings.conditions import COMPARING, EQUAL, holds
 from ironkv.state.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command, noop_when
@@ -189,6 +189,7 @@ def _key_flags_of_set(args: Args) -> str:
     key_flags="RW access update variable_flags",
     key_flags_of=_key_flags_of_set,
     check=parse_set,
+    find_expiry=lambda args: parse_set(args).expiry,
     unchecked_size=3,
 )
 def set_(db: Database, args: Args, now_ms: int) -> Reply:
@@ -290,7 +291,7 @@ def _set_until(db: Database, key: bytes, value: bytes, deadline_ms: int) -> None
         keyspace.counters.changes += 1
         return
     if deadline_ms <= keyspace.stamp_ms:
-        delete(db, key)
+        expire_at_once(db, key)
         return
     db.set(key, value)
     db.notify(b"set", key)
@@ -329,7 +330,13 @@ def getdel(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "GETEX", -2, Route.WRITE, "write fast @string +counts_changes +plain", keys=ONE_KEY, check=parse_getex
+    "GETEX",
+    -2,
+    Route.WRITE,
+    "write fast @string +counts_changes +plain",
+    keys=ONE_KEY,
+    check=parse_getex,
+    find_expiry=lambda args: parse_getex(args)[1],
 )
 def getex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a string and change its deadline: GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
@@ -444,6 +451,7 @@ def _may_set_all(db: Database, args: Args, now_ms: int) -> bool:
     "write denyoom movablekeys @string +heavy +counts_changes +plain",
     key_specs="1 keynum 0 1 2: OW update",
     check=parse_msetex,
+    find_expiry=lambda args: parse_msetex(args)[1].expiry,
     find_keys=lambda args: args[2 : _end_of_values(args) : 2],
 )
 def msetex(db: Database, args: Args, now_ms: int) -> Reply:
@@ -462,6 +470,8 @@ def msetex(db: Database, args: Args, now_ms: int) -> Reply:
         if deadline_ms is not None:
             _let_die(db, key, deadline_ms)
         db.notify(b"set", key)
+    if deadline_ms is not None and deadline_ms <= db.keyspace.stamp_ms:
+        db.keyspace.counters.expired += len(args[2:end:2])
     return 1
 
 

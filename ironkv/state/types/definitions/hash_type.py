@@ -285,6 +285,11 @@ class HashType(CollectionType):
     def field_deadlines(self, value: Hash) -> dict[bytes, int]:
         return value.deadlines_by_field()
 
+    def change_times(self, value: object, change: Callable[[int], int]) -> None:
+        if type(value) is ExpiringHash:
+            for field, deadline_ms in value.deadlines_by_field().items():
+                value.deadlines.set(field, change(deadline_ms))
+
     def export_commands(self, key: bytes, value: Hash) -> Commands:
         yield from super().export_commands(key, value)
         yield from _deadline_commands(key, value)

@@ -117,6 +117,15 @@ class StreamType(ValueType):
                 "raise stream-node-max-entries"
             )
 
+    def change_times(self, value: Stream, change: Callable[[int], int]) -> None:
+        """Change the times of consumers and of pending entries. Ids stay, because clients know them."""
+        for group in value.groups.values():
+            for consumer in group.consumers.values():
+                consumer.seen_ms = change(consumer.seen_ms)
+                consumer.active_ms = change(consumer.active_ms)
+            for _, pending in group.pending.items():
+                pending.delivered_ms = change(pending.delivered_ms)
+
     def listed(self, value: Stream) -> dict[bytes, Any]:
         entries = value.entries.between(0, ID_MAX)
         return {b"%d-%d" % (id_ >> 64, id_ & HALF_MAX): words for id_, words in entries}

@@ -276,6 +276,9 @@ class ValueType(ABC):
         """Return the deadlines in ms of those elements that have their own, by name."""
         return {}
 
+    def change_times(self, value: Value, change: Callable[[int], int]) -> None:  # noqa: B027
+        """Replace each cluster time in ms within a stored value, which may be packed (`--reset-time`)."""
+
     def export_commands(self, key: bytes, value: Value) -> Commands | None:
         """Return readable commands that create the value in any Redis, or None to use RESTORE."""
         return None

@@ -41,6 +41,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
 from ironkv.storage.snapshots.store import SnapshotStore
+from ironkv.system import clock
 from tests.cli.conftest import STAMP_MS, Builder
 from tests.modules.archive.helpers import Ran, ironkv
 
@@ -329,3 +330,14 @@ def test_logs_that_version_0_3_has_archived_are_ordered_by_their_uploads(
     assert shard_histories.in_use(folders, 50) is later
     assert shard_histories.in_use(folders, 20) is dead
     assert shard_histories.in_use(folders, 40) is (later if is_trimmed else dead)
+
+
+@pytest.mark.system
+def test_a_restore_sets_the_time_of_all_shards_back(tmp_path: Path) -> None:
+    pair = Pair(tmp_path).until("served")
+    now_ms = STAMP_MS - 86_400_000
+    with clock.injected(clock.SYSTEM._replace(wall_s=lambda: now_ms / 1000)):
+        assert pair.restore(tmp_path / "shards", "--reset-time").status == 0
+    one, two = (state_of(tmp_path / "new" / name) for name in ("one", "two"))
+    assert one.stamp_ms == two.stamp_ms == now_ms
+    assert two.database(0).deadline(b"{a}kept") == now_ms + LATER_MS - pair.two.machine.keyspace.stamp_ms

@@ -67,8 +67,6 @@ def test_move_goes_on_when_the_clocks_agree_again(shards: Shards, first: Shard) 
     assert first.sharding.map.moves
     for node in second.nodes.values():
         node.wall_off_ms = 0.0
-    shards.advance(200)
-    second.elect(second.followers()[0].id)
     shards.wait_for_moves()
 
 
