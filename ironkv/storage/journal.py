@@ -159,7 +159,7 @@ class Journal:
     def _read_hard(self) -> None:
         """Read term and vote, and the records of the write-ahead log that LMDB does not contain."""
         with self._env.begin(db=self._node) as txn:
-            hard = self._stored_hard(txn)
+            hard = self._usable_hard(txn.get(_HARD))
             wal = txn.get(_WAL)
             self._node_copy = self._node_records(txn)
         self.hard = codec.decode_hard(hard) if hard is not None else None
@@ -185,8 +185,9 @@ class Journal:
         if needs_wal and not self._wal.size:
             self._give_up_wal()
 
-    def _stored_hard(self, txn: lmdb.Transaction) -> bytes | None:
-        return txn.get(_HARD)
+    def _usable_hard(self, record: bytes | None) -> bytes | None:
+        """Return the record of term and vote with which the journal opens (see `DamagedJournal`)."""
+        return record
 
     def _compare_with_mark(self) -> None:
         """Set `loss` if the high-water mark knows of writes that this journal lacks."""
@@ -493,7 +494,7 @@ class Journal:
                         self._take_back(error)
 
     def _node_records(self, txn: lmdb.Transaction) -> dict[bytes, bytes]:
-        return dict(txn.cursor(self._node).iternext())
+        return {bytes(key): bytes(record) for key, record in txn.cursor(self._node)}
 
     # -- writing
 
@@ -833,9 +834,8 @@ class DamagedJournal(Journal):
     def __init__(self, path: Path) -> None:
         super().__init__(path, readonly=True, accept_loss=True)
 
-    def _stored_hard(self, txn: lmdb.Transaction) -> bytes | None:
+    def _usable_hard(self, record: bytes | None) -> bytes | None:
         """Return the record of term and vote. A damaged one counts as empty: a salvage needs neither."""
-        record = txn.get(_HARD)
         if record is not None and not codec.is_intact(record):
             return codec.encode_hard(codec.Hard(), codec.HARD_WITH_WAL)
         return record
@@ -844,7 +844,7 @@ class DamagedJournal(Journal):
         """Count the entries, because the keys of the first and the last one may be damaged."""
         with self._env.begin() as txn:
             base = txn.get(_BASE, db=self._node)
-            count = dict(txn.stat(self._entries))["entries"]
+            count = txn.stat(self._entries)["entries"]
             if base is None and count and txn.get(codec.key_of(1), db=self._entries) is None:
                 raise Fault(f"journal {self.path} has lost the record of its first entry")
         self._base = codec.decode_base(base) if base is not None else codec.Base()
