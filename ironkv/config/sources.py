@@ -50,7 +50,7 @@ FILE_MAX: Final = 1 << 20
 _SERVICE_LINK: Final = re.compile(
     r"\w+_(SERVICE_(HOST|PORT)\w*=|PORT_\d+_(TCP|UDP|SCTP)\w*=|PORT=(tcp|udp|sctp)://)"
 )
-"""Start of a `NAME=value` that Kubernetes sets for each Service, such as `ironkv` or `ironkv-cluster`."""
+"""Start of a `NAME=value` that Kubernetes sets for each Service, such as `ironkv` or `ironkv-http`."""
 
 
 def load_here(argv: Sequence[str], environ: Mapping[str, str], directory: Path = Path()) -> Settings:

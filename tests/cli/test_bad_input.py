@@ -48,7 +48,7 @@ OFFLINE = {
     "archive run": "file:///dev/null/archive --once", "archive list": "file:///dev/null/archive",
     "archive verify": "file:///dev/null/archive", "archive delete": "file:///dev/null/archive --history 1 -y",
     "archive accept": "file:///dev/null/archive --history 1",
-    "config print": "junk", "config convert": "junk new",
+    "config print": "junk", "config convert": "junk new", "relocate": "junk",
 }  # fmt: skip
 LINES = {name: f"{words} -p {{port}}" for name, words in ONLINE.items()} | OFFLINE
 VALUES = (

@@ -163,7 +163,7 @@ def shown_lines() -> Iterator[str]:
     for block in blocks:
         start = r"(?:^ *(?:\$ )?|&& |\| |until )ironkv (?=[-a-z])(?![a-z ]+: )"
         yield from re.findall(
-            start + r"(.*?)(?=$|  | [#|><&]|;|'$)", re.sub(r"\\\n *", "", block), re.MULTILINE
+            start + r"(.*?)(?=$|  | [#|><&]|;|'$|' &&$)", re.sub(r"\\\n *", "", block), re.MULTILINE
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 from pathlib import Path
 
 import pytest
@@ -151,6 +152,28 @@ def test_when_one_entry_stops_every_node(cluster: Cluster) -> None:
     cluster.start()
     assert_has_all_data(cluster)
     assert cluster.write("GET", "beside") == b"1"
+
+
+def is_busy(node: Node) -> bool:
+    with node.connect() as client:
+        return "BUSY" in str(client.pipeline([("GET", "founded")]))
+
+
+@pytest.mark.slow
+def test_scripts_that_hang(cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    with leader.connect() as operator, socket.create_connection((leader.host, leader.port)) as client:
+        operator.call("CONFIG", "SET", "busy-reply-threshold", 100)
+        endless = b"""EVAL "redis.call('DEL', 'founded') while true do end" 0\r\n"""
+        client.sendall(endless)
+        wait_for(lambda: is_busy(leader), "the script runs")
+        operator.call("SCRIPT", "KILL")
+        assert b"killed" in client.recv(1000)
+        client.sendall(endless)
+        wait_for(lambda: is_busy(leader), "the script runs again")
+        leader.kill()
+    cluster.start()
+    assert_has_all_data(cluster)
 
 
 @pytest.mark.slow

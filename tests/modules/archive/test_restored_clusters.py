@@ -200,7 +200,7 @@ def test_uploader_follows_a_node_through_a_backup_file_and_a_recovery(tmp_path: 
             assert ironkv("backup", tmp_path / "file", "-p", node.port).status == 0
             node.kill()
             shutil.rmtree(node.data_dir)
-            assert restore(str(tmp_path / "file"), tmp_path / "between").json
+            assert restore(str(tmp_path / "file"), tmp_path / "between", "--joinable").json
             words = "--into", node.data_dir, "--cluster", name, "--yes"
             assert ironkv("recover", tmp_path / "between", *words).status == 0
             node.start()
