@@ -6,7 +6,7 @@
     values       keys of all types, whose values follow from the number of their writes
     clients      clients that check every reply, and the reader of the change feed
     faults       kills, freezes, full disks, and the slot moves that they meet
-    attacks      the table of hostile requests that reviews have found
+    attacks      the table of careless requests
     attacker     the connections with which an attack is sent
     hostile      the client that sends the attacks in turn, and cleans up after each
     recording    the files that a run writes as it goes

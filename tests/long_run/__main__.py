@@ -1,6 +1,6 @@
 """An upgrade under load, and then an hour with every feature on, beside kills, freezes and full disks.
 
-A hostile client sends the requests of all reviews meanwhile, and then for ten minutes without faults, in
+A further client sends careless requests meanwhile, and then for ten minutes without faults, in
 which it must cause no election. The run needs Linux, the right to mount file systems, and the history of the
 repository. SIGUSR1 ends it early, and the final checks still follow.
 """
@@ -61,8 +61,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _chosen_attacks(options: argparse.Namespace) -> list[Attack]:
     names = ATTACKS if options.only is None else options.only
-    attacks = [ATTACKS[name] for name in names if name not in (options.without or ())]
-    return [attack for attack in attacks if attack.works_with_shards or not options.shards]
+    return [ATTACKS[name] for name in names if name not in (options.without or ())]
 
 
 def _record(directory: Path, options: argparse.Namespace) -> None:

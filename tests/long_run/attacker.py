@@ -9,24 +9,18 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterable, Iterator
-from random import Random
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from ironkv.admin.client.connection import Argument, ErrorReply, ProtocolFault, encode
-from tests.long_run.clients import LIMIT_S, Endpoint, failure_of
-from tests.long_run.deployment import Deployment
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, encode
+from tests.long_run.clients import LIMIT_S, InDoubt, failure_of
 from tests.sim.checks import Violation, must
 
 USER: Final = "hostile"
 PASSWORD: Final = "password of the hostile client"
 PREFIX: Final = "hostile:"
-"""Prefix of the attacker's keys and indexes."""
+"""Prefix of the attacker's keys."""
 RULES: Final = ("on", f">{PASSWORD}", f"~{PREFIX}*", "allchannels", "+@all", "-@admin")
-DATABASES: Final = (1, 2)
-"""Databases that the attacker has for itself, to flush and to swap."""
-FEED: Final = f"{PREFIX}{{h}}feed"
-"""Stream of the one change feed that an attack may ask the operator for."""
 PIPELINE_BYTES: Final = 64 << 10
 SCRIPT_S: Final = 0.5
 """Seconds after which the attacker kills its script."""
@@ -43,24 +37,23 @@ class Attacker:
 
     def __init__(
         self,
-        deployment: Deployment,
-        endpoint: Endpoint,
-        chance: Random,
+        connect: Callable[[], Client],
+        kill_scripts: Callable[[], None],
         stack: contextlib.ExitStack,
         refusals: set[str],
     ) -> None:
         """Connect until `stack` closes. `refusals` gets the beginnings of the errors of `send`."""
-        self._deployment = deployment
-        self._endpoint = endpoint._replace(timeout_s=LIMIT_S)
-        self.chance = chance
+        self._connect = connect
+        self._kill_scripts = kill_scripts
         self._stack = stack
         self._refusals = refusals
         with _meeting_faults():
-            self._client = stack.enter_context(self._endpoint.connect(deployment.login(USER, PASSWORD)))
+            self._client = stack.enter_context(connect())
+        self._client.set_timeout(LIMIT_S)
 
     def another(self) -> Attacker:
         """Return a further connection to the same node or proxy."""
-        return Attacker(self._deployment, self._endpoint, self.chance, self._stack, self._refusals)
+        return Attacker(self._connect, self._kill_scripts, self._stack, self._refusals)
 
     def close(self) -> None:
         self._client.close()
@@ -73,11 +66,6 @@ class Attacker:
                 raise failure_of([reply])
         return reply
 
-    def prepare_as_operator(self, *words: Argument) -> None:
-        """Send a command that the attacker may not send, to set the scene."""
-        with _meeting_faults(), self._endpoint.connect(self._deployment.operator) as client:
-            client.call(*words)
-
     def send(self, *requests: Request) -> Any:
         """Send requests that may be refused, and return the last reply."""
         reply = None
@@ -85,19 +73,16 @@ class Attacker:
             self._check(reply)
         return reply
 
-    def abandon(self, *requests: Request, raw: bytes = b"") -> Attacker:
-        """Send requests and raw bytes on a further connection, which reads no reply. Return it."""
-        other = self.another()
-        other._client.set_timeout(2.0)
-        with contextlib.suppress(OSError):  # the node may stop reading, or close the connection
-            other._client.send_raw(b"".join(map(encode, requests)) + raw)
-        return other
+    def send_and_leave(self, *requests: Request) -> None:
+        """Send requests on a further connection, which the node may close for the size of the replies."""
+        with contextlib.closing(self.another()) as other, contextlib.suppress(InDoubt):
+            other.send(*requests)
 
     def run_script(self, text: str, *keys: str) -> Any:
         """Run a script, kill it unless it ends soon, and return its reply."""
 
         def kill(silent_s: float) -> bool:
-            self._deployment.tell_nodes("SCRIPT", "KILL")
+            self._kill_scripts()
             return silent_s < LIMIT_S
 
         other = self.another()

@@ -6,12 +6,13 @@ import contextlib
 import threading
 import time
 from collections.abc import Sequence
+from functools import partial
 from random import Random
 from typing import Any, Final
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import wait_for
-from tests.long_run.attacker import DATABASES, FEED, PREFIX, Attacker
+from tests.long_run.attacker import PASSWORD, PREFIX, USER, Attacker
 from tests.long_run.attacks import Attack
 from tests.long_run.clients import LIMIT_S, InDoubt, NotDone, failure_of
 from tests.long_run.deployment import Deployment
@@ -61,13 +62,15 @@ class HostileClient:
         if not deployment.is_sharded:  # the nodes of a shard redirect
             endpoints = endpoints + deployment.node_endpoints
         endpoint = self._chance.choice(endpoints)
+        connect = partial(endpoint._replace(timeout_s=LIMIT_S).connect, deployment.login(USER, PASSWORD))
+        kill_scripts = partial(deployment.tell_nodes, "SCRIPT", "KILL")
         self.present = self.latest = attack.name
         began_s = self._recorder.now_s
         refusals: set[str] = set()
         obstacle = None
         try:
             with contextlib.ExitStack() as stack:
-                attack.send(Attacker(deployment, endpoint, self._chance, stack, refusals))
+                attack.send(Attacker(connect, kill_scripts, stack, refusals))
         except (NotDone, InDoubt, Violation) as error:
             obstacle = str(error)
             if isinstance(error, Violation):
@@ -101,15 +104,6 @@ class HostileClient:
         return True
 
     def _remove_all(self, client: Any) -> None:
-        client.call("CHANGEFEED", "DROP", FEED)
-        if not self._deployment.is_sharded:
-            for index in client.call("FT._LIST"):
-                if index.startswith(PREFIX.encode()):
-                    client.call("FT.DROPINDEX", index)
-            for database in DATABASES:
-                client.call("SELECT", database)
-                client.call("FLUSHDB")
-            client.call("SELECT", 0)
         keys = client.call("KEYS", f"{PREFIX}*")
         for start in range(0, len(keys), 1_000):
             client.call("UNLINK", *keys[start : start + 1_000])

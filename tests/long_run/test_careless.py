@@ -1,0 +1,70 @@
+"""Careless requests end no node, in containers of 512 MB with default settings."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.testing import Cluster
+from tests.long_run.attacker import Attacker
+from tests.long_run.attacks import ATTACKS, fill
+from tests.long_run.containers import NoContainer, control_group
+from tests.sizes.campaign import MEMORY_MB
+
+pytestmark = [pytest.mark.system, pytest.mark.nightly]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    cluster = Cluster(parent=tmp_path)
+    with ExitStack() as groups:
+        try:
+            for node in cluster.nodes:
+                inside = groups.enter_context(control_group(node.id, MEMORY_MB))
+                node.command = (*inside, sys.executable, "-m", "ironkv")
+        except NoContainer as error:
+            cluster.close()
+            pytest.skip(str(error))
+        with cluster:
+            yield cluster
+
+
+@contextmanager
+def careless_client(cluster: Cluster) -> Iterator[Attacker]:
+    """Yield a client of the leader. Afterwards, all nodes must run, and apply a further write."""
+    leader = cluster.wait_for_leader()
+
+    def kill_scripts() -> None:
+        with leader.connect() as client, suppress(ErrorReply):
+            client.call("SCRIPT", "KILL")
+
+    refusals: set[str] = set()
+    try:
+        with ExitStack() as stack:
+            yield Attacker(leader.connect, kill_scripts, stack, refusals)
+        cluster.write("DEL", "missing")
+        cluster.wait_until_level()
+    finally:
+        ended = [node.id for node in cluster.nodes if node.process() is None]
+        assert not ended, f"{ended} have ended; {leader.id} has refused {refusals}"
+
+
+@pytest.mark.parametrize("name", ATTACKS)
+def test_careless_requests_end_no_node(cluster: Cluster, name: str) -> None:
+    with careless_client(cluster) as client:
+        ATTACKS[name].send(client)
+
+
+def test_refill_through_a_change_of_leader_ends_no_node(cluster: Cluster) -> None:
+    with careless_client(cluster) as client:
+        client.prepare(["DEL", *fill(client, 4_000)])
+    killed = cluster.kill_leader()
+    cluster.wait_for_leader(other_than=killed)
+    killed.start()
+    with careless_client(cluster) as client:
+        fill(client, 50_000)
