@@ -38,9 +38,6 @@ class WriteTrials(Protocol):
     def is_free(self) -> bool:
         """Whether a trial may begin now. If not, `Group.wake` must be called once it may."""
 
-    def begin(self, batch: Batch) -> None:
-        """Replace the requests that must not run at all by their refusals."""
-
     def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
         """Run the items at these positions, of which none is a `NeedsState`. `database` is selected there.
 
@@ -81,7 +78,6 @@ class Preparation:
         batch = self._batch
         batch.state = RUNNING
         batch.stamp_ms = stamp_ms
-        self._trials.begin(batch)
         draft = Draft(self._keyspace, stamp_ms, index, records_uses=batch.unprepared > 0)
         try:
             slow = self._run_on(draft)

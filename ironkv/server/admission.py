@@ -49,7 +49,6 @@ from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.proposals import ENTRY_COMMANDS
-from ironkv.server.cooldown import Cooldown
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import (
@@ -200,7 +199,6 @@ class Admission:
         """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
         self.memory = ExtensionPoint[MemoryGauge]("Admission.memory")
         self.limits = Limits()
-        self.cooldown = Cooldown(group, self.limits)
         self.is_checking = False
         """Whether the arguments of a write are being checked, which can take as long as the write.
 

@@ -19,7 +19,7 @@ from ironkv.server.states import Step
 from ironkv.server.writes import Writes
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.strings.strings import get_all
-from ironkv.state.commands.table import NEVER, TABLE, Args, Command, command_named
+from ironkv.state.commands.table import TABLE, Args, Command, command_named
 from ironkv.system import clock
 
 RUN_MIN: Final = 4
@@ -58,8 +58,6 @@ class Shortcut:
             return False
         if command.fills is not None and self._group.events.submitted.callbacks:
             return False  # a blocked client must be served between the requests
-        if writes.admission.cooldown.failures and command.tried_from != NEVER:
-            return False
         sizes = {*map(len, requests)}
         if min(sizes) < command.minimum or max(sizes) > command.maximum or size > CHUNK_MAX:
             return False

@@ -68,14 +68,12 @@ class _EntryIsFull(BaseException):
 class MeteredRequest(NeedsState):
     """Request that has a meter of its own on a draft, and begins again if the leader must first make room."""
 
-    __slots__ = ("_wasted_ns", "client", "recorded_ids", "shortage")
+    __slots__ = ("client", "recorded_ids", "shortage")
 
-    def __init__(self, client: ReplyReceiver, original: Args | Transaction, wasted_ns: int = 0) -> None:
+    def __init__(self, client: ReplyReceiver, original: Args | Transaction) -> None:
         self.client = client
         self.original = original
         self.shortage: Shortage | None = None
-        self._wasted_ns = wasted_ns
-        """Nanoseconds of the attempts that have lacked room."""
         self.recorded_ids: list[int] | None = None
         """Last ids of the recorded streams that a transaction has watched, at its first attempt."""
 
@@ -84,10 +82,9 @@ class MeteredRequest(NeedsState):
         """Bytes for which the leader has made room."""
         return 0 if self.shortage is None else self.shortage.promised
 
-    def lacks(self, cost: Cost, wasted_ns: int) -> None:
-        """Note that the last attempt has lacked room for a cost, after `wasted_ns` of work."""
+    def lacks(self, cost: Cost) -> None:
+        """Note that the last attempt has lacked room for a cost."""
         self.shortage = Shortage(cost, self.promised)
-        self._wasted_ns += wasted_ns
 
     def hindrance(self, admission: Admission, draft: Draft) -> RefusedWrite | Later | None:
         """Return the outcome of the request if it cannot run on this draft, or None if it can."""
@@ -107,7 +104,6 @@ class MeteredRequest(NeedsState):
         may_need_more = isinstance(original, Transaction) or find(original).runs_lua
         verdict = admission.before_rerun(self.shortage, spared, may_need_more=may_need_more)
         if isinstance(verdict, ReplyError):
-            admission.cooldown.note_refusal(self.client, original, self._wasted_ns)
             return RefusedWrite(original, verdict)
         return None if verdict else Later.NEXT_ENTRY
 
@@ -117,10 +113,8 @@ class WaitsForRoom(MeteredRequest):
 
     __slots__ = ("_trials",)
 
-    def __init__(
-        self, trials: Trials, client: ReplyReceiver, original: Args | Transaction, wasted_ns: int = 0
-    ) -> None:
-        super().__init__(client, original, wasted_ns)
+    def __init__(self, trials: Trials, client: ReplyReceiver, original: Args | Transaction) -> None:
+        super().__init__(client, original)
         self._trials = trials
 
     def may_run(self) -> bool:
@@ -161,10 +155,6 @@ class Trials:
         """Whether a trial may begin now. If not, the group is woken once it may."""
         return not self._budget.is_spent
 
-    def begin(self, batch: Batch) -> None:
-        if self._admission.cooldown.failures:
-            self._admission.cooldown.refuse_repetitions(batch)
-
     def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
         items = batch.items[positions.start : positions.stop]
         if batch.needs_trial:
@@ -175,22 +165,22 @@ class Trials:
         except (_EntryIsFull, LacksMemory, Refused) as end:
             logged = (position for position in positions if _is_logged(batch.items[position]))
             position = next(islice(logged, len(self._replies), None))
-            return self._stop(batch, position, end, meter)
+            return self._stop(batch, position, end)
         finally:
             self._admission.note_trial((meter.earlier_work + meter.work) // meter.requests)
             self._replies = ()
             self._admission.after_run(max(meter.memory, meter.process_growth))
         return None if is_exact else positions.stop
 
-    def _stop(self, batch: Batch, position: int, end: BaseException, meter: WriteMeter) -> int:
+    def _stop(self, batch: Batch, position: int, end: BaseException) -> int:
         """Handle the request at which the trial of a batch has stopped. Return the end of the batch."""
         request: Any = batch.items[position]
         client = batch.owner_at(position).origin
         if isinstance(end, Refused):
-            batch.replace(position, self._refusal(client, request, end.reply, meter))
+            batch.replace(position, self._refusal(request, end.reply))
             return position + 1
         if isinstance(end, LacksMemory):
-            batch.replace(position, WaitsForRoom(self, client, request, meter.work))
+            batch.replace(position, WaitsForRoom(self, client, request))
         return position
 
     def run_alone(self, item: WaitsForRoom, draft: Draft, database: int) -> Outcome:
@@ -209,22 +199,19 @@ class Trials:
                 for cost in surcharge.on_draft(draft, [database, *commands]):
                     meter.add(cost)
         except LacksMemory as lack:
-            item.lacks(lack.cost, meter.work)
+            item.lacks(lack.cost)
             return Later.NEXT_ENTRY
         except Refused as refused:
-            return self._refusal(item.client, request, refused.reply, meter)
+            return self._refusal(request, refused.reply)
         finally:
             self._replies = ()
         self._admission.after_run(max(meter.memory, meter.process_growth))
         return request
 
-    def _refusal(
-        self, client: ReplyReceiver, request: Any, error: ReplyError, meter: WriteMeter
-    ) -> RefusedWrite:
+    def _refusal(self, request: Any, error: ReplyError) -> RefusedWrite:
         refusal = RefusedWrite(request, error.as_reply())
         if isinstance(request, list | Transaction):  # else it is an item of the leader itself
             find(refusal.request).usage.rejected += 1
-            self._admission.cooldown.note_refusal(client, request, meter.work)
         return refusal
 
     def _apply(self, meter: WriteMeter, draft: Draft, database: int, writes: Sequence[object]) -> bool:

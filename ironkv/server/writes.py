@@ -124,9 +124,6 @@ class Writes:
         """
         if not self._group.leading:
             return self.to_leader.current(client, command, args)
-        cooldown = self.admission.cooldown
-        if cooldown.failures and cooldown.holds(client, [(command, args)]):
-            return False
         requests = [args]
         verdict = self.admission.admit(client, command, requests, client.db_index)
         if type(verdict) is not Cost:

@@ -2392,13 +2392,6 @@ PLANTS: Final = (
         ("tests/modules/feeds/test_memory.py",),
     ),
     Plant(
-        "no cooldown follows a hopeless write",
-        "server/cooldown.py",
-        "if wasted_ns < min(WASTED_MIN_NS, self._limits.write_ns):",
-        "if True:",
-        ("tests/server/test_trials.py",),
-    ),
-    Plant(
         "a transaction of very many plain writes gets no trial",
         "server/admission.py",
         "needs_trial or self.limits.must_measure(writes)",
@@ -2453,13 +2446,6 @@ PLANTS: Final = (
         "2 * self.size + self.decoded_bytes",
         "2 * self.size",
         MANY_WRITES,
-    ),
-    Plant(
-        "a client evades the cooldown with new connections and new keys",
-        "server/cooldown.py",
-        "if len(self.failures) == 1 and client is not first.client:",
-        "if client is not first.client:",
-        ("tests/server/test_trials.py",),
     ),
     Plant(
         "a draft accepts writes behind the end of a migration, which the replicas refuse",

@@ -80,18 +80,6 @@ def test_ordinary_transaction_gets_no_trial(node: VirtualNode, monkeypatch: pyte
     assert ENDED[1:] in ask(node, "transaction", UNMEASURED + 1)
 
 
-def test_cooldown_follows_a_refused_transaction_of_plain_writes(
-    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    make_costly(monkeypatch, node, "INCR", ms=500)
-    assert ENDED[1:] in ask(node, "transaction", 200)
-    again = node.client().send(*transaction(200))
-    assert node.client().ask(*transaction(1))[-1] == [1]
-    assert again.take()[-1] == b"QUEUED"
-    node.cluster.advance(600)
-    assert ENDED[1:] in again.take()[-1]
-
-
 def test_transactions_fill_an_entry_with_no_more_writes_than_a_pipeline(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

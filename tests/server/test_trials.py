@@ -16,8 +16,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.memory import machine_memory
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.costs.meter import Limits
-from ironkv.state.commands.costs.model import Cost
-from ironkv.state.commands.costs.write_meter import Interrupted, LacksMemory, Refused, WriteMeter
+from ironkv.state.commands.costs.write_meter import Interrupted, Refused, WriteMeter
 from ironkv.state.commands.table import TABLE, Args, find
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
@@ -122,61 +121,18 @@ def test_delete_that_searches_is_refused_with_advice(
     assert refused.startswith(ENDED)
     assert "delete in steps" in refused
     assert type(leader.keyspace.database(0).find(b"s")) is Stream
-    assert client.ask("XLEN s", "UNLINK s") == [1, 1], "not even the cooldown holds these back"
+    assert client.ask("XLEN s", "UNLINK s") == [1, 1]
 
 
-@pytest.mark.parametrize("reconnects", [False, True])
-def test_client_that_repeats_a_hopeless_write_leaves_half_of_the_time(
-    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, reconnects: bool
-) -> None:
-    """A trial takes no steady time here, so all steady time is left to the others."""
-    client = leader.client()
-    other = leader.client()
-    client.ask("CONFIG SET limits.max_write_work_ms 150")
-    make_costly(monkeypatch, leader, "APPEND", ms=200)
-    replies = []
-    for number in range(20):
-        if reconnects:
-            client = leader.client()
-        client.send(*[f"APPEND k{0 if reconnects else number} x"] * 5)
-        assert other.ask(f"SETBIT bits {number} 1") == [0]
-        cluster.advance(50)
-        replies += client.take()
-    assert 1 <= TABLE[b"APPEND"].usage.rejected <= 1 + 20 * 50 // 200
-    assert all(reply.startswith("-ERR this write was") for reply in replies)
-
-
-def test_new_connections_and_keys_leave_half_of_the_time_to_reads_and_plain_writes(
+def test_refused_write_does_not_fail_the_writes_behind_it(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    other = leader.client()
-    other.ask("CONFIG SET limits.max_write_work_ms 150")
-    make_costly(monkeypatch, leader, "APPEND", ms=200)
-    for number in range(10):
-        leader.client().send(f"APPEND k{number} x")
-        assert other.ask("INCR n", "GET n") == [number + 1, b"%d" % (number + 1)]
-        cluster.advance(30)
-    assert TABLE[b"APPEND"].usage.rejected == 2, "the second failure holds back all tried writes"
-    other.send("SETBIT bits 0 1")
-    cluster.advance(500)
-    assert other.take() == [0], "an innocent write only waits"
-
-
-def test_cooldown_follows_a_long_trial_that_ends_for_lack_of_room(
-    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def lacks_room(db: Database, args: Args, now_ms: int) -> Reply:
-        cluster.clock.ns += 200_000_000
-        raise LacksMemory(Cost(0, 1 << 60))
-
-    monkeypatch.setattr(TABLE[b"APPEND"], "handler", lacks_room)
-    client = leader.client()
-    for _ in range(2):
-        client.send("APPEND k x")
-        cluster.advance(100)
-    assert [reply[:4] for reply in client.take()] == ["-OOM"]
-    cluster.advance(400)
-    assert [reply[:4] for reply in client.take()] == ["-OOM"]
+    make_costly(monkeypatch, leader, "ZUNIONSTORE", ms=6_000)
+    client = leader.client().send("SADD s a", "ZUNIONSTORE z 1 s", "SUNIONSTORE d s")
+    cluster.advance(100)
+    _, refused, stored = client.take()
+    assert refused.startswith(ENDED)
+    assert stored == 1
 
 
 def test_write_in_the_thread_of_a_script_is_ended_from_outside() -> None:

@@ -109,7 +109,7 @@ class ScriptCall(MeteredRequest):
 class ScriptResult(Prepared):
     """Result of a script call. Nobody sees it before the effects are committed (`Runner.deliver`)."""
 
-    __slots__ = ("_runner", "call", "context", "is_refused", "ns", "value")
+    __slots__ = ("_runner", "call", "context", "ns", "value")
 
     def __init__(
         self,
@@ -119,8 +119,6 @@ class ScriptResult(Prepared):
         context: Context,
         encoded: bytes | None,
         ns: int = 0,
-        *,
-        is_refused: bool = False,
     ) -> None:
         super().__init__(encoded)
         self._runner = runner
@@ -129,8 +127,6 @@ class ScriptResult(Prepared):
         """Reply of the script; `Later.NEXT_ENTRY` if it ran out of memory and must run again."""
         self.context = context
         self.ns = ns
-        self.is_refused = is_refused
-        """Whether the call has exceeded a limit for writes."""
         self.reply_bytes = 0 if type(value) is int else size_of(value)
 
     @property
@@ -238,8 +234,6 @@ class Runner:
             self._admission.after_run(result.context.meter.memory)
         if result.context.has_logged_message:  # subscribers on the followers wait for the commit
             self._group.driver.core.announce_next_commit()
-        if result.is_refused:
-            self._admission.cooldown.note_refusal(result.call.client, result.call.original, result.ns)
         return result
 
     def run_in_thread(
@@ -367,7 +361,6 @@ class Runner:
         began = clock.stopwatch_ns()
         original = call.original
         encoded = None
-        is_refused = False
         # A new leader may have admitted the request before it applied the freeze of the slot.
         if (sharding := db.keyspace.slot_ownership) is not None:
             write = original.write if isinstance(original, Transaction) else original
@@ -397,9 +390,8 @@ class Runner:
             value = end.reply.as_reply()
         except Refused as end:
             value = _refusal(call, end.reply.as_reply())
-            is_refused = True
         except LacksMemory as lack:
-            call.lacks(lack.cost, clock.stopwatch_ns() - began)
+            call.lacks(lack.cost)
             value = Later.NEXT_ENTRY
         except ExpiryNotLogged:
             raise
@@ -409,7 +401,7 @@ class Runner:
             self.context = None
             encoding_limits.active = encoding_limits.DEFAULT
         ns = clock.stopwatch_ns() - began
-        return ScriptResult(self, call, value, context, encoded, ns, is_refused=is_refused)
+        return ScriptResult(self, call, value, context, encoded, ns)
 
     def deliver(self, result: ScriptResult) -> Reply:
         """Return the reply of a script call after its effects are committed.

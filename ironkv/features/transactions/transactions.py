@@ -260,8 +260,6 @@ class Transactions(Feature):
             return self._redirect(client, queue)
         if queue.changes_users and self.server.writes.user_changes.holds(client):
             return False
-        if self._admission.cooldown.failures and self._admission.cooldown.holds(client, queue.commands):
-            return False
         if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):
             return self._abort(client, refusal)
         self._submit(client, queue)

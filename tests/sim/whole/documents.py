@@ -23,7 +23,7 @@ from tests.sim.checks import must
 from tests.sim.whole import seeds
 from tests.sim.whole.callers import Request
 from tests.sim.whole.clients import SCRIPT
-from tests.sim.whole.sole_writer import NOT_TRIED, SoleWriter, is_error
+from tests.sim.whole.sole_writer import SoleWriter, is_error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -53,20 +53,12 @@ class DocumentClient(SoleWriter):
         self._uncertain: dict[bytes, list[DocumentRequest]] = {}
         """By abandoned key: the first request with an uncertain outcome, and all later ones."""
         self._key = self._new_key()
-        self._too_large: list[list[Call]] = []
-        """Calls of the requests that have exceeded `SIZE_LIMIT`."""
-        self._may_cool_down = False
-        """Whether a request of this connection may have exceeded that limit."""
         self.compared = 0
 
     def _new_key(self) -> bytes:
         key = b"document %d.%d" % (self._number, len(self._models))
         self._models[key] = Model()
         return key
-
-    def _connect_anew(self) -> None:
-        super()._connect_anew()
-        self._may_cool_down = False
 
     def _request(self) -> DocumentRequest:
         chance = self._chance
@@ -82,12 +74,6 @@ class DocumentClient(SoleWriter):
     def take(self, request: Request) -> None:
         assert isinstance(request, DocumentRequest)
         last = request.replies[-1]
-        if SIZE_LIMIT in str(last):
-            self._too_large.append(request.calls)
-            self._may_cool_down = True
-        # In some runs a cooldown follows even a quick refusal. It must refuse no write of another client.
-        if NOT_TRIED in str(last) and (self._may_cool_down or request.calls in self._too_large):
-            return
         if request.key in self._uncertain or str(last).startswith("UNKNOWN"):
             self._note_uncertain(request)
             return
@@ -122,7 +108,6 @@ class DocumentClient(SoleWriter):
 
     def _note_uncertain(self, request: DocumentRequest) -> None:
         self._uncertain.setdefault(request.key, []).append(request)
-        self._may_cool_down = True
         if request.key == self._key:
             self._key = self._new_key()
 

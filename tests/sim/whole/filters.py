@@ -18,7 +18,7 @@ from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import Request
 from tests.sim.whole.clients import SCRIPT
-from tests.sim.whole.sole_writer import NOT_TRIED, SoleWriter, is_error
+from tests.sim.whole.sole_writer import SoleWriter, is_error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -117,7 +117,7 @@ class FilterClient(SoleWriter):
 
     def _is_refusal(self, reply: Any) -> bool:
         is_limited = self.cluster.knobs.concern("modules.bloom.")
-        return super()._is_refusal(reply) or (is_limited and is_error(reply, NOT_TRIED, *BEYOND_A_LIMIT))
+        return super()._is_refusal(reply) or (is_limited and is_error(reply, *BEYOND_A_LIMIT))
 
     def forget(self) -> None:
         for request in self.waiting:

@@ -57,7 +57,6 @@ CONSTANTS: Final[Table] = {
     "server.admission.ENTRY_WORK_NS": (1, 20_000),
     "server.admission.TRIALS_MAX": (1, 2),
     "server.admission.ALONE_MAX": (1, 2),
-    "server.cooldown.WASTED_MIN_NS": (0,),
     "server.trials.ENTRY_GROWTH": (0,),
     "state.commands.costs.write_meter.POLL_S": (0.0,),
     "state.commands.costs.write_meter.LONG_WORK_NS": (-1,),

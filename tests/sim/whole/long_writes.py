@@ -48,7 +48,7 @@ class LongWrites:
                 cluster.world.stopwatch.advance(STEP_S)
             if meter is not None and cluster.stormy and self._chance.random() < self._share:
                 assert process
-                # A lower limit ends the write as well as more time would, and the cooldown stays short.
+                # A lower limit ends the write as well as more time would.
                 cluster.world.stopwatch.advance(self._chance.choice((0.001, 0.15)))
                 limits = meter.limits
                 meter.limits = replace(limits, write_ns=1)

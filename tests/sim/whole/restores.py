@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from tests.sim.checks import must
 from tests.sim.whole.callers import Request
 from tests.sim.whole.clients import SCRIPT
-from tests.sim.whole.sole_writer import NOT_TRIED, SoleWriter, is_error
+from tests.sim.whole.sole_writer import SoleWriter, is_error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -36,5 +36,5 @@ class RestoringClient(SoleWriter):
 
     def take(self, request: Request) -> None:
         (reply,) = request.replies
-        is_expected = reply == b"OK" or is_error(reply, "UNKNOWN", NOT_TRIED, "raise stream-node-max-entries")
+        is_expected = reply == b"OK" or is_error(reply, "UNKNOWN", "raise stream-node-max-entries")
         must(is_expected or self._is_refusal(reply), f"{self.name} is told {reply}")

@@ -29,10 +29,7 @@ TIGHT_SETTINGS: Final = {"limits.max_write_work_ms": 1, "limits.max_read_work_ms
 TIGHT_CONSTANTS: Final = {"features.memory.room.MARGIN_MIN": 3_000}
 TIGHT_MACHINE_BYTES: Final = 4 << 20
 """Free memory of the machines in runs with tight limits."""
-REFUSALS: Final = (
-    "OOM", "Script killed", "this read was ended", "this write was ended", "this write was not tried",
-    "BUSY", "LIMITED",
-)  # fmt: skip
+REFUSALS: Final = ("OOM", "Script killed", "this read was ended", "this write was ended", "BUSY", "LIMITED")
 """Parts of the errors that scenes may cause for other clients. Nothing was done."""
 
 _CALL: Final = 'EVAL "return redis.call(unpack(ARGV))" 0'

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
 TOO_COSTLY: Final = ("limits.max_write_work_ms allows", "limits.max_read_work_ms allows")
 """Parts of the errors for an estimate beyond a tight limit. Later replies show that nothing was done."""
-NOT_TRIED: Final = "this write was not tried"
-"""Part of the error for a write that was queued behind a refused one (`server.cooldown`)."""
 
 
 def is_error(reply: Any, *parts: str) -> bool:
