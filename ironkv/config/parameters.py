@@ -364,7 +364,6 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "limits.max_read_work_ms": Changeable("limits.max_read_work_ms"),
     "limits.max_json_document_bytes": MemorySize("limits.max_json_document_bytes"),
     "limits.max_proposal_bytes": MemorySize("limits.max_proposal_bytes"),
-    "limits.max_name_bytes": MemorySize("limits.max_name_bytes"),
     "raft.priority": Changeable("raft.priority"),
     "journal.max_archive_backlog": MemorySize("journal.max_archive_backlog"),
     "snapshot.after_entries": Changeable("snapshot.after_entries"),

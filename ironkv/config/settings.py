@@ -232,7 +232,6 @@ class LimitsSection(Struct):
     busy_reply_threshold: Natural = 5_000
     max_write_work_ms: Natural = 5_000
     max_read_work_ms: Natural = 3_000
-    max_name_bytes: Annotated[Size, Meta(ge=64, le=512 << 20)] = 1 << 10
     max_json_document_bytes: Annotated[Size, Meta(ge=1, le=512 << 20)] = 4 << 20
     max_kept_reply: Annotated[Size, Meta(ge=0, le=16 << 20)] = 2 << 20
     max_proposal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 30)] = 64 << 20
@@ -346,7 +345,6 @@ LIVE: Final = frozenset(
         "limits.max_proposal_bytes",
         "limits.max_write_work_ms",
         "limits.max_read_work_ms",
-        "limits.max_name_bytes",
         "limits.max_json_document_bytes",
         "limits.maxmemory",
         "limits.maxmemory_policy",
@@ -406,7 +404,7 @@ class Settings(Struct, dict=True):
     sources = dict[str, str]()
     """Flag, variable or file that set a setting at start, by `section.key`. Defaults have no entry."""
     ignored = tuple[str, ...]()
-    """Directives of Redis that were given and have no effect."""
+    """Directives of Redis and removed settings that were given, and have no effect."""
     redis_files = tuple[str, ...]()
     """Names under which Redis would keep its data in node.data_dir. It would load the first that exists."""
 

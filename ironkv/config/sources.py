@@ -45,6 +45,8 @@ from ironkv.system.redaction import without_secrets
 
 REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
 """What a redis.conf means if it has no `bind` or no `dir`. The other defaults of Redis are IronKV's, too."""
+REMOVED: Final = ("limits.max_name_bytes",)
+"""Settings of version 0.5.0 that no longer exist. They cause a warning, so that an upgraded node starts."""
 FILE_MAX: Final = 1 << 20
 """Maximum bytes of a settings file. The stock redis.conf has a tenth of that."""
 _SERVICE_LINK: Final = re.compile(
@@ -88,6 +90,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     tree: Tree = {}
     for layer in reversed(layers):
         merge(tree, layer.tree)
+    removed = _drop_removed(tree)
     _complete(tree, well_known=not file)
     try:
         settings = validate(tree, layers)
@@ -98,8 +101,21 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     sources = {key: source_of(tuple(key.split(".")), layers) for key in keys(Settings)}
     settings.sources = {key: source for key, source in sources.items() if source != DEFAULT}
     settings.config_file = "" if file == "-" else file
-    settings.ignored, settings.redis_files = tuple(translation.ignored), translation.data_files()
+    settings.ignored = (*translation.ignored, *removed)
+    settings.redis_files = translation.data_files()
     return settings
+
+
+def _drop_removed(tree: Tree) -> list[str]:
+    """Delete the `REMOVED` settings from a tree, and return those that it had."""
+    found = []
+    for key in REMOVED:
+        section, name = key.split(".")
+        values = tree.get(section)
+        if isinstance(values, dict) and name in values:
+            del values[name]
+            found.append(key)
+    return found
 
 
 def _file(name: str) -> tuple[list[Directive], Layer]:

@@ -84,7 +84,6 @@ class Server:
             "limits.max_write_work_ms",
             "limits.max_read_work_ms",
             "limits.max_json_document_bytes",
-            "limits.max_name_bytes",
         )
         slow_log = [name for name in LIVE if name.startswith("slowlog.")]
         self.live_settings.apply_and_watch(
@@ -109,7 +108,5 @@ class Server:
         limits = self.admission.limits
         limits.write_ns = 1_000_000 * given.max_write_work_ms or UNKNOWN
         limits.read_ns = 1_000_000 * given.max_read_work_ms or UNKNOWN
-        limits.of_writes = WriteLimits(
-            name_bytes=given.max_name_bytes, json_document_bytes=given.max_json_document_bytes
-        )
+        limits.of_writes = WriteLimits(json_document_bytes=given.max_json_document_bytes)
         self.admission.forget()

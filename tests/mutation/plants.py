@@ -2399,13 +2399,6 @@ PLANTS: Final = (
         MANY_WRITES,
     ),
     Plant(
-        "a RENAME gives a hash with expiring fields a long name",
-        "state/commands/costs/plain_forms.py",
-        "len(args[2]) > _NAME_BYTES",
-        "False",
-        ("tests/server/test_name_limit.py",),
-    ),
-    Plant(
         "writes that may unpack values for good get no trial",
         "server/admission.py",
         "return cost + Cost(self._trial_ns, needs_trial=True)",
@@ -3344,13 +3337,6 @@ PLANTS: Final = (
         "yield after_skips(entry, catalog.skips)",
         "yield entry",
         ("tests/modules/archive/test_skips.py",),
-    ),
-    Plant(
-        "the name of a consumer has no limit",
-        "state/commands/streams/stream_ids.py",
-        '        limits.check_name("consumer", consumer)\n',
-        "",
-        ("tests/server/test_name_limit.py",),
     ),
     Plant(
         "a replay leaves flushed databases to a timer that does not run",

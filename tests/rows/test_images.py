@@ -34,7 +34,7 @@ from ironkv.state.types.values import Value, unshared
 from ironkv.state.types.write_limits import WriteLimits
 from tests.profiles import scaled
 from tests.rows import direct
-from tests.rows.data import LARGE, NOW_MS, SMALL, WIDE, Data
+from tests.rows.data import LARGE, NOW_MS, SMALL, Data
 from tests.rows.requests import Requests, shown
 
 IMAGE_FACTOR: Final = 5
@@ -49,6 +49,9 @@ NS_FOR_BYTE: Final = 200
 """Processor time of those three, in ns for each byte of memory."""
 SPARE_BYTES: Final = 4_000
 """Memory that counts in addition to that of the values, for the costs that do not depend on them."""
+
+NAME_BYTES: Final = 1_024
+"""Length of a long name. An image repeats that of a consumer for each of its pending entries."""
 
 LIMITS: Final = WriteLimits()
 Values = dict[bytes, Value]
@@ -74,8 +77,7 @@ def hostile(row: Command, data: Data, drawn: int) -> Iterator[Args]:
     yield from requests.drawn(drawn)
     for args in short[:1]:
         for at in range(row.name.count("|") + 1, len(args)):
-            for size in (LIMITS.name_bytes, WIDE):
-                yield [*args[:at], b"n" * size, *args[at + 1 :]]
+            yield [*args[:at], b"n" * NAME_BYTES, *args[at + 1 :]]
 
 
 def results(data: Data, drawn: int) -> Iterator[tuple[str, Values]]:

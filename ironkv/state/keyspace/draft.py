@@ -26,16 +26,14 @@ from binascii import crc_hqx
 from collections.abc import Iterator
 from typing import Any, ClassVar, cast
 
-from ironkv.errors import LimitExceeded
 from ironkv.state.expiry import ExpiryIndex
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 from ironkv.state.tables.registry import Tables
-from ironkv.state.types.field_expiry import NEVER, ExpiringHash, LiveFields
+from ironkv.state.types.field_expiry import ExpiringHash, LiveFields
 from ironkv.state.types.overlay import layered
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.values import Value
-from ironkv.state.types.write_limits import LateRefusal
 
 
 class _Slots(dict[int, Any]):
@@ -183,21 +181,6 @@ class DraftDatabase(Database):
             self._owned.pop(
                 key, None
             )  # so that the next write reaches `own`, also if the value was too large
-
-    def list_deadline(self, key: bytes, deadline_ms: int) -> None:
-        """Also raise LateRefusal if the leader's limits forbid the name of the hash.
-
-        Each field that expires repeats that name: in a checksum for the slot, in an event, and in the records
-        of change feeds. No request pays for that. With a name of 6 MB and a field for each second, a feed
-        would grow by 6 MB a second.
-        """
-        limits = self.keyspace.limits
-        if limits is not None and deadline_ms != NEVER:
-            try:
-                limits.check_name("hash with expiring fields", key)
-            except LimitExceeded as error:
-                raise LateRefusal(error) from None
-        super().list_deadline(key, deadline_ms)
 
     def log_as(self, command: list[bytes]) -> None:
         self.keyspace.logged_form = command

@@ -209,8 +209,7 @@ LATER_SCENES: Final = (
 _FILL: Final = "SADD @s " + " ".join(map(str, range(60)))
 _UNION: Final = "SUNIONSTORE @d" + " @s" * 20
 _ABOVE: Final = " @s" * 150
-_LONG_NAME: Final = f"XGROUP CREATE never {'n' * 1025} 0 MKSTREAM"
-"""A write that exceeds `limits.max_name_bytes`."""
+_LONG_NAME: Final = f"XGROUP CREATE @named {'n' * 1025} 0 MKSTREAM"
 
 COSTLY: Final = (
     f"A: {_FILL}; SUNIONSTORE never {_ABOVE}; SUNION {_ABOVE} | A: SUNIONSTORE never {_ABOVE} | "
@@ -228,7 +227,7 @@ COSTLY: Final = (
     f"A: WATCH @p; MULTI; SETRANGE @p 3300 x; GET @p; DEL @p; EXEC; {_CALL} SETRANGE @p 3300 x; DEL @p |",
     "A: 9*SET @a <large> | A: MULTI; 3*APPEND @a x; GET @a; DEL @a; EXEC",
     f"A: PSUBSCRIBE {'[a]' * 30} | B: KEYS *; MULTI; KEYS *; EXEC; SET @a 1; KEYS *",
-    f"A: SET @a 1; {_LONG_NAME}; {_CALL} {_LONG_NAME} & B: MULTI; SET never 1; {_LONG_NAME}; EXEC |",
+    f"A: SET @a 1; {_LONG_NAME}; {_CALL} {_LONG_NAME} & B: MULTI; DEL @named; {_LONG_NAME}; EXEC |",
 )
 """Scenes for runs with tight limits."""
 

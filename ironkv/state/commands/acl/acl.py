@@ -90,8 +90,6 @@ def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL SETUSER username [rule [rule ...]]."""
     keyspace = db.keyspace
     name = args[2]
-    if keyspace.limits is not None and name not in keyspace.tables.users:
-        keyspace.limits.check_name("user", name)  # each request group that a session keeps repeats the name
     known = keyspace.tables.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
     user = changed(known, args[3:], keyspace.feature_level)
     _check_size(keyspace.tables.users, user)

@@ -5,12 +5,9 @@ Each function looks only at the request. It must handle any request with the rig
 
 from __future__ import annotations
 
-from typing import Final
-
 from ironkv.state.commands.costs.estimates import SLOTS_NS
 from ironkv.state.commands.table import Args, cost_of_arguments, tried_when
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
-from ironkv.state.types.write_limits import WriteLimits
 
 
 @tried_when("SET", minimum=5)
@@ -35,12 +32,6 @@ def _asks_groups(args: Args) -> bool:
 # Every node builds the reply to a pop, and holds it until the end of the entry. The 128 elements of a packed
 # list then take 9 kB instead of 2 kB. So only a count below 10 is plain.
 tried_when("LPOP", "RPOP", "SPOP", "ZPOPMIN", "ZPOPMAX", minimum=3)(lambda args: len(args[2]) > 1)
-
-# Only a trial checks the name of a hash with expiring fields (`DraftDatabase.list_deadline`). A name within
-# the default limit is harmless, whatever the setting is.
-_NAME_BYTES: Final = WriteLimits().name_bytes
-tried_when("RENAME", "RENAMENX", minimum=3)(lambda args: len(args[2]) > _NAME_BYTES)
-
 
 cost_of_arguments(4_000, "GEOADD")
 cost_of_arguments(5_000, "XACK", "XDEL")

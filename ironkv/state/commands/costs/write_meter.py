@@ -49,7 +49,6 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import slot_of
 from ironkv.state.types.packing import IMMUTABLE, UNPACKED_MEASURED, PackedValue
 from ironkv.state.types.values import Value
-from ironkv.state.types.write_limits import LateRefusal
 from ironkv.system import clock
 
 POLL_S: Final = 0.001
@@ -202,8 +201,6 @@ class WriteMeter(Struct):
                     self.take_interruption()
         except Interrupted:
             raise self._take_end() from None
-        except LateRefusal as refusal:
-            raise Refused(refusal.error) from None
         except CommandError:
             raise
         except Exception as error:  # in the log, this write would fail on every replica, or stop all of them

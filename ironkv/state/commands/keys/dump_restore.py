@@ -10,14 +10,12 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, Expiry, integer
 from ironkv.state.commands.deletion import expire_at_once
-from ironkv.state.commands.streams.stream_ids import check_names
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
-from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import type_of
 
 
@@ -126,9 +124,6 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
         if limits is None:
             raise
         raise LimitExceeded(f"ERR {error}") from None  # in the log, this request would stop every node
-    if type(value) is Stream:
-        for name, group in value.groups.items():
-            check_names(db, name, max(group.consumers, key=len, default=b""))
     if limits is not None:
         type_of(value).check_restored(value, old, limits)
     deadline_ms = options.deadline_ms(now_ms)

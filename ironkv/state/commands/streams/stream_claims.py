@@ -12,7 +12,6 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN, integer_between
 from ironkv.state.commands.numkeys import number_between
 from ironkv.state.commands.streams.stream_ids import (
-    check_names,
     entry_reply,
     group_at,
     id_text,
@@ -113,7 +112,6 @@ def xclaim(db: Database, args: Args, now_ms: int) -> Reply:
     [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]
     """
     claim = parse_xclaim(args)
-    check_names(db, args[2], args[3])
     stream, group = group_at(db, args[1], args[2])
     group.last_id = max(group.last_id, claim.last_id)
     consumer = consumer_of(db, args[1], group, args[3], now_ms)
@@ -208,7 +206,6 @@ def xautoclaim(db: Database, args: Args, now_ms: int) -> Reply:
     XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
     """
     idle_ms, start, maximum, just_ids = parse_xautoclaim(args)
-    check_names(db, args[2], args[3])
     stream, group = group_at(db, args[1], args[2])
     consumer = consumer_of(db, args[1], group, args[3], now_ms)
     claimed: list[Id] = []

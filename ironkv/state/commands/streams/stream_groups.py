@@ -11,7 +11,6 @@ from ironkv.resp.replies import NULL_ARRAY, OK, Reply
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.streams.stream_ids import (
-    check_names,
     group_at,
     id_text,
     parse_end,
@@ -129,7 +128,6 @@ def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     last_id, make, entries_read = parse_position(args)
     key = args[2]
     name = args[3]
-    check_names(db, name)
     if make and stream_at(db, key) is None:
         db.set(key, Stream())
     stream = _stream_of(db, key)
@@ -172,7 +170,6 @@ def xgroup_destroy(db: Database, args: Args, now_ms: int) -> Reply:
 @command("XGROUP|CREATECONSUMER", 5, Route.WRITE, "write denyoom @stream", keys=SECOND, key_flags="RW insert")
 def xgroup_createconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     """Create a consumer: XGROUP CREATECONSUMER key group consumer. Returns 1 if it is new, otherwise 0."""
-    check_names(db, args[3], args[4])
     _, group = _group_of(db, args[2], args[3])
     if args[4] in group.consumers:
         return 0

@@ -42,16 +42,6 @@ def group_at(db: Database, key: bytes, name: bytes, where: str = "") -> tuple[St
     return stream, group
 
 
-def check_names(db: Database, group: bytes, consumer: bytes = b"") -> None:
-    """Raise LimitExceeded if a client's write names a group or a consumer whose name is too long.
-
-    Every command that adds a group, a consumer or a pending entry calls this before its first change.
-    """
-    if (limits := db.keyspace.limits) is not None:
-        limits.check_name("consumer group", group)
-        limits.check_name("consumer", consumer)
-
-
 # -- writing
 
 

@@ -15,7 +15,6 @@ from ironkv.resp.replies import NULL_ARRAY, Keyed, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.streams.stream_ids import (
-    check_names,
     entry_reply,
     group_at,
     id_text,
@@ -307,7 +306,6 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
     """Return entries that are new for the group, or pending for the consumer. Raises CommandError."""
     name = request.group
     assert name is not None, "XREADGROUP names a group"
-    check_names(db, name, request.consumer)
     where = " in XREADGROUP with GROUP option"
     served = [group_at(db, key, name, where) for key in request.keys]
     found = Keyed()
