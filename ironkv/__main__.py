@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import faulthandler
 import gc
 import glob
 import logging
@@ -171,8 +172,8 @@ def _fit_maxclients(settings: Settings) -> None:
 
 
 def _serve(settings: Settings) -> int:
-    from ironkv.features.scripts.crash_reporter import start_reporter
 
+    faulthandler.enable()  # a crash in C, for example in Lua, would otherwise leave no trace
     # A full collection visits every container of the state and would stop the event loop for hundreds of
     # milliseconds. Young garbage is still collected (`features.memory.cycles`).
     gc.freeze()
@@ -183,15 +184,14 @@ def _serve(settings: Settings) -> int:
     try:
         data_dir = Path(settings.node.data_dir)
         check_unlocked(data_dir)
-        script_activity = start_reporter(data_dir, settings.node.id)
-        # Imported late, to keep the crash reporter's process small: it is a fork of this one.
+        # Imported late, so that `--help` and an error in the settings need not wait for these.
         from ironkv.features.memory.allocator import configure_allocator
         from ironkv.node.http.node_adapter import open_http
         from ironkv.node.node import Node
 
         configure_allocator()
         with _free_ports(settings):
-            node = Node(settings, script_activity, open_http)  # locks the data directory
+            node = Node(settings, open_http)  # locks the data directory
             with _pidfile(settings.node.pidfile):
                 uvloop.run(node.run())
     except (Fault, lmdb.Error) as fault:

@@ -177,7 +177,6 @@ def _enter(log: int, report: int, words: list[str], environment: dict[str, str],
 
 
 def main() -> None:
-    import ironkv.features.scripts.crash_reporter
     import ironkv.node.http.node_adapter
     import ironkv.node.node  # noqa: F401
 

@@ -25,7 +25,6 @@ OTHER_CLOCKS = re.compile(
 MAY_USE_OTHER_CLOCKS = {
     "system.clock": "it defines the system's clock",
     "node.join": "it waits for real sockets before the node exists",
-    "features.scripts.crash_reporter": "it is a process of its own, which watches the node from outside",
     "modules.migration.node.source": "its thread sleeps until the event loop has taken what it has read",
     "features.admin.info": "INFO only shows the kernel's account of the processor time",
     "state.commands.admin.process_memory": "it asks `getrusage` for memory, not for time",

@@ -59,8 +59,6 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscription_links import SubscriptionLinkCommands
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.scripts.busy import BusyScript
-from ironkv.features.scripts.crash_reports import CrashReports
-from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.request_groups import DividedGroup
@@ -116,7 +114,7 @@ WRAPPERS: Final = (
 class Features:
     """All features of the core. Each comes after those that it uses. Fields of INFO appear in this order."""
 
-    def __init__(self, server: Server, activity: ScriptActivity, stop: Callable[[], None]) -> None:
+    def __init__(self, server: Server, stop: Callable[[], None]) -> None:
         """Build the features. `stop` makes the node stop in good order."""
         self.feature_level = FeatureLevel(server.group)
         self.comparison = ReplicaComparison(server.group)
@@ -139,8 +137,7 @@ class Features:
         self.acl = AclCommands(server, authorizer.accounts)
         self.first_users = FirstUsers(server, authorizer.accounts)
         self.protected_mode = ProtectedMode(server, authorizer)
-        self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
-        self.crash_reports = CrashReports(server, activity)
+        self.scripts = scripts = Scripts(server, authorizer, pubsub, self.monitors)
         self.transactions = transactions = Transactions(server, authorizer, scripts)
         # This comes before Blocking, so that a request group is interrupted before its blocked command gets
         # an error.

@@ -12,7 +12,6 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.modules.registry import provided
 from ironkv.node.address_check import AddressCheck
 from ironkv.node.busy_signal import BusySignal
@@ -50,13 +49,9 @@ class Node:
     def __init__(
         self,
         settings: Settings,
-        script_activity: ScriptActivity | None = None,
         open_http: Callable[[Node, ssl.SSLContext | None], HttpPort | None] = lambda node, context: None,
     ) -> None:
-        """Build the parts. Raises Fault or OSError.
-
-        Without `script_activity`, no crash reporter watches the scripts.
-        """
+        """Build the parts. Raises Fault or OSError."""
         self.settings = settings
         self._open_http = open_http
         self._stopping = asyncio.Event()
@@ -70,7 +65,7 @@ class Node:
         )
         self.keyspace = self.group.keyspace
         self.server = Server(self.group, statistics, ALL_GATES, ALL_WRAPPERS)
-        self.features = Features(self.server, script_activity or ScriptActivity(), self.stop)
+        self.features = Features(self.server, self.stop)
         self.modules = ModuleParts(_PARTS, self.server, self.features)
         self._listener = Listener(self.server)
         self._ports = NodePorts(self.server)

@@ -83,7 +83,5 @@ class GroupEvents:
         """Clients of another node have published messages."""
         self.snapshot_part: Event[[str, list[object]]] = Event()
         """A peer has sent a message about snapshots or digests. It is not checked yet."""
-        self.script_crash: Event[[str, wire.ScriptCrash]] = Event()
-        """The crash reporter of a peer has sent a report."""
         self.flush: Event[[]] = Event()
         """The work for one event is done: replies can be sent now."""

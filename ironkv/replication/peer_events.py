@@ -161,6 +161,3 @@ class PeerEvents(LinkEvents):
 
     def on_published(self, published: wire.Published) -> None:
         self._group.events.published(published)
-
-    def on_script_crash(self, peer: str, crash: wire.ScriptCrash) -> None:
-        self._group.events.script_crash(peer, crash)

@@ -23,18 +23,6 @@ def command_line(pid: int) -> str:
     return output_of("ps", "-o", "command=", "-p", str(pid))
 
 
-def processor_time_s(pid: int) -> float:
-    """Return the processor time in seconds that `ps` reports for a process; 0 if it is unknown."""
-    days, _, clock = output_of("ps", "-o", "time=", "-p", str(pid)).rpartition("-")
-    try:  # [days-][hours:]minutes:seconds
-        parts = [float(part) for part in reversed(clock.split(":"))]
-        return 86_400 * float(days or 0) + sum(
-            part * unit for part, unit in zip(parts, (1, 60, 3600), strict=False)
-        )
-    except ValueError:
-        return 0.0
-
-
 def port_holder(port: int) -> str:
     """Describe the process that listens on a local port: `pid 4711 (redis-server *:6379)`.
 

@@ -189,14 +189,6 @@ def test_open_access_is_found() -> None:
     assert "node2 serves any client" in found[0].text
 
 
-def test_refused_scripts_are_found() -> None:
-    nodes = cluster()
-    nodes[2] = replace(nodes[2], info={**INFO, "ironkv_refused_scripts": "2"})
-    (finding,) = wrong(nodes)
-    assert (finding.level, finding.subject) == (Level.WARNING, "scripts")
-    assert "ended a node: 2." in finding.text
-
-
 def test_slower_reads_of_a_virtual_machine_are_explained() -> None:
     facts = {"host_clock_may_stop": "1", "host_clock_source": "kvm-clock", "raft.reads": "auto"}
     (finding,) = (each for each in judged(cluster(**facts)) if each.subject == "leases")

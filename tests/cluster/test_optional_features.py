@@ -16,9 +16,7 @@ from ironkv.admin.local import processes
 from ironkv.admin.local.processes import Process
 from ironkv.cli.online import disk
 from ironkv.features.memory import huge_pages
-from ironkv.features.scripts import crash_reporter
 from ironkv.state.commands.admin import process_memory
-from ironkv.system import process_info
 from ironkv.testing import Cluster
 from tests.cluster.limited_node import FULL_FLUSHES
 from tests.profiles import chosen
@@ -94,16 +92,6 @@ def test_doctor_measures_a_disk_without_fdatasync(tmp_path: Path, monkeypatch: p
     monkeypatch.delattr(os, "fdatasync", raising=False)
     monkeypatch.setattr(disk, "FLUSHES", 3)
     assert disk.measure(tmp_path).median > 0
-
-
-@pytest.mark.parametrize(
-    ("shown", "seconds"), [("0:01.25", 1.25), ("00:02:03", 123), ("1-01:00:00", 90_000), ("", 0)]
-)
-def test_hanging_script_is_timed_without_proc(
-    monkeypatch: pytest.MonkeyPatch, shown: str, seconds: float
-) -> None:
-    monkeypatch.setattr(process_info, "output_of", lambda *command: shown)
-    assert crash_reporter._processor_time_s(os.getpid(), -1) == seconds
 
 
 def test_memory_stays_in_small_pages_without_proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

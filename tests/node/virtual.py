@@ -14,6 +14,7 @@ import contextlib
 import random
 import shutil
 import socket
+import sys
 import tempfile
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -41,7 +42,6 @@ from ironkv.replication.scheduler import Scheduler
 from ironkv.server.budget import Budget
 from ironkv.server.connection import Connection
 from ironkv.state.commands.admin.process_memory import process_memory
-from ironkv.state.commands.scripting.redis_call import IN_LUA, STATE
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
@@ -203,7 +203,8 @@ class VirtualNode(OpenNode):
         poll = scripts.runner._poll_slice
 
         def charged_poll() -> None:
-            if scripts.activity.memory[STATE] == IN_LUA:
+            # A command of the script polls through `_admit`, and a transaction without a `Caller.poll`.
+            if sys._getframe(1).f_code.co_name == "poll" and sys._getframe(2).f_code.co_name != "_admit":
                 clock.sleep(self.cluster.clock.lua_poll_s)
             poll()
 
@@ -468,8 +469,6 @@ class Cluster:
                     node.peer_events.on_membership_reply(sender, mail)
                 elif isinstance(mail, wire.Forwarded | wire.Fragment):
                     node.do(lambda mail=mail: node.peer_events.on_forwarded(sender, mail))  # type: ignore[misc]
-                elif isinstance(mail, wire.ScriptCrash):
-                    node.peer_events.on_script_crash(sender, mail)
                 else:
                     assert isinstance(mail, wire.RaftMessages)
                     node.peer_events.on_raft_messages(sender, mail)

@@ -34,7 +34,7 @@ NODE = "node1"
 WAL = "journal/wal"
 MARK = "journal.mark"
 FILES = (
-    "LOCK", "identity", "crashed-scripts", "recent", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
+    "LOCK", "identity", "recent", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
     "snapshots/data.mdb", "snapshots/lock.mdb",
 )  # fmt: skip
 Files = dict[str, bytes]
@@ -123,7 +123,6 @@ def live(cluster: Cluster, ending: str) -> History:
         cluster.nodes[NODE].persistence.note_commit()
     for name in cluster.names:
         cluster.crash(name)
-    (path / "crashed-scripts").write_text(f'["{"0" * 40}", "Segmentation fault"]\n')
     files = files_of(path)
     assert set(files) == set(FILES)
     node = cluster.boot(NODE).nodes[NODE]

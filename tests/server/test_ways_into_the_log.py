@@ -34,7 +34,6 @@ SUBMITTERS = {
     "features/transactions/transactions.py": "submits transactions with their estimate, or for a draft",
     "features/blocking/blocking.py": "submits admitted requests again, with their estimate",
     "features/scripts/scripts.py": "submits read-only scripts, which have no effects",
-    "features/scripts/crash_reports.py": "never refused: at most REPORTS_MAX reports",
     "features/memory/eviction.py": "never refused: at most NAMES_BYTES and one key",
     "replication/comparison.py": "never refused: an empty item",
     "replication/feature_level.py": "never refused: one number",

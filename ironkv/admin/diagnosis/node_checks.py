@@ -40,17 +40,6 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         for check in checks:
             for finding in check(node):
                 yield finding if finding.node else finding.about(node.id)
-    if (count := refused_scripts(nodes)) > 0:
-        yield warning(
-            "scripts",
-            f"the nodes refuse scripts that ended a node: {count}. IRONKV REFUSED-SCRIPTS shows when and "
-            "how. Find the client that sends them. IRONKV ALLOW-SCRIPT allows a script again",
-        )
-
-
-def refused_scripts(nodes: Sequence[NodeStatus]) -> int:
-    """Return how many scripts the cluster refuses because they ended a node."""
-    return max([0, *(node.number("ironkv_refused_scripts") for node in nodes)])
 
 
 def _difference(node: NodeStatus) -> str:

@@ -18,7 +18,6 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.shard_status import ONLY_SHARD, ShardInfo, count
 from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, worst, worst_first
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, notes_of
-from ironkv.admin.diagnosis.node_checks import refused_scripts
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
 from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
 from ironkv.cli import arguments, output
@@ -200,7 +199,6 @@ def _document(nodes: Sequence[NodeStatus], problems: Sequence[Finding]) -> dict[
         "leader": leader.id if leader else None,
         "term": leader.number("raft_term") if leader else None,
         "problems": texts_at(Level.TROUBLE, problems),
-        "refused_scripts": refused_scripts(nodes),
         "migration": leader.info.get("migration_state") if leader else None,
         "nodes": [
             {

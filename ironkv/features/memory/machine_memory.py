@@ -19,7 +19,7 @@ RESERVE: Final = 64 << 20
 QUERY_RESERVE_SHARE: Final = 0.5
 """Share of that reserve that a read may take. It gives the memory back, and must work on a full node."""
 OTHERS_IN_CONTAINER: Final = 32 << 20
-"""Bytes of a container that are not the node's: the crash reporter, and the kernel's page tables.
+"""Bytes of a container that are not the node's: a probe's process, and the kernel's page tables.
 
 The uploader of an archive is not included. The kernel ends it first, and the node starts it again.
 """

@@ -4,6 +4,6 @@ A *script call* is one execution of a script for a client. It happens on one nod
 effects, never the script. So a script that runs for too long, or even crashes its process, harms no other
 node.
 
-Read `scripts` (the path of a request), `runner` (one script call), `busy` (a call that has moved to a
-thread), then `crash_reports`.
+Read `scripts` (the path of a request), `runner` (one script call), then `busy` (a call that has moved to a
+thread).
 """

@@ -43,7 +43,6 @@ from ironkv.state.commands.scripting.lua_state import LuaState
 from ironkv.state.commands.scripting.read_keys import ReadKeys
 from ironkv.state.commands.scripting.redis_call import (
     Abandoned,
-    ActivityRecorder,
     Context,
     PassedOn,
     ScriptInterrupt,
@@ -151,19 +150,11 @@ class ScriptResult(Prepared):
 class Runner:
     """Runner for this node's clients. Implements `state.commands.scripting.redis_call.ScriptEnv`."""
 
-    def __init__(
-        self,
-        server: Server,
-        activity: ActivityRecorder,
-        authorizer: Authorizer,
-        pubsub: PubSub,
-        monitors: Monitors,
-    ) -> None:
+    def __init__(self, server: Server, authorizer: Authorizer, pubsub: PubSub, monitors: Monitors) -> None:
         self._server = server
         self._group = server.group
         self._admission = server.admission
         self._is_cluster = server.settings.redirects
-        self._activity = activity
         self._authorizer = authorizer
         self._pubsub = pubsub
         self._monitors = monitors
@@ -335,7 +326,7 @@ class Runner:
         now_s = clock.stopwatch_s()
         if now_s >= self._limited_until_s:
             self.limit_lua()
-        context = Context(self._activity, calls, poll, now_s + redis_call.POLL_S, self.lua)
+        context = Context(calls, poll, now_s + redis_call.POLL_S, self.lua)
         context.no_room = admission.confirmed_no_room()
         context.env = self
         context.client = call.client

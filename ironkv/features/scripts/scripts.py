@@ -30,7 +30,6 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.scripting.fcall import Declaration, declaration_of, needs_no_log
 from ironkv.state.commands.scripting.function_libraries import ENGINE
-from ironkv.state.commands.scripting.redis_call import ActivityRecorder
 from ironkv.state.commands.table import READ, WRITE, Args, Command
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
@@ -53,17 +52,9 @@ class WantsDebugger(Gate):
 class Scripts(Feature):
     """Scripts of this node's clients."""
 
-    def __init__(
-        self,
-        server: Server,
-        activity: ActivityRecorder,
-        authorizer: Authorizer,
-        pubsub: PubSub,
-        monitors: Monitors,
-    ) -> None:
+    def __init__(self, server: Server, authorizer: Authorizer, pubsub: PubSub, monitors: Monitors) -> None:
         super().__init__(server)
-        self.activity = activity
-        self.runner = Runner(server, activity, authorizer, pubsub, monitors)
+        self.runner = Runner(server, authorizer, pubsub, monitors)
         server.writes.on_draft.provide(self.on_draft)
         server.clients.refused.subscribe(self._on_refusal)
         self.route(self._run_writing, lambda command: command.runs_lua and command.route is WRITE)
@@ -175,6 +166,13 @@ class Scripts(Feature):
         self.runner.run_in_thread(call, draft, client.db_index, done)
 
     # -- commands
+
+    @serves("IRONKV|REFUSED-SCRIPTS")
+    def refused_scripts(self, client: Client, args: Args) -> Reply:
+        """Return a map from the SHA-1 of each script that version 0.5.0 refuses to its report."""
+        reports: dict[Reply, Reply] = {}
+        reports.update(self.keyspace.tables.refused_scripts.refused.items())
+        return reports
 
     @serves("SCRIPT|KILL", "FUNCTION|KILL")
     def kill(self, client: Client, args: Args) -> Reply:

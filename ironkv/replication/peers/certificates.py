@@ -1,8 +1,7 @@
-"""Peer certificates: checks that a node's certificate matches its id. Also reads a hello from a socket."""
+"""Peer certificates: checks that a node's certificate matches its id."""
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterable
 from typing import Any
 
@@ -41,26 +40,3 @@ def check_certificate(
         raise wire.WireError(
             f"its certificate is for {shown}, not for {name} or its host, which this node does not know yet"
         )
-
-
-def receive_hello(sock: socket.socket) -> wire.Hello:
-    """Read the first frame from a blocking socket. Raises OSError or WireError."""
-    head = _receive(sock, wire.HEAD.size)
-    size, _ = wire.HEAD.unpack(head)
-    if size > wire.HELLO_MAX:
-        raise wire.WireError(f"a hello of {size} bytes")
-    (body,) = wire.Frames(wire.HELLO_MAX).feed(head + _receive(sock, size))
-    hello = wire.parse(body, "", "")
-    if not isinstance(hello, wire.Hello):
-        raise wire.WireError("the first frame is not a hello")
-    return hello
-
-
-def _receive(sock: socket.socket, size: int) -> bytes:
-    data = b""
-    while len(data) < size:
-        more = sock.recv(size - len(data))
-        if not more:
-            raise ConnectionResetError("closed during hello")
-        data += more
-    return data

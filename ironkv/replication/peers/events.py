@@ -45,6 +45,3 @@ class LinkEvents:
 
         They are in order on each connection. None follows once a newer connection has carried some.
         """
-
-    def on_script_crash(self, peer: str, crash: wire.ScriptCrash) -> None:
-        """Handle the report that a script ended a peer's process (`features.scripts.crash_reporter`)."""

@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ironkv.raft.messages import Message
 from ironkv.replication.peers import wire
-from ironkv.replication.peers.certificates import check_certificate, receive_hello
+from ironkv.replication.peers.certificates import check_certificate
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.probes import PeerProber
 from ironkv.replication.peers.secret import (
@@ -218,36 +218,6 @@ class Links:
         return wire.Hello(
             wire.VERSION, self.cluster, self.node_id, self.incarnation, nonce(self.secret), self.feature_level
         )
-
-    def introduce(self, sock: socket.socket, peer: str) -> socket.socket:
-        """Identify this node on a blocking socket, and return the socket for writing.
-
-        The crash reporter needs this, while `_Dialled` does the same in the event loop. Raises OSError or
-        WireError.
-        """
-        if self.dialling_tls is None:
-            self._greet_blocking(sock, None)
-            return sock
-        session = self.dialling_tls.wrap_socket(sock)
-        try:
-            check_certificate(session.getpeercert(), peer, self.hosts.items())
-            self._greet_blocking(session, session)
-        except BaseException:
-            session.close()  # it has taken the descriptor from the caller's socket
-            raise
-        return session
-
-    def _greet_blocking(self, sock: socket.socket, session: ssl.SSLSocket | None) -> None:
-        mine = self.own_hello()
-        sock.sendall(wire.hello(*mine[1:]))
-        if self.secret:
-            theirs = receive_hello(sock)
-            if self.allow_insecure and not theirs.nonce:
-                return
-            check_nonce(self.secret, mine, theirs)
-            binding = channel_binding(session)
-            digest = proof(self.secrets, dialled=True, dialler=mine, acceptor=theirs, binding=binding)
-            sock.sendall(wire.proof(digest))
 
     def dial(self) -> None:
         """Start to connect to every peer, and to reconnect while this node runs."""
@@ -639,7 +609,7 @@ class PeerLink(asyncio.Protocol):
                 elif isinstance(frame, wire.MembershipReply):
                     self.links.events.on_membership_reply(self.peer, frame)
                 elif isinstance(frame, wire.ScriptCrash):
-                    self.links.events.on_script_crash(self.peer, frame)
+                    pass  # only version 0.5.0 acts on it
                 else:
                     if not self.has_carried:
                         self.has_carried = True

@@ -18,7 +18,7 @@
             [8, number, error]                     reply to it; "" after success
             [9, message, …]                        forwarded requests and replies (replication.messages)
             [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean
-            [11, sha, report]                      a script ended the sender's process (features.scripts)
+            [11, sha, report]                      a script ended the sender's process (only from 0.5.0)
             [12, origin, before, [shard, channel, message], …]
                                                    published by the sender's clients; `shard` a boolean. The
                                                    process `origin` has published `before` earlier messages
@@ -193,7 +193,7 @@ class Fragment(NamedTuple):
 
 
 class ScriptCrash(NamedTuple):
-    """Script that ended the sender's process."""
+    """Script that ended the sender's process. Only version 0.5.0 sends this."""
 
     sha: bytes
     """SHA-1 of the script's text, in hexadecimal."""
@@ -267,10 +267,6 @@ def forwarded(packed: Sequence[bytes]) -> bytes:
 
 def fragment(last: bool, data: bytes | memoryview, position: tuple[int, int]) -> bytes:
     return _frame((10, last, data, *position))
-
-
-def script_crash(sha: bytes, report: bytes) -> bytes:
-    return _frame((11, sha, report))
 
 
 def shard_message(data: bytes) -> bytes:

@@ -216,7 +216,6 @@ class Draft(Keyspace):
         self.now_ms = stamp_ms
         self.stamp_ms = stamp_ms if below.upstream is None else below.stamp_ms
         self.applied_index = entry
-        self.reported_scripts = below.reported_scripts
         self.check_deadline = below.check_deadline
         self.outdated_members = below.outdated_members
         self.forked: dict[int, Value] = {}

@@ -64,7 +64,7 @@ class Keyspace:
     __slots__ = (
         "_make_accesses", "_seeded_rng", "applied_index", "applying", "before_write", "check_deadline",
         "counters", "databases", "for_others", "garbage", "limits", "logged_form", "now_ms", "observers",
-        "outdated_members", "packing_due", "read_rng", "reported_scripts", "scripted", "stamp_ms", "tables",
+        "outdated_members", "packing_due", "read_rng", "scripted", "stamp_ms", "tables",
         "unpacked",
     )  # fmt: skip
 
@@ -122,8 +122,6 @@ class Keyspace:
         """The leader's check of a Unix time in ms in a client's write, if any. It raises CommandError."""
         self.outdated_members: tuple[str, ...] = ()
         """Members that keep the feature level from rising. Only the leader knows them."""
-        self.reported_scripts: dict[bytes, bytes] = {}
-        """Crash reports of scripts, by SHA-1, that are not in `tables.refused_scripts` yet."""
 
     def database(self, index: int) -> Database:
         """Return the database with this index, from 0 to 15. It is created on first use."""

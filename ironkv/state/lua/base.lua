@@ -259,7 +259,7 @@ local function formatted_length(form, ...) -- `%s` copies a long string at once,
 end
 
 -- C handles each byte by itself, which is slow. So scripts with long strings need a look for each call, and one
--- call has a limit. Otherwise the crash reporter would take it for a hang, and end the node.
+-- call has a limit. Otherwise SCRIPT KILL could not end the script for seconds.
 for name, length_of in next, {
   format = formatted_length, lower = first_length, reverse = first_length, upper = first_length,
 } do

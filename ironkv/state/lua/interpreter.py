@@ -450,8 +450,8 @@ class Interpreter:
 def _abort_on_panic(runtime: Any) -> None:
     """Make the process abort where Lua would call exit(1).
 
-    Memory may run out in a call that lupa makes without protection. The crash reporter
-    (`features.scripts`) detects a signal, and marks the script. An exit would look like an ordinary one.
+    Memory may run out in a call that lupa makes without protection. After a signal, the node prints where
+    it has ended. An exit would look like an ordinary one.
     """
     thread = str(runtime.eval("tostring(coroutine.create(function() end))"))  # `thread: 0x…`, its address
     library = ctypes.PyDLL(lua51.__file__)

@@ -1,4 +1,4 @@
-"""Refused scripts: the scripts that have crashed a node, and that no node may run again.
+"""Refused scripts: the scripts that version 0.5.0 does not run, because they have ended a node.
 
 `state.commands.scripting.refused_scripts` has the commands that refuse and allow a script.
 """

@@ -142,7 +142,7 @@ def test_reads_and_snapshots_leave_room_for_the_entries_of_the_log(
 
 
 def test_a_container_keeps_room_for_its_other_processes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A snapshot may take most of the reserve, and the crash reporter has taken as much as the rest."""
+    """A snapshot may take most of the reserve, and a second process may take as much as the rest."""
     monkeypatch.setattr(machine_memory, "memory_limit", lambda: 512 << 20)
     monkeypatch.setattr(machine_memory, "_container_limit", machine_memory._container_limit.__wrapped__)
     monkeypatch.setattr(machine_memory, "_fields", lambda path: {"RssAnon": 480 << 20})

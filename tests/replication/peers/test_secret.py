@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
-import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -96,15 +94,18 @@ def test_allow_insecure_connects_nodes_with_any_secrets(one: bytes, other: bytes
             a.say("b", 7)
             b.say("a", 7)
             await until(lambda: a.mail and b.mail, "mail comes")
-            heard = threading.Event()
-            b.links.events.on_busy_heartbeat = lambda peer, term: heard.set()
 
-            def pulse() -> None:
-                with socket.create_connection(("127.0.0.1", b.port)) as sock:
-                    a.links.introduce(sock, "b").sendall(wire.busy_heartbeat(3))
-                    assert heard.wait(TIMEOUT_S)
+    run(test)
 
-            await asyncio.to_thread(pulse)
+
+@pytest.mark.system
+def test_crash_report_of_an_older_peer_is_ignored() -> None:
+    async def test() -> None:
+        async with two(SECRET, SECRET) as (a, b):
+            await until(lambda: a.ups and b.ups, "both are connected")
+            a.links.send_frame("b", wire._frame((11, b"0" * 40, b"a crash")))
+            a.say("b", 7)
+            await until(lambda: b.mail, "the mail behind the report comes")
 
     run(test)
 

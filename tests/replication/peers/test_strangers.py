@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -209,31 +208,6 @@ def test_node_of_a_joining_shard_speaks_only_for_itself(
     authority: Authority, caplog: pytest.LogCaptureFixture, message: bytes, is_accepted: bool
 ) -> None:
     assert Pair(authority, "shards", caplog).connects(a="new.example", message=message) == is_accepted
-
-
-@pytest.mark.parametrize("name", ["b", STRANGER])
-def test_crash_reporter_has_the_same_checks(
-    authority: Authority, caplog: pytest.LogCaptureFixture, name: str
-) -> None:
-    pair = Pair(authority, "members", caplog)
-    pair.a.links.dialling_tls = tls.client_context(authority.files("a"))
-    reports: list[wire.ScriptCrash] = []
-    pair.b.on_script_crash = lambda peer, crash: reports.append(crash)  # type: ignore[method-assign]
-
-    def report() -> None:
-        plain = socket.create_connection((HOST, pair.b.port))
-        with contextlib.suppress(wire.WireError), plain, pair.a.links.introduce(plain, "b") as greeted:
-            greeted.sendall(wire.script_crash(b"0" * 40, b"a crash"))
-            asyncio.run(until(lambda: reports, "the report arrives"))
-
-    async def run() -> None:
-        await pair.b.links.listen(HOST, pair.b.port, tls.server_context(authority.files(name)))
-        await asyncio.to_thread(report)
-        await pair.b.links.close()
-        await asyncio.sleep(0.01)
-
-    asyncio.run(run())
-    assert bool(reports) == (name == "b")
 
 
 # -- at the address of a node or of a source, where passwords and tokens are sent

@@ -327,9 +327,9 @@ def test_entries_must_be_consecutive(indices: tuple[int, ...]) -> None:
         wire.parse(frame[wire.HEAD.size :], "a", "b")
 
 
-def test_script_crash_reports_survive_encoding() -> None:
+def test_crash_reports_of_older_peers_are_decoded() -> None:
     sha = b"5ca1ab1e" * 5
-    (body,) = cut(wire.script_crash(sha, b"why"))
+    (body,) = cut(wire._frame((11, sha, b"why")))
     assert wire.parse(body, "a", "b") == wire.ScriptCrash(sha, b"why")
     for malformed in ((11, sha), (11, b"short", b"why"), (11, sha.upper(), b"why"), (11, sha, "why")):
         (body,) = cut(wire._frame(malformed))

@@ -6,12 +6,9 @@ touches a key, so the other clients must notice no more than in any failover.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.features.scripts.crash_reporter import FILE
-from ironkv.replication.peers import wire
 from tests.sim.whole.scenes import Stage
 
 if TYPE_CHECKING:
@@ -85,7 +82,7 @@ class Administrator(Stage):
             actor.is_repeatable = False
         chance = self._chance
         usable = [terminate, terminate, restart_from_snapshot]
-        usable += [] if cluster.is_serial else [fill_disk, crash_by_script]  # Redis could not repeat these
+        usable += [] if cluster.is_serial else [fill_disk, crash]  # Redis has no disk to fill
         self._acts = [each for each in usable if chance.random() < 0.7]
         self._act_share = chance.choice((0.05, 0.15)) * bool(self._acts)
         self._pause_ms = 40
@@ -131,14 +128,7 @@ def fill_disk(cluster: Cluster, computer: Computer) -> None:
     cluster.world.after(cluster.chance.uniform(300, 1500), disk.make_room)
 
 
-def crash_by_script(cluster: Cluster, computer: Computer) -> None:
-    """Crash a node, and do what its crash reporter does then. No client sends that script."""
-    sha = b"%040x" % computer.life
-    report = b"it has ended %b" % computer.name.encode()
-    assert computer.process is not None
-    peers = sorted(computer.process.address_book.peers.keys() & computer.known.keys())
+def crash(cluster: Cluster, computer: Computer) -> None:
+    """Crash a node, and start it again as a service manager would."""
     computer.crash()
-    (computer.path / FILE).write_text(json.dumps([sha.decode(), report.decode()]) + "\n")
-    for peer in peers:
-        cluster.post(computer, peer, wire.script_crash(sha, report))
     cluster.start_later(computer, 150)

@@ -338,9 +338,7 @@ class Computer:
         mail = wire.parse(frame[wire.HEAD.size :], sender.name, self.name)
         if self.visitor is not None:
             self.visitor.frames[type(mail)] = sender, frame, incarnations, life
-        if isinstance(mail, wire.ScriptCrash):
-            process.peer_events.on_script_crash(sender.name, mail)
-        elif isinstance(mail, wire.SnapshotPart):
+        if isinstance(mail, wire.SnapshotPart):
             process.peer_events.on_snapshot_part(sender.name, mail.content)
         elif isinstance(mail, wire.Published):
             process.peer_events.on_published(mail)

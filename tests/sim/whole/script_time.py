@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import random
+import sys
 from collections.abc import Iterator
 from typing import Any
 from unittest import mock
 
 from ironkv.features.scripts.runner import Runner, ScriptResult
 from ironkv.resp.replies import Reply
-from ironkv.state.commands.scripting.redis_call import IN_COMMAND, POLL_S, STATE, ScriptCommands
+from ironkv.state.commands.scripting.redis_call import POLL_S, ScriptCommands
 from ironkv.state.commands.table import Args
 from tests.sim.whole.world import Stopwatch
 
@@ -62,7 +63,8 @@ class ScriptTime:
             return call(calls, args)
 
         def poll_in_calls(calls: ScriptCommands) -> None:
-            if calls._memory[STATE] == IN_COMMAND:  # Lua polls by the real time, which no seed repeats
+            # Lua itself polls by the real time, which no seed repeats.
+            if sys._getframe(1).f_code is ScriptCommands._admit.__code__:
                 poll(calls)
 
         with (

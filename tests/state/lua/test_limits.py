@@ -323,7 +323,7 @@ def test_long_parameter_lists_are_found_only_in_code(text: bytes, is_long: bool)
     ],
 )
 def test_c_does_not_copy_huge_strings_byte_by_byte(call: str) -> None:
-    """Such a call cannot be interrupted, and the crash reporter would end the node."""
+    """Such a call cannot be interrupted, not even by SCRIPT KILL."""
     script = f"local long, third = ('x'):rep(2^25 + 1), ('x'):rep(3e6) local text = {call}"
     assert "resulting string too large" in str(run(interpreter, script))
 

@@ -553,7 +553,7 @@ class RedisImporter(Feature, ReplyReceiver):
                 logged.append(item)
                 continue
             command = find(item)
-            context = redis_call.Context(activity=self._scripts.activity, lua=self._scripts.runner.lua)
+            context = redis_call.Context(lua=self._scripts.runner.lua)
             source_commands.change_libraries(context, draft.database(0), item, keyspace.now_ms)
             if source_commands.loads_library(command):
                 logged += [effect for effect in context.effects if type(effect) is list]

@@ -22,7 +22,6 @@ from ironkv.state.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.scripting.redis_call import Abandoned, Context, NoCommands, ScriptCommands
-from ironkv.state.commands.scripting.refused_scripts import check_refused
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.lua.interpreter import SCRIPT_BYTES
@@ -179,31 +178,24 @@ def _run(context: Context, db: Database, script: Script, args: Args, now_ms: int
     keys = args[3:end]
     commands = commands_for(context, db, script.flags, keys, now_ms, read_only)
     lua = context.lua.interpreter
-    return enter_lua(context, db, script.sha, lua.run, script.sha, script.source, keys, args[end:], commands)
+    return enter_lua(db, lua.run, script.sha, script.source, keys, args[end:], commands)
 
 
-def enter_lua(context: Context, db: Database, sha: bytes, run: Callable[[*Given], T], *args: *Given) -> T:
-    """Call `run`, which enters Lua, and record the script for the crash reporter.
-
-    Raises CommandError for a script that has crashed a node before.
-    """
+def enter_lua(db: Database, run: Callable[[*Given], T], *args: *Given) -> T:
+    """Call `run`, which enters Lua, with `Keyspace.scripted` set."""
     keyspace = db.keyspace
-    if keyspace.tables.refused_scripts.refused or keyspace.reported_scripts:
-        check_refused(keyspace, sha)
-    context.activity.begin(sha)
     keyspace.scripted = True
     try:
         return run(*args)
     finally:
         keyspace.scripted = False
-        context.activity.end()
 
 
 def compile_script(context: Context, db: Database, text: bytes) -> Script:
     """Parse and compile a script. Raises CommandError."""
     script = script_of(text)
     lua = context.lua.interpreter
-    enter_lua(context, db, script.sha, lua.compile, script.sha, script.source, NoCommands(context))
+    enter_lua(db, lua.compile, script.sha, script.source, NoCommands(context))
     return script
 
 

@@ -46,9 +46,7 @@ def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bo
     code = code_of(library.text)
     argv = args[3 + count :]
     lua = context.lua.interpreter
-    return enter_lua(
-        context, db, code.sha, lua.call, function.name, code.sha, code.source, keys, argv, commands
-    )
+    return enter_lua(db, lua.call, function.name, code.sha, code.source, keys, argv, commands)
 
 
 @command(

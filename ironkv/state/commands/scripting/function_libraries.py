@@ -101,7 +101,7 @@ def _loaded(context: Context, db: Database, text: bytes, others: Libraries) -> L
     if code.name in others:
         raise library_exists(code.name)
     lua = context.lua.interpreter
-    found = enter_lua(context, db, code.sha, lua.functions, code.sha, code.source, _LibraryLoad(context))
+    found = enter_lua(db, lua.functions, code.sha, code.source, _LibraryLoad(context))
     if not found:
         raise CommandError("ERR No functions registered")
     return Library(code.name, text, tuple(map(Function.from_plain, found)))

@@ -106,43 +106,6 @@ class PassedOn(CommandError):
     """Error of a command that is also the reply of the script. It was counted when the command failed."""
 
 
-STATE: Final = 0
-"""Index of the script's state in `ActivityRecorder.memory`."""
-IDLE, IN_LUA, IN_COMMAND = range(3)
-"""States of the script. A command may take as long as it needs, but Lua must poll."""
-
-
-class ActivityRecorder(Protocol):
-    """Observer of the running script, for the crash reporter (`features.scripts.script_activity`)."""
-
-    memory: Any
-    """Bytes that the crash reporter reads. `ScriptCommands.call` sets `STATE` directly, for speed."""
-
-    def begin(self, sha: bytes) -> None: ...
-
-    def end(self) -> None: ...
-
-    def alive(self) -> None: ...
-
-
-class _NoActivity:
-    """Implements `ActivityRecorder`."""
-
-    def __init__(self) -> None:
-        self.memory = bytearray(1)
-
-    def begin(self, sha: bytes) -> None:
-        """Do nothing."""
-
-    def end(self) -> None:
-        """Do nothing."""
-
-    alive = end
-
-
-NO_ACTIVITY: Final = _NoActivity()
-
-
 class ScriptEnv(Protocol):
     """What a script's commands need of the node."""
 
@@ -167,7 +130,6 @@ class ScriptEnv(Protocol):
 class Context(Struct):
     """Context of a script call: its permissions and limits, and its effects, messages and counts."""
 
-    activity: ActivityRecorder = NO_ACTIVITY
     calls: CallStats = field(default_factory=CallStats)
     """Statistics of the commands that the script calls, for INFO. Several script calls may share them."""
     poll: Callable[[], None] = lambda: None
@@ -331,7 +293,6 @@ class NoCommands:
 
     def poll(self) -> None:
         """Raise an exception if the script must end."""
-        self._context.activity.alive()
         self._context.poll()
 
 
@@ -339,8 +300,8 @@ class ScriptCommands:
     """Executor of the commands that one script calls. Implements `state.lua.interpreter.Caller`."""
 
     __slots__ = (
-        "_context", "_declared", "_has_one_slot", "_is_checked", "_may_add", "_memory", "_read_only", "_slot",
-        "_stats", "db", "now_ms",
+        "_context", "_declared", "_has_one_slot", "_is_checked", "_may_add", "_read_only", "_slot", "_stats",
+        "db", "now_ms",
     )  # fmt: skip
 
     def __init__(self, context: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
@@ -351,7 +312,6 @@ class ScriptCommands:
         self._read_only = read_only
         self._may_add = may_add
         """Whether commands may add data. They always may after the first write of the script."""
-        self._memory = context.activity.memory
         self._stats = context.calls
         self._has_one_slot = False
         """Whether all keys of the script must be in `_slot`."""
@@ -384,7 +344,6 @@ class ScriptCommands:
 
     def poll(self) -> None:
         """Raise an exception if the script must end."""
-        self._context.activity.alive()
         self._context.poll()
 
     @runs_reads
@@ -394,7 +353,6 @@ class ScriptCommands:
         Scripts mostly consist of such calls, so the common case needs few calls of functions.
         """
         context = self._context
-        self._memory[STATE] = IN_COMMAND
         began = clock.stopwatch_s()
         command = None if self._is_checked or began > context.polls_at_s else command_named(args[0])
         try:
@@ -435,7 +393,6 @@ class ScriptCommands:
             if command is not None:
                 self._stats.seconds.append(clock.stopwatch_s() - began)
                 self._stats.commands.append(command)
-            self._memory[STATE] = IN_LUA
 
     def may(self, args: Args) -> bool | None:
         """Return whether the script's user may call a command, None if the command does not exist.

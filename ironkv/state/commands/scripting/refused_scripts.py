@@ -1,8 +1,7 @@
-"""Refused scripts: scripts that crashed a node, and the commands that refuse and allow them.
+"""Refused scripts: the two writes with which version 0.5.0 has refused a script, and allowed it again.
 
-When a script ends the process of a node, the crash reporter (`features.scripts`) reports it. The leader
-logs the report with IRONKV REFUSE-SCRIPT, so that every node refuses the script until an administrator
-allows it. An allowed script keeps its report, because a node that was down may send the same one again.
+Old logs hold them, and a leader of that version still logs them. So they are applied as before, which keeps
+all replicas equal. This version runs every script, whatever the table says.
 """
 
 from __future__ import annotations
@@ -14,32 +13,10 @@ from ironkv.errors import CommandError
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
 from ironkv.state.commands.table import Args, Route, command
-from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.registry import Tables
 
 _SHA: Final = re.compile(rb"[0-9a-fA-F]{40}")
-
-
-def check_refused(keyspace: Keyspace, sha: bytes) -> None:
-    """Refuse to run a script that ended a node. Raises CommandError."""
-    report = keyspace.tables.refused_scripts.refused.get(sha)
-    if report is None:
-        report = keyspace.reported_scripts.get(sha)
-        if report is None or report == keyspace.tables.refused_scripts.allowed.get(sha):
-            return
-    raise CommandError(
-        f"REFUSED this script ended a node: {report.decode('utf-8', 'replace')}. "
-        f"An administrator can allow it with IRONKV ALLOW-SCRIPT {sha.decode()}"
-    )
-
-
-def refused(keyspace: Keyspace) -> dict[bytes, bytes]:
-    """Return the reports of all refused scripts by SHA-1, including reports that are not logged yet."""
-    allowed = keyspace.tables.refused_scripts.allowed
-    reported = {
-        sha: report for sha, report in keyspace.reported_scripts.items() if allowed.get(sha) != report
-    }
-    return reported | keyspace.tables.refused_scripts.refused
 
 
 def check_sha(args: Args) -> None:
