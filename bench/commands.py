@@ -72,7 +72,7 @@ def cases() -> Iterator[Case]:
             yield Case(request, before, exception.strip())
 
 
-def _values(size: int) -> dict[str, list[Request]]:
+def values_of(size: int) -> dict[str, list[Request]]:
     """Return the requests that make each value, by its key."""
     rng = Random(1)
     numbers = range(size)
@@ -104,9 +104,9 @@ def _values(size: int) -> dict[str, list[Request]]:
     }
 
 
-def _request(text: str, number: int, size: str, payload: bytes) -> Request:
+def request_of(text: str, number: int, size: tuple[int, int], payload: bytes) -> Request:
     """Return request `number` of a case. The head of `bench/commands.txt` explains the notation."""
-    elements, repeats = SIZES[size]
+    elements, repeats = size
     head, _, rest = text.partition(" [ ")
     repeated, _, tail = rest.partition(" ]")
     words: list[object] = []
@@ -126,7 +126,7 @@ class _Bench:
         self._servers = servers
         self._drivers = drivers
         self._size = size
-        values = _values(SIZES[size][0])
+        values = values_of(SIZES[size][0])
         self._keys = [*values]
         self._send([("FLUSHALL",), *(each for requests in values.values() for each in requests)])
         self._send([("COPY", key, key, "DB", 1) for key in values])
@@ -157,9 +157,13 @@ class _Bench:
         assert isinstance(self._payload, bytes)
         if case.before:
             self._send(
-                [_request(text, n, self._size, self._payload) for n in numbers for text in case.before]
+                [
+                    request_of(text, n, SIZES[self._size], self._payload)
+                    for n in numbers
+                    for text in case.before
+                ]
             )
-        load = [chunk_of([_request(case.request, n, self._size, self._payload)]) for n in numbers]
+        load = [chunk_of([request_of(case.request, n, SIZES[self._size], self._payload)]) for n in numbers]
         times = []
         for server, driver in zip(self._servers, self._drivers, strict=True):
             before = server.processor_us()

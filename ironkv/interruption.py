@@ -5,7 +5,7 @@ raises continues from there. But reads do change things: access times, tracked k
 within an entry also the form of a value and the slots that a snapshot still needs. An exception amid such a
 change would corrupt the node. So code is not interrupted unless it is known to change only its own variables:
 
-    the handlers of commands and their estimates, which reach the state only through `keyspace`
+    the handlers of commands, which reach the state only through `keyspace`
     the encoders of replies and of DUMP payloads, and a few modules that only compute
     functions with the mark `interruptible`
 

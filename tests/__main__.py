@@ -50,7 +50,6 @@ NIGHT = {
     "whole nodes in virtual time, seeds that have failed": ("tools/sim", "--failed"),
     "shards in virtual time, fresh seeds": (sys.executable, "-m", "tests.sim.shards", "--seeds", "5000"),
     "the Raft core in virtual time": (sys.executable, "-m", "tests.sim", "1", "20000"),
-    "the requests that exceed their estimates most": (sys.executable, "-m", "tests.rows", "--minutes", "30"),
     "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "30"),
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
     "faults that no client may notice": (sys.executable, "-m", "tests.chaos.unnoticed"),

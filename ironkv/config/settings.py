@@ -231,7 +231,7 @@ class LimitsSection(Struct):
     lfu_decay_time: Natural = 1
     busy_reply_threshold: Natural = 5_000
     max_write_work_ms: Natural = 5_000
-    max_read_work_ms: Natural = 3_000
+    max_read_work_ms: Natural = 5_000
     max_json_document_bytes: Annotated[Size, Meta(ge=1, le=512 << 20)] = 4 << 20
     max_kept_reply: Annotated[Size, Meta(ge=0, le=16 << 20)] = 2 << 20
     max_proposal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 30)] = 64 << 20

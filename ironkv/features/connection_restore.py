@@ -178,7 +178,7 @@ class ConnectionRestore(Feature):
         if isinstance(verdict, Gate):
             client.suspend(verdict)
             return False
-        if len(args) >= command.estimated_from and self.server.loop.waits_for_budget(client):
+        if len(args) >= command.slow_from and self.server.loop.waits_for_budget(client):
             return False
         if command.name == "CLIENT|CACHING":
             # The proxy sends CLIENT CACHING in case the client had sent it. If the user may not send it, the

@@ -21,6 +21,8 @@ from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.costs.write_meter import WriteMeter, meter_of
 from ironkv.system import clock
 
+OTHER_WORK_S: Final = 2.0
+"""Seconds after which a leader that is blocked by neither a read nor a write lets itself be replaced."""
 GROWTH_BYTES: Final = 256 << 10
 """Growth of the process between two signals from which a read is blamed for a lack of memory."""
 
@@ -73,12 +75,12 @@ class BusySignal:
             return
         self._loop.hold(frame)
         # Every other leader would have to check and apply the same write, so an election would only do
-        # harm. Other work, such as parsing a huge request, gets as much time as a read.
+        # harm. Other work, such as parsing a huge request, may be a fault of this node alone.
         is_writing = self._group.keyspace.applying or (script is not None and script.has_written)
         if reader is None and self._runner.running is None:
             # A draft runs the writes of a batch before they are logged.
             is_writing |= any(batch.state is RUNNING for batch in self._group.proposals.closed[:1])
-        if is_writing or self._admission.is_checking or blocked_s < timer.limit_s or not timer.is_replaceable:
+        if is_writing or self._admission.is_checking or blocked_s < OTHER_WORK_S or not timer.is_replaceable:
             self._group.links.send_busy_heartbeat()
         if reader is not None and self._runner.is_overdue:
             interrupt(frame, TakesLong)  # the script begins again in its thread

@@ -50,16 +50,15 @@ from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.proposals import ENTRY_COMMANDS
 from ironkv.server.extension_point import ExtensionPoint
-from ironkv.state.commands.costs.meter import HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
+from ironkv.state.commands.costs.meter import Limits, TooCostly
 from ironkv.state.commands.costs.model import (
+    ELEMENT_NS,
     FREE,
     UNKNOWN,
     UNPACKED_BYTES,
     WORD_BYTES,
     Cost,
-    Sizes,
     cost_of_request,
-    cost_of_state,
     largest_enlarged,
     next_table_bytes,
 )
@@ -475,15 +474,12 @@ class Admission:
                 needs_trial = needs_trial or command.needs_trial(args)
                 for surcharge in self.surcharges:
                     cost += surcharge.bound(command, [args])
-            elif len(args) >= command.estimated_from:
+            else:
                 reads.append((command, args, index))
         # The bound of a surcharge may be far too high, so exceeding the limit proves nothing yet. The request
         # is refused only if the arguments alone exceed the limit. Otherwise a trial shows the cost.
         if cost.work > self.limits.write_ns:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
-        reading = self._cost_of_reads(reads) if reads else FREE
-        if reading.scratch > HELD_FREE and not self.machine_holds(reading):
-            return MACHINE_IS_FULL
         if not self._has_room(cost):
             return None
         needs_trial = needs_trial or self.limits.must_measure(writes)
@@ -493,25 +489,10 @@ class Admission:
         # Any plain write may take longer than its estimate. So transactions fill an entry with no more writes
         # than a pipeline does.
         work = max(cost.work, writes * ENTRY_WORK_NS // ENTRY_COMMANDS)
-        work += min(reading.work, ENTRY_WORK_NS) + needs_trial * self._trial_ns
+        work += needs_trial * self._trial_ns
+        if reads:
+            work += self.work_of_reads(reads)
         return self._with_enlarging(Cost(work, cost.memory, cost.scratch, needs_trial), enlarging)
-
-    def _cost_of_reads(self, reads: Commands) -> Cost:
-        """Return the cost of the reads in a transaction.
-
-        The memory of the replies adds up, because all replies are held until EXEC is answered. For example, a
-        hundred GETs of one value of 10 MB count as 1 GB.
-        """
-        work = 0
-        held = 0
-        for command, args, index in reads:
-            cost = cost_of_state(command, Sizes(self._keyspace.database(index), ENTRY_WORK_NS), args)
-            work += cost.work
-            held += cost.scratch
-            # Estimating takes time, too, so the remaining reads of a long transaction are left out.
-            if work > READS_ESTIMATED_NS:
-                break
-        return Cost(max(work, REPLY_BYTE_NS * held), 0, held)
 
     def _has_room(self, cost: Cost) -> bool:
         """Return whether there is room for a cost. This measures the memory if the credit is not enough."""
@@ -521,14 +502,23 @@ class Admission:
             self._measure()
         return self.fits(cost)
 
-    def estimate_deferred(self, command: Command, args: Args, index: int) -> int:
-        """Return the work in nanoseconds that is charged for a read that waits in a batch behind writes.
+    def work_of_reads(self, reads: Iterable[tuple[Command, Args, int]]) -> int:
+        """Return the nanoseconds that reads in a batch are charged, at most those of a whole entry.
 
-        This is only an estimate from the present state. In RPUSH l ..., LRANGE l 0 -1, the list will be
-        longer when the LRANGE runs. So the read is checked against the limit for reads only then.
+        The charge only decides how many reads share an entry (`costs.size_hints`).
         """
-        cost = cost_of_state(command, Sizes(self._keyspace.database(index), ENTRY_WORK_NS), args)
-        return max(cost.work, REPLY_BYTE_NS * cost.scratch)
+        work = 0
+        for command, args, index in reads:
+            if len(args) >= LONG_REQUEST:
+                work += ELEMENT_NS * len(args)
+            if command.size_hint is not None:
+                try:
+                    work += ELEMENT_NS * command.size_hint(self._keyspace.database(index), args)
+                except CommandError:  # the handler fails in the same way
+                    continue
+            if work >= ENTRY_WORK_NS:
+                return ENTRY_WORK_NS
+        return work
 
     def charge_read(self, owner: ReplyReceiver, work_ns: int) -> None:
         """Charge the newest batch of `owner`, which a deferred read has just joined."""

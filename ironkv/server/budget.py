@@ -1,4 +1,4 @@
-"""Budget: limits the time that scripts or costly reads take in one iteration of the event loop."""
+"""Budget: limits the time that scripts or slow reads take in one iteration of the event loop."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Budget:
         self._spent_ns = 0
         self.is_spent = False
         self.is_held = False
-        """Whether the budget stays spent until `release`, whatever the estimates of the work have said."""
+        """Whether the budget stays spent until `release`, however little work it has counted."""
         self.waiting: deque[Callable[[], None]] = deque()
         """Work that waits for the next iteration, oldest first."""
         self._was_emptied = True

@@ -6,7 +6,7 @@
 A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
 Features may also wrap a step (`server.step_table`).
 
-A request that is refused has no estimate and no entry, so nothing of its own limits its time. A pipeline of
+A request that is refused has no budget and no entry, so nothing of its own limits its time. A pipeline of
 such requests could keep the node from its heartbeats. So `RequestLoop.hold` stops all requests, whatever
 makes them slow, until the Raft timer has run.
 
@@ -35,7 +35,6 @@ from ironkv.server.shortcut import RUN_MIN, Shortcut
 from ironkv.server.states import Gate, Step
 from ironkv.server.step_table import StepTable
 from ironkv.server.writes import Writes
-from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
 from ironkv.system import clock
@@ -63,10 +62,8 @@ class RequestLoop:
         self._command_stats = clients.command_stats
         self._backpressure = backpressure
         self._reads = reads
-        self._keyspace = clients.group.keyspace
-        self._limits = writes.admission.limits
         self._budget = Budget(clients.group)
-        """Budget of the LOCAL commands that have an estimate. While it is held, all requests wait for it."""
+        """Budget of the slow LOCAL commands. While it is held, all requests wait for it."""
         self._cron.every(0.0, self._after_raft_timer)
         by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
         self.commands = commands = every()
@@ -242,7 +239,7 @@ class RequestLoop:
         if self._reads.budget.is_held:
             self._reads.wait_for_raft_timer(client)
             return False
-        if len(args) >= command.estimated_from and self.waits_for_budget(client):
+        if len(args) >= command.slow_from and self.waits_for_budget(client):
             return False
         reply = self.call(client, command, args)
         if isinstance(reply, ReplyFuture):
@@ -272,9 +269,6 @@ class RequestLoop:
         try:
             if self._reads.timer.is_up and self._is_refused(client, command):
                 raise ReadInterrupted
-            if len(args) >= command.estimated_from:
-                database = self._keyspace.database(client.db_index)
-                self._budget.spend(check_read(self._limits, command, database, args))
             handler = self.handlers[command.name]
             reply = handler(client, args)
             if type(reply) in COLLECTIONS and len(reply) >= ENCODED_FROM and is_interruptible(handler):
@@ -287,8 +281,11 @@ class RequestLoop:
             reply = error.as_reply()
         except Exception as error:
             reply = internal_error(command.lower_name, error)
+        took_ns = clock.stopwatch_ns() - began
         if not command.is_poll:
-            self._command_stats.took(client, command, args, clock.stopwatch_ns() - began)
+            self._command_stats.took(client, command, args, took_ns)
+        if len(args) >= command.slow_from:
+            self._budget.spend(took_ns)
         client.is_current = client.is_confirmed  # it may have taken long, or ended READONLY
         if client.lost:  # its transaction has outlived it, and nothing else would end a new state
             client.forget()

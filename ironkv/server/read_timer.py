@@ -1,15 +1,12 @@
 """Read timer: limits the time for which reads hold the event loop of a node.
 
-A leader that is caught in reads commits nothing, so its followers would replace it. Estimates cannot prevent
-that, because a busy machine is slower than any estimate. So the time is measured, and at no cost for a read:
-the signal of the busy heartbeat shows which read is running (`node.busy_signal`).
+A node that is caught in reads serves nobody else, and a leader commits nothing. So every node ends reads
+after `limits.max_read_work_ms`. The time is measured at no cost for a read: the signal of the busy heartbeat
+shows which read is running (`node.busy_signal`). Those heartbeats also prevent an election meanwhile.
 
 The time counts from one turn of the Raft timer to the next, for all clients together. Reads that can wait do
 so as soon as the event loop is late (`Budget.hold`), and each of them then has the whole time for itself. The
 reads of one entry or one transaction cannot wait, and so they share the time.
-
-A read costs followers and single nodes no election, but their other clients wait for it. So these nodes
-measure reads in the same way, with a longer limit.
 """
 
 from __future__ import annotations
@@ -21,10 +18,6 @@ from ironkv.errors import CommandError
 from ironkv.replication.group import Group
 from ironkv.state.commands.table import Command
 
-READ_LIMIT_S: Final = 2.0
-"""Seconds of reads after which a leader ends them, unless the election timeout is longer."""
-WORK_FACTOR: Final = 2
-"""Multiple of `limits.max_read_work_ms` after which other nodes end a read. A JSON path runs twice."""
 BLAMED_SHARE: Final = 0.01
 """Share of that time from which a client's calls of one command count as a cause of the delay."""
 
@@ -40,11 +33,10 @@ class ReadLacksMemory(ReadInterrupted):
 class ReadTimer:
     """Time that reads have taken since the last turn of the Raft timer, or in one transaction."""
 
-    __slots__ = ("_group", "_spent_by", "_spent_s", "is_up", "limit_s")
+    __slots__ = ("_group", "_spent_by", "_spent_s", "is_up")
 
     def __init__(self, group: Group) -> None:
         self._group = group
-        self.limit_s = max(READ_LIMIT_S, group.settings.raft.election_timeout_ms / 1000)
         self._spent_s = 0.0
         self._spent_by: dict[tuple[int, str], float] = {}
         """Seconds by client id and command name."""
@@ -57,24 +49,21 @@ class ReadTimer:
         return self._group.leading and bool(self._group.driver.core.other_voters)
 
     @property
-    def _present_limit_s(self) -> float:
-        """Seconds that reads may take, given this node's present role."""
-        if self.is_replaceable:
-            return self.limit_s
-        work_s = self._group.settings.limits.max_read_work_ms / 1000 or math.inf
-        return max(self.limit_s, WORK_FACTOR * work_s)
+    def limit_s(self) -> float:
+        """Seconds that reads may take; infinite if there is no limit."""
+        return self._group.settings.limits.max_read_work_ms / 1000 or math.inf
 
     @property
     def is_overrun(self) -> bool:
         """Whether the reads have gone on for twice the limit, although the slow ones were ended."""
-        return self._spent_s >= 2 * self._present_limit_s
+        return self._spent_s >= 2 * self.limit_s
 
     def count(self, client_id: int, command: Command, seconds: float) -> None:
         """Count the time of a running read. A signal handler may call this."""
         key = client_id, command.name
         self._spent_by[key] = self._spent_by.get(key, 0.0) + seconds
         self._spent_s += seconds
-        self.is_up = self._spent_s >= self._present_limit_s
+        self.is_up = self._spent_s >= self.limit_s
 
     def refuses(self, client_id: int, command: Command) -> bool:
         """Return whether a read must not begin once the time `is_up`.
@@ -97,13 +86,7 @@ class ReadTimer:
             return CommandError(
                 "OOM the node has too little free memory for this read: ask for fewer or smaller values"
             )
-        if not self.is_replaceable:
-            return CommandError(
-                f"ERR this read was ended because reads may block the node for {self._present_limit_s:g} s "
-                "only: ask for less at a time, or raise limits.max_read_work_ms"
-            )
         return CommandError(
-            f"ERR this read was ended because reads may block the leader for {self.limit_s:g} s only: "
-            "ask for less at a time, for example with SCAN or a range, or send the read directly to a "
-            "follower, outside of a transaction with writes"
+            f"ERR this read was ended because reads may block the node for {self.limit_s:g} s only: "
+            "ask for less at a time, for example with SCAN or a range, or raise limits.max_read_work_ms"
         )

@@ -24,7 +24,6 @@ from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.read_timer import ReadInterrupted, ReadTimer
-from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.reply_future import PagedReply, WouldBlock
 from ironkv.state.commands.slot_checks import refusal_of_request
@@ -55,7 +54,7 @@ class Reads:
         self._admission = admission
         self._ticks = ticks
         self.budget = Budget(group)
-        """Budget of costly reads and read-only scripts."""
+        """Budget of slow reads and read-only scripts."""
         self.timer = ReadTimer(group)
         self.check_index_access = ExtensionPoint[Callable[[Client, Command, Database, Args], None]](
             "Reads.check_index_access"
@@ -85,7 +84,7 @@ class Reads:
                 return False
             client.is_current = True
         budget = self.budget
-        must_wait = budget.is_spent and (len(args) >= command.estimated_from or budget.is_held)
+        must_wait = budget.is_spent and (len(args) >= command.slow_from or budget.is_held)
         if must_wait and self.waits_for_budget(client):
             return False
         keyspace = self._keyspace
@@ -134,10 +133,6 @@ class Reads:
                 raise ReadInterrupted
             if command.uses_index:
                 self.check_index_access.current(client, command, database, args)
-            if len(args) >= command.estimated_from:
-                work = check_read(self._admission.limits, command, database, args)
-                if budget is not None:
-                    budget.spend(work)
             handler = command.handler  # Python 3.11 would look for a method of this name at every call
             reply = handler(database, args, now_ms)
             # Encoding may take much longer than reading. Later, it could not end with an error any more.
@@ -150,7 +145,7 @@ class Reads:
                 # A session keeps the encoded reply, and would otherwise measure and encode it a second time.
                 if len(reply) >= ENCODED_FROM or self.budget.is_held or client.in_session:
                     reply = PreEncoded(reply, client.proto)
-            elif command.cost is not None and type(reply) is bytes:
+            elif not command.slow_from and type(reply) is bytes:
                 is_too_long = len(reply) > self._admission.limits.reply_bytes
                 if is_too_long and not client.no_evict:  # the client would be disconnected
                     raise CommandError("OOM this reply exceeds maxmemory-clients: raise the setting")
@@ -167,7 +162,10 @@ class Reads:
             raise
         except Exception as error:
             reply = internal_error(command.lower_name, error)
-        stats.took(client, command, args, clock.stopwatch_ns() - began)
+        took_ns = clock.stopwatch_ns() - began
+        stats.took(client, command, args, took_ns)
+        if budget is not None and len(args) >= command.slow_from:
+            budget.spend(took_ns)
         return reply
 
     @runs_reads
@@ -277,7 +275,7 @@ class Reads:
     # -- behind the client's writes
 
     def may_defer(self, client: Client, work_ns: int) -> bool:
-        """Return whether a read of this estimated work may join the batch of the client's last write."""
+        """Return whether a read with this charge may join the batch of the client's last write."""
         batch = client.batch
         assert batch is not None
         if client.pending >= DEFER_BEHIND_MAX or batch.is_late:
@@ -307,8 +305,8 @@ class Reads:
     def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
         index = client.db_index
         work = 0
-        if len(args) >= command.estimated_from:
-            work = self._admission.estimate_deferred(command, args, index)
+        if len(args) >= command.slow_from:
+            work = self._admission.work_of_reads([(command, args, index)])
         if client.pending >= WEIGHED_FROM and command.name == "GET":
             value = self._keyspace.database(index).values[slot_of(args[1])].get(args[1])
             work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0

@@ -82,7 +82,6 @@ class Server:
         self.live_settings.apply_and_watch(
             self._set_limits,
             "limits.max_write_work_ms",
-            "limits.max_read_work_ms",
             "limits.max_json_document_bytes",
         )
         slow_log = [name for name in LIVE if name.startswith("slowlog.")]
@@ -107,6 +106,5 @@ class Server:
         given = self.settings.limits
         limits = self.admission.limits
         limits.write_ns = 1_000_000 * given.max_write_work_ms or UNKNOWN
-        limits.read_ns = 1_000_000 * given.max_read_work_ms or UNKNOWN
         limits.of_writes = WriteLimits(json_document_bytes=given.max_json_document_bytes)
         self.admission.forget()

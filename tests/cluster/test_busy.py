@@ -59,7 +59,6 @@ def test_long_read_ends_with_an_error_and_causes_no_election(
     read = ("SORT_RO", "list", "BY", "nosort", *["GET", "key:*"] * 5_000)  # 50 million lookups
     with contextlib.ExitStack() as stack:
         admin = stack.enter_context(leader.connect())
-        admin.call("CONFIG", "SET", "limits.max_read_work_ms", 0)
         admin.call("DEL", "count", "list")
         admin.call("RPUSH", "list", *range(10_000))
         term = term_of(leader)
@@ -88,7 +87,7 @@ def hang(*arguments):
 
 Database.find = hang
 """
-"""Start-up code for a node in which a read never ends, whatever its estimate says."""
+"""Start-up code for a node in which a read never ends."""
 
 
 @pytest.mark.system

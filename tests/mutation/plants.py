@@ -2343,13 +2343,6 @@ PLANTS: Final = (
         COSTS,
     ),
     Plant(
-        "a key that a union repeats counts once",
-        "state/commands/costs/estimates.py",
-        "total = sum(map(counts.__getitem__, keys))",
-        "total = sum(counts.values())",
-        COSTS,
-    ),
-    Plant(
         "the padding of a string needs no memory",
         "state/commands/costs/allocations.py",
         "Cost(0, end - length, 2 * end)",

@@ -16,7 +16,6 @@ from ironkv.features.limits.rate_limits import LIMITED
 from ironkv.features.scripts.scripts import WantsDebugger
 from ironkv.refusals import Consequence, consequence_of, is_relied_on, may_wait
 from ironkv.server.client import Client as NodeClient
-from ironkv.state.commands.costs.meter import ReadMeter, TooCostly
 from ironkv.state.commands.table import Args, Command, RejectedName, every, find
 from ironkv.state.slots import slot_of
 from tests.modules.shards.node.conftest import shards  # noqa: F401
@@ -173,18 +172,17 @@ def failing_step(node: VirtualNode, refused: Args) -> Iterator[None]:
 
 @contextmanager
 def failing_handler(node: VirtualNode, refused: Args) -> Iterator[None]:
-    error = TooCostly("read", 2_000_000, 1_000_000)
+    error = CommandError("ERR this read was ended")
     with mock.patch.dict(node.server.loop.handlers, {find(refused).name: mock.Mock(side_effect=error)}):
         yield
 
 
 @contextmanager
-def spent_meter(node: VirtualNode, refused: Args) -> Iterator[None]:
+def spent_time(node: VirtualNode, refused: Args) -> Iterator[None]:
     """Let the earlier commands of a transaction use up its time."""
     with (
-        mock.patch.object(find(refused), "estimated_from", 0),
-        mock.patch("ironkv.server.loop.check_read", return_value=0),
-        mock.patch.object(ReadMeter, "add", side_effect=TooCostly("read", 2_000_000, 1_000_000)),
+        mock.patch.object(node.server.reads.timer, "is_up", True),
+        mock.patch.object(node.server.loop, "_is_refused", lambda client, command: command is find(refused)),
     ):
         yield
 
@@ -262,7 +260,7 @@ def test_nothing_runs_behind_a_refused_transaction_with_a_setting(way: Way) -> N
 @pytest.mark.sweep
 @pytest.mark.parametrize("setting", ["SELECT 0", "AUTH default x"])
 def test_nothing_runs_behind_a_setting_that_fails_within_its_transaction(way: Way, setting: str) -> None:
-    for obstacle in failing_handler, spent_meter:
+    for obstacle in failing_handler, spent_time:
         caller = way.caller()
         replies = ask_past(
             way, obstacle, setting, caller, "MULTI", setting, "INCR a", "EXEC", "INCR {a}later"

@@ -8,27 +8,15 @@ from contextlib import contextmanager
 from functools import cache
 from itertools import cycle
 from pathlib import Path
-from time import thread_time_ns
-from typing import Any, Final
-
-import pytest
+from typing import Final
 
 from ironkv.admin.client.connection import encode
 from ironkv.errors import MACHINE_IS_FULL
-from ironkv.resp import replies
-from ironkv.state.commands.costs import meter
-from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import WRITE, Args, Command
 from tests.node.virtual import Client, Maker, clusters
-from tests.rows import data, limits
-from tests.rows.direct import runs_alone
-from tests.rows.limits import NO_EXCESS, RUN_MAX_NS, Excess, allowed_ns, confirmed
+from tests.rows import data
 from tests.rows.requests import LIBRARY
 
-REQUEST_NS: Final = 500_000
-WORD_NS: Final = 5_000
-BYTE_NS: Final = 10
-"""Work of the node around a command: for its entry and its other clients, to parse, check and log it."""
 TRIED_BYTES: Final = 16 << 20
 """Room that the node has for one write."""
 
@@ -80,9 +68,8 @@ def serving(path: Path) -> Iterator[Served]:
     errors = Errors()
     logging.getLogger().addHandler(errors)
     try:
-        with pytest.MonkeyPatch.context() as patch:
-            for make_cluster in clusters(path):
-                yield Served(make_cluster, errors, patch)
+        for make_cluster in clusters(path):
+            yield Served(make_cluster, errors)
     finally:
         logging.getLogger().removeHandler(errors)
 
@@ -90,53 +77,25 @@ def serving(path: Path) -> Iterator[Served]:
 class Served:
     """A single node, which gets the requests of one row after the other."""
 
-    def __init__(self, make_cluster: Maker, errors: Errors, patch: pytest.MonkeyPatch) -> None:
+    def __init__(self, make_cluster: Maker, errors: Errors) -> None:
         self._make_cluster = make_cluster
         self._errors = errors
-        self.stopwatch_ns: Callable[[], int] = thread_time_ns
         self._ways = cycle(WAYS)
-        self._way_of: dict[tuple[bytes, ...], str] = {}
-        """Way of each request of the current row. A request that is measured again takes the same way."""
         self._bystanders: list[Client] = []
-        self._handler_ns: dict[str, int] = {}
-        """Time of the last call of each LOCAL handler, with the encoding of its reply."""
-        self._declared_ns = 0
-        """Estimate that this handler has made itself, because it depends on the node's state."""
-        patch.setattr("ironkv.features.pubsub.pubsub.check_local", self._declare)
         self._boot()
 
     def _boot(self) -> None:
         self._cluster = self._make_cluster(1).boot()
         self._node = self._cluster.elect()
-        handlers = self._node.server.loop.handlers
-        handlers.update({name: self._timed(name, handler) for name, handler in handlers.items()})
         # A short request may pad a string to 512 MB, which would only make the test slow.
         self._node.server.admission.fits = lambda cost, promised=0: cost.memory + cost.scratch < TRIED_BYTES  # type: ignore[method-assign]
         self._node.server.admission.before_rerun = lambda *_, **__: MACHINE_IS_FULL  # type: ignore[method-assign]
         self._is_changed = True
         self._bystanders = []
 
-    def _declare(self, work_ns: int, limit_ms: int) -> None:
-        self._declared_ns = work_ns
-        meter.check_local(work_ns, limit_ms)
-
-    def _timed(self, name: str, handler: Callable[..., Any]) -> Callable[..., Any]:
-        def timed(*arguments: Any) -> Any:
-            began = self.stopwatch_ns()
-            try:
-                reply = handler(*arguments)
-                if not isinstance(reply, ReplyFuture):
-                    replies.encode(reply, 3)
-                return reply
-            finally:
-                self._handler_ns[name] = self.stopwatch_ns() - began
-
-        return timed
-
     def prepare(self, row: Command) -> None:
         """Restore the values and the other clients, unless the previous row cannot have changed them."""
         self._ways = cycle(WAYS)
-        self._way_of.clear()
         if self._is_changed:
             self._restore()
         self._is_changed = row.route is WRITE or "admin" in row.flags
@@ -161,47 +120,19 @@ class Served:
         self._bystanders = [client, *(self._node.client().send(*lines) for lines in BYSTANDERS)]
         self._cluster.settle()
 
-    def serve(self, row: Command, args: Args) -> None:
+    def serve(self, args: Args) -> None:
         """Send a request in the next way. Raises what the node has raised."""
-        way = next(self._ways)
-        if limits.estimate(row, self._node.keyspace.database(0), args).work <= RUN_MAX_NS:
-            self._send(*WAYS[way](args))
+        self._send(*WAYS[next(self._ways)](args))
 
-    def excess(self, row: Command, args: Args, above: float) -> Excess:
-        """Send a request in the next way, and return its excess in time. Raises what the node has raised."""
-        way = self._way_of.setdefault(tuple(args), next(self._ways))
-        estimate_ns = limits.estimate(row, self._node.keyspace.database(0), args).work
-        if estimate_ns > RUN_MAX_NS:
-            return NO_EXCESS
-        first, carriers = WAYS[way](args)
-        around_ns = REQUEST_NS + WORD_NS * len(args) + BYTE_NS * sum(map(len, args))
-
-        def run() -> tuple[int, int]:
-            self._declared_ns = 0
-            took_ns, reply_bytes = self._send(first, carriers)
-            own_ns = estimate_ns + self._declared_ns
-            whole = took_ns, allowed_ns(len(carriers) * (own_ns + around_ns) + reply_bytes)
-            handler = self._handler_ns.get(row.name, 0), allowed_ns(own_ns)
-            return max(whole, handler, key=lambda pair: pair[0] / pair[1])
-
-        if (row.deletes and not runs_alone(row)) or (row.route is WRITE and row.needs_trial(args)):
-            run()
-            return NO_EXCESS
-        return confirmed(run, f"{way}, it", args, above)
-
-    def _send(self, first: list[Args], carriers: list[Args]) -> tuple[int, int]:
-        """Send requests as a new client. Return the nanoseconds of the node, and the bytes of the replies."""
+    def _send(self, first: list[Args], carriers: list[Args]) -> None:
+        """Send requests as a new client."""
         client = self._node.client()
         for args in first:
             client.raw(encode(args))
         self._cluster.settle()
         wire = b"".join(map(encode, carriers))
-        self._handler_ns.clear()
-        limits.forget_caches()
-        began = self.stopwatch_ns()
         client.raw(wire)
         self._cluster.settle()
-        took_ns = self.stopwatch_ns() - began
         for _ in carriers:  # each may leave the event loop, and would then delay the requests that follow
             if self._node.features.scripts.running is not None:
                 self._cluster.advance(self._node.script_ms + 1)
@@ -211,7 +142,6 @@ class Served:
             self._errors.caught.clear()
             raise error
         assert b"ERR internal error" not in client.transport.sent
-        return took_ns, len(client.transport.sent)
 
     def finish(self, row: Command) -> None:
         """Assert that the node still serves. An administrator may have stopped that: then use a new node."""

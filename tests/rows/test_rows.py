@@ -1,17 +1,16 @@
-"""Every row handles any request, and no request costs much more than its estimate. The seeds are fixed."""
+"""Every row handles any request. The seeds are fixed."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import partial
 
 import pytest
 
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import Command, Route, every
-from tests.profiles import in_turn, scaled
-from tests.rows import direct, search
-from tests.rows.data import LARGE, SMALL, Data
+from tests.profiles import scaled
+from tests.rows import direct
+from tests.rows.data import SMALL, Data
 from tests.rows.requests import Requests
 from tests.rows.served import WAYS, Served, serving
 
@@ -29,11 +28,6 @@ def small() -> Data:
     return Data(SMALL)
 
 
-@pytest.fixture(scope="module")
-def large() -> Data:
-    return Data(LARGE)
-
-
 @pytest.fixture
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     with serving(tmp_path_factory.mktemp("node")) as node:
@@ -49,40 +43,14 @@ def test_hooks_handle_any_request(small: Data, route: Route) -> None:
             direct.call_hooks(row, small, [*requests.drawn(count), *requests.shortest()])
 
 
-@pytest.mark.speed
-@pytest.mark.parametrize("part", range(PARTS))
-def test_no_handler_exceeds_its_estimate(large: Data, part: int) -> None:
-    found = []
-    for row in filter(direct.runs_alone, in_turn(rows_of(part), part, parts_in_ci=2)):
-        large.restore_all()
-        requests = Requests(row, large, SEED)
-        chosen = [*requests.ordinary(), *requests.extreme(), *requests.drawn(scaled(10, in_ci=5))]
-        found.append(search.worst_confirmed(row, chosen, partial(direct.excess, row, large)))
-    assert not [str(excess) for excess in found if excess.ratio > 1]
-
-
 @pytest.mark.sweep
 @pytest.mark.parametrize("part", range(PARTS))
 def test_node_serves_any_request(small: Data, served: Served, part: int) -> None:
-    served.stopwatch_ns = lambda: 0
     for row in rows_of(part):
         requests = Requests(row, small, SEED)
         served.prepare(row)
         for args in (requests.well_formed(), *requests.drawn(scaled(2, in_ci=1) * len(WAYS))):
             if direct.has_arity(row, args):
                 with direct.naming(args):
-                    served.serve(row, args)
+                    served.serve(args)
         served.finish(row)
-
-
-@pytest.mark.speed
-@pytest.mark.parametrize("part", range(PARTS))
-def test_node_serves_any_request_within_its_estimate(small: Data, served: Served, part: int) -> None:
-    found = []
-    for row in rows_of(part):
-        requests = Requests(row, small, SEED)
-        chosen = [requests.well_formed(), *requests.drawn(scaled(2, in_ci=1) * len(WAYS))]
-        served.prepare(row)
-        found.append(search.worst_confirmed(row, chosen, partial(served.excess, row)))
-        served.finish(row)
-    assert not [str(excess) for excess in found if excess.ratio > 1]

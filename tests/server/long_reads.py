@@ -16,6 +16,8 @@ from ironkv.state.keyspace.keyspace import Database
 from tests.node.virtual import OpenNode
 
 ENDED = "-ERR this read was ended"
+READ_LIMIT_S = 5.0
+"""Default of `limits.max_read_work_ms`, in seconds."""
 
 
 def is_ended(reply: object) -> bool:
@@ -50,7 +52,9 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, node: OpenNode, key: bytes, secon
         def slow(database: Database, name: bytes, *more: bool, find: Callable[..., Any] = kind.find) -> Any:
             is_here = getattr(database.keyspace, "below", database.keyspace) is node.keyspace
             if name == key and is_here and sys._getframe(1).f_code.co_name != "find":
-                signal(node, sys._getframe(), seconds)
+                is_delivered = signal(node, sys._getframe(), seconds)
+                if not is_delivered and (busy := node.features.scripts.running) is not None:
+                    busy.looks += 1  # meanwhile, the event loop has looked at the script's thread
             return find(database, name, *more)
 
         monkeypatch.setattr(kind, "find", slow)

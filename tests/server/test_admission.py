@@ -155,8 +155,6 @@ def test_machine_limits_writes_without_maxmemory(
         ["APPEND k x", "GETEX k EX 100"],
         ["APPEND k x", "GET k"],
         ["GETDEL k", f"SETRANGE k {MB} x"],
-        ["INCR n", "GETRANGE k 1 -1"],
-        ["INCR n", "DUMP k"],
     ],
 )
 def test_copies_that_the_replies_of_a_transaction_hold_count(
@@ -169,6 +167,16 @@ def test_copies_that_the_replies_of_a_transaction_hold_count(
     assert isinstance(refused, str)
     assert "OOM" in refused
     assert ask(client, "MULTI", *["SETBIT k 2 1", "GETBIT k 2"] * 30, "EXEC")[-1][-2:] == [1, 1]
+
+
+@pytest.mark.parametrize("read", ["GETRANGE k 1 -1", "DUMP k"])
+def test_reads_of_a_transaction_end_at_the_limit_for_its_replies(leader: VirtualNode, read: str) -> None:
+    client = leader.client()
+    ask(client, "CLIENT NO-EVICT ON", "CONFIG SET maxmemory-clients 4mb")
+    ask(client, ["SET", "k", random.Random(1).randbytes(MB // 2).hex()])
+    *_, refused, count = ask(client, "MULTI", *[read, "INCR n"] * 20, "EXEC")[-1]
+    assert refused.startswith("-OOM")
+    assert count == 20
 
 
 @pytest.mark.parametrize("write", ["HGETEX h FIELDS 30" + " f" * 30, "SORT l" + " GET h*->f" * 30])
@@ -243,22 +251,6 @@ def test_limit_holds_for_sums_but_not_for_pipelines_and_deletes(
     assert are_equal(cluster)
 
 
-def test_heavy_read_is_refused_everywhere(cluster: Cluster, leader: VirtualNode) -> None:
-    read = "SUNION" + " s" * 30_000
-    ask(leader.client(), f"SADD s {MEMBERS}")
-    for node in (leader, cluster.followers()[0]):
-        script = [
-            "EVAL_RO",
-            "local t = {} for i = 1, 7000 do t[i] = 's' end return redis.call('zunion', 7000, unpack(t))",
-            "0",
-        ]
-        ask(node.client(), "CONFIG SET limits.max_read_work_ms 1000")
-        for commands in ([read], ["MULTI", read, "EXEC"], [script]):
-            assert "limits.max_read_work_ms" in str(ask(node.client(), *commands)[-1])
-    for commands in (["SET a 1", read], ["MULTI", "SET a 1", read, "EXEC"]):
-        assert "limits.max_read_work_ms" in str(ask(leader.client(), *commands)[-1])
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "fits"),
@@ -282,27 +274,6 @@ def test_temporary_keys_count_once(leader: VirtualNode, gauge: Gauge, steps: lis
         f"redis.call('{step}')".replace(" ", "', '").replace("#", "' .. i .. '") for step in steps
     )
     assert (ask(client, ["EVAL", f"for i = 1, {count} do {calls} end return 1", "0"]) == [1]) is fits
-
-
-def test_scans_of_a_large_collection_cost_what_they_return(leader: VirtualNode) -> None:
-    client = leader.client()
-    ask(client, "ZADD z " + " ".join(f"1 m{number}" for number in range(2_000)))
-    replies = ask(client, "MULTI", *["ZSCAN z 0"] * 1_500, "EXEC")[-1]
-    assert {type(reply) for reply in replies} == {list}
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        "PSUBSCRIBE",
-        "PUBSUB CHANNELS",
-        "CONFIG GET",
-        "COMMAND LIST FILTERBY PATTERN",
-        "FUNCTION LIST LIBRARYNAME",
-    ],
-)
-def test_costly_pattern_is_refused(leader: VirtualNode, command: str) -> None:
-    assert "limits.max_read_work_ms" in leader.client().ask(f"{command} {'[^a]' * 50_000}")[0]
 
 
 def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gauge: Gauge) -> None:
@@ -345,13 +316,6 @@ def test_ordinary_numbers_are_not_charged_as_long_ones(leader: VirtualNode, gaug
     assert {type(reply) for reply in replies[-1]} == {bytes}
 
 
-@pytest.mark.parametrize("start", ["GEOPOS g", "EXISTS", "SUBSCRIBE"])
-def test_long_request_is_estimated_without_a_function_in_its_row(leader: VirtualNode, start: str) -> None:
-    client = leader.client()
-    ask(client, "CONFIG SET limits.max_read_work_ms 10")
-    assert "limits.max_read_work_ms" in ask(client, start + " a" * 20_000)[0]
-
-
 def test_long_delete_is_never_refused(leader: VirtualNode) -> None:
     client = leader.client()
     ask(client, "CONFIG SET limits.max_write_work_ms 1", "SET a 1", "HSET h a 1")
@@ -359,17 +323,15 @@ def test_long_delete_is_never_refused(leader: VirtualNode) -> None:
     assert "limits.max_write_work_ms" in ask(client, "HPERSIST h FIELDS 5000" + " a" * 5_000)[0]
 
 
-def test_slow_local_commands_are_limited_as_reads_are(leader: VirtualNode) -> None:
-    client = leader.client()
-    client.send(*["COMMAND INFO" + " get" * 40] * 10)
+@pytest.mark.parametrize("lines", ["COMMAND INFO get", "AUTH nobody wrong", "KEYS *", "MULTI;KEYS *;EXEC"])
+def test_pipeline_pauses_for_other_clients_by_its_measured_time(leader: VirtualNode, lines: str) -> None:
+    requests = lines.split(";") * 10
+    leader.cluster.clock.tick_ns = 20_000_000
+    client = leader.client().send(*requests)
+    leader.server.clients.flush()
     first = client.take()
-    assert len(first) < 10
-    assert len(first + client.ask("PING")) == 11
-    ask(client, "CONFIG SET limits.max_read_work_ms 1")
-    replies = ask(client, "MULTI", *["COMMAND INFO" + " get" * 40] * 10, "EXEC")[-1]
-    assert type(replies[0]) is list
-    assert "limits.max_read_work_ms" in str(replies[-1])
-    assert ask(client, "CONFIG SET limits.max_read_work_ms 0") == [b"OK"]
+    assert 0 < len(first) < len(requests)
+    assert len(first + ask(client, "PING")) == len(requests) + 1
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,6 @@ from ironkv.errors import CommandError
 from ironkv.interruption import interrupt, interruptible, reader_of, runs_reads, unfinished_frame
 from ironkv.resp import replies
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
-from ironkv.state.commands.costs.meter import Limits, check_read
 from ironkv.state.commands.table import NO_KEYS, READ, Args, Command, every, find
 from ironkv.state.keyspace.accesses import AccessFrequencies
 from ironkv.state.keyspace.keyspace import Database, Keyspace
@@ -96,7 +95,6 @@ def words(request: Args, many: int) -> Args:
 def read(db: Database, args: Args) -> int:
     """Run a read as `Reads.execute` does, and return the size of its reply."""
     command = find(args)
-    check_read(Limits(), command, db, args)
     return len(replies.encode(command.handler(db, args, 1), 3))
 
 

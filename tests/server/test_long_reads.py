@@ -11,17 +11,14 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.interruption import interruptible
 from ironkv.server.connection import FULL
-from ironkv.server.read_timer import READ_LIMIT_S
 from ironkv.state.commands.admin.process_memory import process_memory
-from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.database import Database
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.server.long_reads import at_each_step, is_ended, signal, slow_down
+from tests.server.long_reads import READ_LIMIT_S, at_each_step, is_ended, signal, slow_down
 
 SLOW = "GEOPOS slow a"
-"""A read without an estimate."""
 PLACE = [None]
 
 
@@ -74,11 +71,10 @@ def test_a_long_read_ends_with_an_error_that_names_the_ways_out(
 ) -> None:
     slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
     client = leader.client()
-    client.ask("CONFIG SET limits.max_read_work_ms 0")
     (error,) = client.ask(SLOW)
     assert is_ended(error)
     assert "SCAN" in error
-    assert "follower" in error
+    assert "limits.max_read_work_ms" in error
     assert ask(client, "GET a", "MULTI", SLOW, "GET a", "EXEC")[-1] == ["ended", None]
 
 
@@ -91,7 +87,6 @@ def any_node(request: pytest.FixtureRequest, make_cluster: Maker) -> VirtualNode
 
 
 def test_every_node_ends_a_long_read(any_node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.LONG_READ_NS", 0)
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
     slow_down(monkeypatch, any_node, b"slow", 100.0)
     client = any_node.client()
@@ -100,12 +95,16 @@ def test_every_node_ends_a_long_read(any_node: VirtualNode, monkeypatch: pytest.
     assert ask(client, "EVAL_RO return{redis.pcall('SMEMBERS','slow')} 0") == [["ended"]]
 
 
-def test_a_node_that_nobody_could_replace_gives_a_read_more_time(
-    make_cluster: Maker, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("limit_ms", [20_000, 0])
+def test_the_operator_can_give_reads_more_time(
+    any_node: VirtualNode, monkeypatch: pytest.MonkeyPatch, limit_ms: int
 ) -> None:
-    for node in (cluster.followers()[0], make_cluster(1).boot().elect()):
-        slow_down(monkeypatch, node, b"slow", 2 * READ_LIMIT_S)
-        assert node.client().ask(SLOW) == [PLACE]
+    heartbeats: list[bool] = []
+    monkeypatch.setattr(any_node.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
+    slow_down(monkeypatch, any_node, b"slow", 3 * READ_LIMIT_S)
+    client = any_node.client()
+    assert ask(client, f"CONFIG SET limits.max_read_work_ms {limit_ms}", "SCARD slow") == [b"OK", 1]
+    assert heartbeats
 
 
 @pytest.mark.sweep
@@ -136,7 +135,6 @@ def test_every_node_ends_a_read_that_takes_the_last_memory(
 def test_a_long_read_of_a_script_is_an_error_of_its_call(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.LONG_READ_NS", 0)
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
     leader.client().ask("SADD slow a")
     slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
@@ -151,7 +149,7 @@ def test_a_long_read_of_a_script_is_an_error_of_its_call(
     ],
     ids=["script", "transaction"],
 )
-def test_a_read_in_the_script_thread_is_ended_although_its_estimate_is_low(
+def test_a_read_in_the_script_thread_is_ended_too(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, lines: list[str]
 ) -> None:
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
@@ -232,24 +230,34 @@ def test_medium_reads_of_a_transaction_in_the_script_thread_add_up(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
-    cluster.clock.tick_ns = 200_000_000  # a read spans three ticks, so it takes 0.6 s
+    cluster.clock.tick_ns = 500_000_000  # a read spans three ticks, so it takes 1.5 s
     replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "INCR a", "EXEC")
     assert replies[-1] == [b"OK", *[PLACE] * 4, "ended", "ended", 2]
 
 
-@pytest.mark.parametrize("write", ["PING", "SET a 1"])
-def test_the_reads_of_a_transaction_are_not_estimated_without_end_before_it_runs(
-    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, write: str
+@pytest.mark.parametrize(
+    ("read", "is_short"),
+    [
+        ("LRANGE l 0 9", True),
+        ("ZREVRANGE z 0 9", True),
+        ("ZRANGEBYSCORE z 5 9", True),
+        ("LRANGE l 0 -1", False),
+        ("ZRANGEBYSCORE z 0 inf", False),
+        ("HGETALL h", False),
+        ("KEYS x*", False),
+    ],
+)
+def test_only_short_reads_behind_writes_share_an_entry(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, read: str, is_short: bool
 ) -> None:
-    estimates: list[Any] = []
-
-    def estimate(*args: Any) -> Cost:
-        estimates.append(args)
-        return Cost(10**9)
-
-    monkeypatch.setattr("ironkv.server.admission.cost_of_state", estimate)
-    assert len(ask(leader.client(), "MULTI", write, *["DUMP s"] * 50, "EXEC")[-1]) == 51
-    assert len(estimates) < 5
+    node = make_cluster(1).boot().elect()
+    client = node.client()
+    pairs = " ".join(f"{number} {number}" for number in range(1_100))
+    client.ask(f"RPUSH l {pairs}", f"ZADD z {pairs}", f"HSET h {pairs}", f"MSET {pairs}")
+    monkeypatch.setattr("ironkv.server.admission.ELEMENT_NS", 100_000)
+    before = node.core.last_index
+    ask(client, *["INCR n", read] * 5)
+    assert node.core.last_index - before == (1 if is_short else 5)
 
 
 def test_a_request_with_very_many_arguments_is_parsed_in_turns(leader: VirtualNode) -> None:
@@ -297,7 +305,7 @@ def test_a_reply_that_was_encoded_early_follows_a_later_change_of_protocol(leade
         ("COMMAND INFO get", "described"),
         ("COMMAND LIST FILTERBY PATTERN a*b", "_regex"),
         ("CONFIG GET a*b*", "parameters_named"),
-        ("PUBSUB CHANNELS a*c*", "match_ns"),
+        ("PUBSUB CHANNELS a*c*", "matcher"),
         ("CLIENT LIST", "line_of"),
         ("INFO", "_text_of"),
     ],

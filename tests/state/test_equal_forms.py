@@ -227,5 +227,5 @@ def test_no_length_of_a_list_makes_every_push_lose_its_index(push: str, pop: str
         for line in [f"{push} k x", f"{pop} k"] * 5:
             local.do("LSET k 100 y")
             local.do(line)
-            losses += not local.db.values[SLOT][KEY].has_index
+            losses += local.db.values[SLOT][KEY]._positions is None
         assert losses <= 1

@@ -35,7 +35,7 @@ from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.trials import WaitsForRoom
 from ironkv.state.commands.blocking import wait_ms, with_less_time
-from ironkv.state.commands.costs.model import FREE, UNKNOWN, Cost, Sizes
+from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.costs.stream_estimates import unread_bytes
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.streams.stream_reads import parse_read
@@ -187,7 +187,7 @@ class Blocking(Feature, Observer):
 
     def _new_entries(self, waiter: Waiter) -> Reply:
         """Return the new entries for an XREAD, or None. Raises CommandError."""
-        read = partial(waiter.read, self.keyspace, self.server.admission.limits)
+        read = partial(waiter.read, self.keyspace)
         return self.server.reads.call_limited(waiter.client, waiter.command, read)
 
     # -- replies of attempts
@@ -426,8 +426,7 @@ class Blocking(Feature, Observer):
                         self._read(waiter)
                     elif waiter.type_name == b"stream":
                         if self._has_news(waiter, key) and not self._drops_out(waiter):
-                            sizes = Sizes(self.keyspace.database(index), UNKNOWN)
-                            self._pacing.add(waiter, unread_bytes(sizes, waiter.args))
+                            self._pacing.add(waiter, unread_bytes(self.keyspace.database(index), waiter.args))
                             self._attempt(waiter)
                     elif available := self._available(waiter, key):
                         if left is None:

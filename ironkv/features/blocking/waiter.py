@@ -11,7 +11,6 @@ from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.state.commands.blocking import same_request
-from ironkv.state.commands.costs.meter import Limits, check_read
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.streams.stream_reads import ReadRequest, new_entries
@@ -111,12 +110,11 @@ class Waiter(ReplyReceiver):
             self._blocking.tried(self, replies[0])
 
     @interruptible
-    def read(self, keyspace: Keyspace, limits: Limits) -> Reply:
-        """Return the new entries for XREAD, or None. Raises WrongType and TooCostly."""
+    def read(self, keyspace: Keyspace) -> Reply:
+        """Return the new entries for XREAD, or None. Raises WrongType."""
         assert self.reading is not None
         request, starts = self.reading
         db = keyspace.database(self.database)
-        check_read(limits, self.command, db, self.resolved_args)
         return new_entries(db, request, starts)
 
     @property

@@ -50,7 +50,6 @@ from ironkv.server.server import Server
 from ironkv.server.states import Step
 from ironkv.state.commands.acl.acl import check_setuser
 from ironkv.state.commands.admin.config import sets_shared
-from ironkv.state.commands.costs.meter import ReadMeter
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import LOCAL, TABLE, WRITE, Args, Command, find
 from ironkv.state.commands.traits import OwnTrait
@@ -253,7 +252,6 @@ class Forwarding(_SendsToLeader):
     def _answered_here(self, client: Client, queue: TransactionQueue) -> dict[int, Unlogged]:
         """Return the commands of a transaction that this node refuses or runs itself, by position."""
         found: dict[int, Unlogged] = {}
-        meter = ReadMeter(self.server.admission.limits)
         for position, (command, args) in enumerate(queue.commands):
             refusal = self._authorizer.refusal_at_exec(client, command, args)
             if refusal is None and command.name == SETUSER:  # the check replaces passwords by their hashes
@@ -261,7 +259,7 @@ class Forwarding(_SendsToLeader):
             if refusal is not None:
                 found[position] = Refusal(refusal)
             elif command.route is LOCAL and not (command.any_node or self._needs_leader(command, args)):
-                found[position] = LocalCommand(self.server, client, command, args, meter)
+                found[position] = LocalCommand(self.server, client, command, args)
         return found
 
     def leave(self) -> None:

@@ -37,8 +37,7 @@ from ironkv.server.client import HELD, Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.containers import wrong_subcommand
-from ironkv.state.commands.costs.meter import check_local
-from ironkv.state.commands.patterns import match_ns, matcher
+from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.machine.items import Deferred
@@ -207,7 +206,6 @@ class PubSub(Feature, Observer):
         names = self._counted(args[1])
         if len(args) == 2:
             return [*names]
-        check_local(match_ns(args[2], len(names), lambda: names), self.settings.limits.max_read_work_ms)
         matches = matcher(args[2])
         # `filter` would be one long call into C, which the timer for reads cannot interrupt.
         return [name for name in names if matches(name)]

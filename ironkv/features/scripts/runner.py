@@ -464,7 +464,7 @@ class Runner:
     def _run_read(self, read: Callable[[], Reply], is_long: bool) -> Reply:
         """Run a read where it can be ended. `read` must call a function that `runs_reads`.
 
-        An estimate may be wrong. So a read that seems short stays in the thread only until the event loop's
+        A read that is not known to be long stays in the thread only until the event loop's
         next look, and then begins again on the loop. The thread ends that read itself, from a profile
         function. An exception from another thread could arrive at any step, also amid a change of the state.
         """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -13,7 +12,7 @@ from ironkv.server.server import Server
 from ironkv.state.commands.costs.meter import ReadMeter
 from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.reply_future import ReplyFuture, WouldBlock
-from ironkv.state.commands.scripting.redis_call import LONG_READ_NS, Context
+from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.slot_checks import refusal_of_request
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.commands.transactions import Unlogged
@@ -21,7 +20,7 @@ from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
 
 NOT_INSIDE: Final = "ERR Command not allowed inside a transaction"
 LONG_READ_WORDS: Final = 1_000
-"""Number of arguments above which a read may take long, even if it has no estimate."""
+"""Number of arguments above which a read may take long, whatever its keys hold."""
 
 
 class Refusal(Unlogged):
@@ -39,12 +38,9 @@ class Refusal(Unlogged):
 class LocalCommand(Unlogged):
     """Command that does not need the state, such as PING or CONFIG SET."""
 
-    __slots__ = ("_args", "_client", "_command", "_meter", "_reply", "_server")
+    __slots__ = ("_args", "_client", "_command", "_reply", "_server")
 
-    def __init__(
-        self, server: Server, client: Client, command: Command, args: Args, meter: ReadMeter
-    ) -> None:
-        self._meter = meter
+    def __init__(self, server: Server, client: Client, command: Command, args: Args) -> None:
         self._server = server
         self._client = client
         self._command = command
@@ -75,18 +71,13 @@ class LocalCommand(Unlogged):
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         if self._reply is None:
-            reply = self._run(db)
+            reply = self._run()
             if isinstance(reply, ReplyError):  # the requests behind EXEC may rely on the command
                 self._server.clients.failed(self._client, self._command, reply.wire)
             self._reply = (reply,)
         return self._reply[0]
 
-    def _run(self, db: Database) -> Reply:
-        if len(self._args) >= self._command.estimated_from:
-            try:
-                self._meter.add(self, self._command, db, self._args)
-            except CommandError as error:
-                return error.as_reply()
+    def _run(self) -> Reply:
         self._client.in_exec = True
         reply = self._server.loop.call(self._client, self._command, self._args)
         self._client.in_exec = False
@@ -96,7 +87,7 @@ class LocalCommand(Unlogged):
 class Read(Unlogged):
     """Read command in a transaction.
 
-    `meter` adds up the work and the replies of all reads of its transaction.
+    `meter` adds up the replies of all reads of its transaction.
     """
 
     __slots__ = ("_client", "_meter", "_server", "args", "command")
@@ -118,23 +109,20 @@ class Read(Unlogged):
         sharding = db.keyspace.slot_ownership
         # Only these reads can build a large reply. The reply of any other read is short, or refers to stored
         # data without copying it.
-        is_metered = len(self.args) >= command.estimated_from or command.runs_lua
-        work_ns = 0
+        is_metered = len(self.args) >= command.slow_from or command.runs_lua
         try:
             if sharding is not None and (refusal := refusal_of_request(sharding, command, self.args)):
                 return refusal
-            if is_metered:  # an estimate may take long, too
-                add = partial(self._meter.add, self, command, db, self.args)
-                work_ns = self._run(context, partial(reads.call_limited, self._client, command, add), False)
+            if is_metered:
+                self._meter.add(self)
             if command.runs_lua:
                 reply = command.handler(db, self.args, now_ms, context)
-            elif context is None:
+            elif context is None or context.env is None:
                 reply = reads.execute(self._client, command, db, self.args, now_ms)
             else:
                 read = partial(reads.execute, self._client, command, db, self.args, now_ms)
-                # A query may take any time, whatever its estimate says.
-                is_long = command.queries_index or work_ns > LONG_READ_NS or len(self.args) > LONG_READ_WORDS
-                reply = self._run(context, read, is_long)
+                is_long = command.queries_index or len(self.args) > LONG_READ_WORDS
+                reply = context.env.queued_read(self._client, command, read, is_long)
         except CommandError as error:
             return error.as_reply()
         except WouldBlock:
@@ -154,8 +142,3 @@ class Read(Unlogged):
             return None
         values = (db.look_at(key, as_logged=True) for key in keys_of(self.command, self.args))
         return [value for value in values if type(value) is bytes]
-
-    def _run(self, context: Context | None, work: Callable[[], Reply], is_long: bool) -> Reply:
-        if context is None or context.env is None:
-            return work()
-        return context.env.queued_read(self._client, self.command, work, is_long)

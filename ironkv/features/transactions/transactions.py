@@ -31,7 +31,7 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.server.trials import WaitsForRoom
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.arguments import database_index
-from ironkv.state.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter
+from ironkv.state.commands.costs.meter import ReadMeter
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.scripting.eval import asks_to_debug
@@ -310,9 +310,9 @@ class Transactions(Feature):
             elif command.route is READ:
                 parts.append(Read(server, client, command, args, meter))
             elif command.name == "SELECT":
-                parts += _selection(LocalCommand(server, client, command, args, meter), client, args)
+                parts += _selection(LocalCommand(server, client, command, args), client, args)
             else:
-                parts.append(LocalCommand(server, client, command, args, meter))
+                parts.append(LocalCommand(server, client, command, args))
         return parts
 
     def _submit(self, client: Client, queue: TransactionQueue) -> None:
@@ -397,13 +397,10 @@ class Transactions(Feature):
         reads = self.server.reads
         index = client.db_index
         watching = client.state(Watching)
-        costly = [(command, args) for command, args in queue.commands if len(args) >= command.estimated_from]
+        slow = [(command, args, index) for command, args in queue.commands if len(args) >= command.slow_from]
         work = 0
-        for command, args in costly:
-            work += self._admission.estimate_deferred(command, args, index)
-            if work > READS_ESTIMATED_NS:
-                break
         if client.pending:  # changes of watched keys are known only after they are applied
+            work = self._admission.work_of_reads(slow)
             if watching is not None or queue.has_script or not reads.may_defer(client, work):
                 return False
         else:
@@ -411,7 +408,7 @@ class Transactions(Feature):
             must_be_exact = watching is not None or WRITE in queue.routes
             if (READ in queue.routes or must_be_exact) and not self._may_read(client, must_be_exact):
                 return False
-            if (work or queue.has_script or reads.budget.is_held) and reads.waits_for_budget(client):
+            if (slow or queue.has_script or reads.budget.is_held) and reads.waits_for_budget(client):
                 return False
         if watching is not None and self._is_void(watching.watch):
             self.discard(client)
@@ -427,11 +424,13 @@ class Transactions(Feature):
         elif client.pending:
             reads.defer(client, item, answer, work)
         else:
-            reads.budget.spend(work)
+            began_ns = clock.stopwatch_ns()
             try:
                 client.answer(answer())
             except ExpiryNotLogged:
                 reads.defer_with_tick(self._receiver(client, queue), item, answer, index)
+            if slow:
+                reads.budget.spend(clock.stopwatch_ns() - began_ns)
         return True
 
     def _may_read(self, client: Client, must_be_exact: bool) -> bool:

@@ -16,6 +16,6 @@ Reading order
     routing           which shards a request needs
     bulk              consecutive calls of one write command, applied in one step
     ordering          sorting that does not block the heartbeats
-    costs/            estimates of work and memory, made before a command runs
+    costs/            the work and the memory of a request
     scripting/        EVAL and FCALL, and the effects that the log holds in their place
 """

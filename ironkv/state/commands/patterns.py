@@ -15,7 +15,7 @@ of every piece is sufficient, and the regex engine need not backtrack. Atomic gr
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final
 
 from ironkv.state.types.recent import recent
@@ -24,9 +24,6 @@ STARS_MAX: Final = 1_000
 """Maximum stars of a pattern. In Redis, a pattern that nests deeper matches nothing."""
 
 MATCHES_NOTHING: Final = b"(?!)"
-SHORT: Final = 16
-"""Bytes behind the first star of a pattern up to which the work for a name of `NAME_BYTES` is constant."""
-NAME_BYTES: Final = 64
 CACHED_BYTES: Final = 512
 """Bytes of a pattern up to which it stays compiled among many others."""
 COMPILED_BYTES: Final = 20
@@ -53,18 +50,6 @@ def _long_matcher(pattern: bytes) -> Callable[[bytes], object]:
 def compile_ns(pattern: bytes) -> int:
     """Estimate the nanoseconds that `matcher` takes."""
     return 50_000 * bool(pattern) + 3_000 * len(pattern) + 60_000 * pattern.count(b"[")
-
-
-def match_ns(pattern: bytes, count: int, names: Callable[[], Iterable[bytes]]) -> int:
-    """Estimate the nanoseconds for `count` names. What follows a star may be tried at each of their bytes."""
-    tried = len(pattern.partition(b"*")[2])
-    work = compile_ns(pattern) + count * (250 + 20 * min(tried, SHORT))
-    if not tried:
-        return work
-    size = sum(map(len, names()))
-    if tried <= SHORT:
-        size = max(0, size - NAME_BYTES * count)
-    return work + (10 + 2 * tried) * size
 
 
 def beginning(pattern: bytes) -> bytes | None:

@@ -10,12 +10,11 @@ negative one is a minimum. `keys` is (first, last, step), and a negative `last` 
 Every fact about a command is a field of its row, or one of its `traits`. No other module lists names.
 The documentation of the commands is in `command_docs.json`, which `command_info` reads.
 
-The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `cost`,
+The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `size_hint`,
 `tried_when` and `allocates`. A hook must handle every request that has the right number of arguments, whether
 or not `check` has seen the request. Gates look for keys before any check, and scripts and migrations have
 checks of their own. For a malformed request, `fills`, `tried_when` and `key_flags_of` return any value of
-their type, and the other hooks may raise CommandError. `tests/rows` holds every row to this rule, a read to
-its estimate, and a plain write to the cost of its request.
+their type, and the other hooks may raise CommandError. `tests/rows` holds every row to this rule.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ from ironkv.state.types.value_types import VALUE_TYPES
 
 if TYPE_CHECKING:
     from ironkv.state.commands.arguments import Expiry
-    from ironkv.state.commands.costs.model import Allocation, Estimate
+    from ironkv.state.commands.costs.model import Allocation, SizeHint
     from ironkv.state.keyspace.keyspace import Keyspace
 
 log = logging.getLogger(__name__)
@@ -154,9 +153,9 @@ NEVER: Final = 1 << 62
 WORD_NS: Final = 1_000
 """Default of `Command.word_ns`."""
 SHORT_REQUEST: Final = 16
-"""Number of arguments up to which an estimate may be replaced by a constant."""
+"""Number of arguments up to which the size of a request does not matter."""
 LONG_REQUEST: Final = 256
-"""Number of arguments from which every request is estimated, also if its row has no `cost`."""
+"""Number of arguments from which any request may take long."""
 DEADLINE_BUCKET_BYTES: Final = 250
 """Further memory of a deadline if no other key expires in the same second (`state.expiry`)."""
 
@@ -170,7 +169,6 @@ class Command(Traits):
         "arity",
         "blocks",
         "check",
-        "cost",
         "counterparts",
         "enlarges",
         "estimated_from",
@@ -200,6 +198,8 @@ class Command(Traits):
         "route",
         "secrets_from",
         "shard_refusal",
+        "size_hint",
+        "slow_from",
         "subcommands",
         "takes_memory",
         "timed",
@@ -309,15 +309,17 @@ class Command(Traits):
         This only saves time. If such a request is malformed, the handler raises the error of the check.
         `tests/rows` verifies that no such request needs a feature level.
         """
-        self.cost: Estimate | None = None
-        """Estimates the cost of a read that the size of its request does not bound (`costs.estimates`)."""
-        self.word_ns = WORD_NS
-        """Work for each argument, in nanoseconds."""
-        self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
-        """Number of arguments from which a request has an estimate (`costs.model.cost_of_state`).
+        self.size_hint: SizeHint | None = None
+        """READ: returns about how many elements a request visits (`costs.size_hints`)."""
+        self.slow_from = LONG_REQUEST if "fast" in self.flags and "no_auth" not in self.flags else 0
+        """READ, LOCAL: number of arguments from which a request may take long, or build a large reply.
 
-        The estimate of a write counts only its arguments. Its memory is charged in any case.
+        Its measured time then counts against a budget (`server.budget`). So does that of every login.
         """
+        self.word_ns = WORD_NS
+        """WRITE: work for each argument, in nanoseconds."""
+        self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
+        """WRITE: number of arguments from which that work is charged. The memory is charged in any case."""
         self.tried_from = NEVER if self.plain else 0
         """WRITE: number of arguments from which a request may need a trial (`server.trials`)."""
         self.tried_when: Callable[[Args], bool] | None = None
@@ -352,10 +354,6 @@ class Command(Traits):
     def is_refused_for(self, no_room: NotAvailable | None) -> bool:
         """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""
         return no_room is not None and self.adds_data and not (self.runs_lua and no_room is OUT_OF_MEMORY)
-
-    def has_estimate(self, args: Args) -> bool:
-        """Return whether `cost_of_state` must be asked for a request."""
-        return len(args) >= self.estimated_from
 
     def needs_trial(self, args: Args) -> bool:
         """Return whether the leader must run a request of this write on a draft before logging it."""
@@ -507,21 +505,20 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
     return enter
 
 
-def cost_of(*names: str, minimum: int = 0) -> Callable[[Estimate], Estimate]:
-    """Add the estimate for these reads or LOCAL commands. `minimum` is `Command.estimated_from`."""
+def size_hint_of(*names: str) -> Callable[[SizeHint], SizeHint]:
+    """Add the function that is `Command.size_hint` for these reads."""
 
-    def enter(estimate: Estimate) -> Estimate:
+    def enter(size_hint: SizeHint) -> SizeHint:
         for command in map(_named, names):
-            assert command.route is not WRITE, f"{command.name} is measured instead"
-            command.cost = estimate
-            command.estimated_from = minimum
-        return estimate
+            command.size_hint = size_hint
+            command.slow_from = 0
+        return size_hint
 
     return enter
 
 
 def cost_of_arguments(word_ns: int, *names: str) -> None:
-    """Declare that each argument of these commands takes more work than `WORD_NS`."""
+    """Declare that each argument of these writes takes more work than `WORD_NS`."""
     for command in map(_named, names):
         command.word_ns = word_ns
         command.estimated_from = min(command.estimated_from, LONG_REQUEST * WORD_NS // word_ns)

@@ -311,7 +311,7 @@ _AROUND: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-
 """Directions of the neighbours, in search order."""
 
 
-@recent(16)  # the estimate of a search needs them, and then the search
+@recent(16)  # clients often repeat a search
 def covering(shape: Shape, center: GeoPoint) -> Sequence[Cell]:
     """Return cells that together cover a shape: the center's own cell first, each cell once."""
     bounds = _bounds(shape, center)

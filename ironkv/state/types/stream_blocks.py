@@ -363,15 +363,6 @@ class Entries:
         return sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
 
     @interruptible
-    def words(self) -> int:
-        """Estimate the number of fields and values in all entries, without decoding them."""
-        total = 0
-        for block in self._blocks:
-            # An entry may have more fields than the first one of its block. These are part of `size`.
-            total += min(len(block) * self.words_max, len(block) * 2 * len(block.fields) + block.size // 8)
-        return total
-
-    @interruptible
     def footprint(self, samples: int) -> int:
         """Estimate the memory in bytes from about `samples` blocks, evenly spread; 0 takes all."""
         blocks = self._blocks

@@ -8,11 +8,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.server.read_timer import READ_LIMIT_S
 from ironkv.state.slots import slot_of
 from ironkv.system import clock
 from tests.node.virtual import Maker, VirtualNode
-from tests.server.long_reads import is_ended, signal
+from tests.server.long_reads import READ_LIMIT_S, is_ended, signal
 
 
 @pytest.fixture

@@ -19,7 +19,6 @@ from ironkv.modules.json.state.effort import Effort
 from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.modules.json.state.paths import DocumentReader
 from ironkv.resp.replies import OK
-from ironkv.state.commands.costs.model import UNKNOWN, Sizes, cost_of_state
 from ironkv.state.commands.table import find
 from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -325,19 +324,6 @@ def test_one_path_may_open_only_so_many_bytes() -> None:
 
 def test_a_search_in_an_array_does_not_decode_a_huge_value() -> None:
     assert "too much memory" in str(holding("[]").do(f'JSON.ARRINDEX k $ "{"x" * 5_000_000}"'))
-
-
-def estimated_ns(local: Local, line: str) -> int:
-    args = line.encode().split()
-    return cost_of_state(find(args), Sizes(local.db, UNKNOWN), args).work
-
-
-@pytest.mark.parametrize(("slow", "fast"), [("1e23", "1.25"), ("9007199254740993.0", "900719925,474099.0")])
-def test_numbers_that_may_lie_between_two_floats_are_charged_more(slow: str, fast: str) -> None:
-    slow_ns, fast_ns = (
-        estimated_ns(Local(1_000), f"JSON.ARRINDEX k $ [{f'{each},' * 3_000}1]") for each in (slow, fast)
-    )
-    assert slow_ns > 2 * fast_ns
 
 
 @pytest.mark.system

@@ -8,11 +8,10 @@ from typing import Final
 from ironkv.errors import CommandError, WrongType
 from ironkv.modules.bloom.commands.options import parsed
 from ironkv.modules.bloom.state.bloom_filter import BloomFilter
-from ironkv.modules.bloom.state.layout import Layer
 from ironkv.resp.replies import ByProtocol, Reply, Status
 from ironkv.state.commands.arguments import integer
-from ironkv.state.commands.costs.model import Cost, Sizes
-from ironkv.state.commands.table import ONE_KEY, Args, F, Route, command, cost_of, find
+from ironkv.state.commands.costs.model import ELEMENT_BYTES
+from ironkv.state.commands.table import ONE_KEY, Args, F, Route, command, find, size_hint_of
 from ironkv.state.keyspace.keyspace import Database
 
 NOT_FOUND: Final = "ERR not found"
@@ -124,36 +123,4 @@ def bf_scandump(db: Database, args: Args, now_ms: int) -> Reply:
     return [end + 1, b"".join(bloom.bits.slices(start, end))]
 
 
-# -- estimates
-
-_ITEM_NS: Final = 4_000
-_HASHED_BYTE_NS: Final = 80
-_PROBE_NS: Final = 350
-_LAYER_NS: Final = 2_000
-"""Work for each item, for each of its bytes, for each bit that is tested, and for each layer."""
-_LAYER_REPLY_BYTES: Final = 300
-
-
-def _layers_at(sizes: Sizes, key: bytes) -> tuple[Layer, ...]:
-    value = sizes.stored(key)
-    return value.layout.layers if type(value) is BloomFilter else ()
-
-
-@cost_of("BF.EXISTS", "BF.MEXISTS")
-def _lookups(sizes: Sizes, args: Args) -> Cost:
-    """Count every bit of every layer. Most lookups stop early, but a loaded filter may have any bits."""
-    each_ns = _ITEM_NS + sum(_LAYER_NS + _PROBE_NS * layer.hashes for layer in _layers_at(sizes, args[1]))
-    lengths = [*map(len, args[2:])]
-    return Cost(each_ns * len(lengths) + _HASHED_BYTE_NS * sum(lengths), 0, max(lengths))
-
-
-@cost_of("BF.CARD", "BF.INFO", "BF.DEBUG")
-def _description(sizes: Sizes, args: Args) -> Cost:
-    count = len(_layers_at(sizes, args[1]))
-    return Cost(_LAYER_NS * count, 0, _LAYER_REPLY_BYTES * count)
-
-
-@cost_of("BF.SCANDUMP")
-def _chunk(sizes: Sizes, args: Args) -> Cost:
-    size = min(sizes.weight(args[1]), CHUNK_BYTES)
-    return _description(sizes, args) + Cost(size, 0, size)
+size_hint_of("BF.SCANDUMP")(lambda db, args: CHUNK_BYTES // ELEMENT_BYTES)

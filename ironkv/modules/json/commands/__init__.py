@@ -9,5 +9,5 @@ Reading order
     reads       JSON.GET, MGET, TYPE, RESP, DEBUG, and the commands for objects
     arrays      the commands for arrays
     scalars     the commands for numbers, strings and booleans
-    estimates   the cost of the reads, and of decoding a text
+    estimates   size hints of the reads, and the memory for decoding a text
 """

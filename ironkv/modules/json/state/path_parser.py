@@ -42,8 +42,6 @@ NESTING_MAX: Final = 32
 """Maximum filters and parentheses within each other. Parsing and evaluating them is recursive."""
 CACHED_BYTES_MAX: Final = 256
 """Bytes up to which a path is kept in the cache."""
-PARSE_BYTE_NS: Final = 2_000
-"""Work to parse a byte of a path."""
 
 _NAME: Final = re.compile(r"[-a-zA-Z0-9_`~+#%$^/:]+")
 _INTEGER: Final = re.compile(r"-?(?:[1-9][0-9]{0,18}|0)")

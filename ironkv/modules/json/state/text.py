@@ -60,7 +60,6 @@ _LONG_INTEGER: Final = b"0" * 19
 _AS_EXPONENTS: Final = _translation({b"0123456789": b"0", b"eE": b"e", b",]} \t\r\n": b","})
 _find_large_exponent: Final = re.compile(rb"e000+,").search
 """Finds an exponent of three or more digits, after `_AS_EXPONENTS`. A comma stands for the number's end."""
-_MANY_DIGITS: Final = b"0" * 16
 _remove_strings: Final = re.compile(rb'"[^"]*+"?').sub
 _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
 
@@ -68,7 +67,7 @@ _find_offset: Final = re.compile(r"\(byte (\d+)\)").search
 def decode(text: bytes) -> Decoded:
     """Return the value of canonical text. Text from a client must pass `canonical` first.
 
-    msgspec takes 25 microseconds for a number such as `1e308`, a hundred times what the estimates allow. So
+    msgspec takes 25 microseconds for a number such as `1e308`, a hundred times as long as for others. So
     Python reads the floats of a text that has such an exponent. Both round correctly, and so they agree.
     """
     if _has_large_exponent(text):
@@ -95,15 +94,6 @@ _decode_with_python_floats: Final = msgspec.json.Decoder(float_hook=_finite_floa
 def count_values(text: bytes) -> int:
     """Return an upper bound of the values and names in a text. This takes about a nanosecond a byte."""
     return 1 + len(text.translate(None, _NO_SEPARATORS))
-
-
-def count_slow_numbers(text: bytes) -> int:
-    """Return an upper bound of the numbers in a text that may take ten times as long to read as others.
-
-    These lie almost exactly between two floats, as `1e23` does. That takes an exponent, or many digits.
-    """
-    marks = text.translate(_AS_EXPONENTS, b".")
-    return marks.count(b"0e") + marks.count(_MANY_DIGITS)
 
 
 def depth_of(text: bytes) -> int:

@@ -23,10 +23,9 @@ from ironkv.modules.search.commands.views import (
     no_such_index,
 )
 from ironkv.modules.search.state.indexer import LocalIndex
-from ironkv.modules.search.state.indexes import INDEXES, FieldType, IndexDefinition, IndexField
+from ironkv.modules.search.state.indexes import FieldType, IndexDefinition, IndexField
 from ironkv.resp.replies import ByProtocol, Members, Reply
-from ironkv.state.commands.costs.model import Cost, Sizes
-from ironkv.state.commands.table import READ, Args, command, cost_of, prefixes_of
+from ironkv.state.commands.table import READ, Args, command, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
 
 if TYPE_CHECKING:
@@ -197,19 +196,6 @@ def _errors(count: int, last_key: bytes, last_reason: str) -> dict[bytes, Reply]
         b"last indexing error": last_reason.encode("utf-8", "replace"),
         b"last indexing error key": last_key,
     }
-
-
-@cost_of("FT._LIST", "FT.ALIASLIST")
-def _cost_of_list(sizes: Sizes, args: Args) -> Cost:
-    catalog = INDEXES.of(sizes.db.keyspace)
-    return Cost(300 * (len(catalog.definitions) + len(catalog.aliases)))
-
-
-@cost_of("FT.INFO")
-def _cost_of_info(sizes: Sizes, args: Args) -> Cost:
-    definition = definition_of(sizes.db, args[1])
-    words = len(definition.prefixes) + len(definition.stopwords or ())
-    return views.cost_of_view(sizes, args[1]) + Cost(200_000 + 40_000 * len(definition.fields) + 300 * words)
 
 
 prefixes_of("FT.INFO", "FT.ALIASLIST")(named_prefixes)

@@ -6,32 +6,17 @@ serves FT.CURSOR.
 
 from __future__ import annotations
 
-from itertools import pairwise
 from typing import Final
 
 from ironkv.modules.search.commands.definitions import named_prefixes
 from ironkv.modules.search.commands.flags import OF_SEARCH
-from ironkv.modules.search.commands.views import contents_of, cost_of_view, settings_of, view_of
+from ironkv.modules.search.commands.views import contents_of, settings_of, view_of
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.containers import container
-from ironkv.state.commands.costs.model import Cost, Sizes
+from ironkv.state.commands.costs.model import SEARCHED_ELEMENTS
 from ironkv.state.commands.local import declare
-from ironkv.state.commands.table import READ, Args, command, cost_of, prefixes_of
+from ironkv.state.commands.table import READ, Args, command, prefixes_of, size_hint_of
 from ironkv.state.keyspace.keyspace import Database
-
-QUERY_NS: Final = 300_000
-"""Work of a query apart from its length and its documents."""
-QUERY_BYTE_NS: Final = 2_000
-"""Work for each byte of a query, which is parsed and evaluated in Python."""
-SCANNED_NS: Final = 20
-"""Work for each document of the index: a few passes over columns."""
-TAG_NS: Final = 500
-ROW_NS: Final = 5_000
-ARGUMENT_NS: Final = 1_000
-EXPRESSION_BYTE_NS: Final = 300
-"""Work for each row of an aggregation: in any case, for each argument, and for each byte of an expression."""
-ASSUMED_ROWS: Final = 100
-"""Matches that the estimate of an aggregation assumes, unless its query is `*`."""
 
 _QUERY: Final = f"readonly @read {OF_SEARCH} +uses_index +queries_index"
 
@@ -85,39 +70,10 @@ def ft_tagvals(db: Database, args: Args, now_ms: int) -> Reply:
     return tag_values(view, args[2])
 
 
-@cost_of("FT.SEARCH")
-def _cost_of_search(sizes: Sizes, args: Args) -> Cost:
-    """Estimate what is known before the query runs.
-
-    The number of matches decides the rest, and finding it is the query itself. So a query is not refused for
-    its matches, but is ended like any other read when it has used its time.
-    """
-    contents = contents_of(sizes.db, args[1])
-    documents = 0 if contents is None else len(contents)
-    work = QUERY_NS + QUERY_BYTE_NS * len(args[2]) + SCANNED_NS * documents
-    return cost_of_view(sizes, args[1]) + Cost(work)
-
-
-@cost_of("FT.AGGREGATE")
-def _cost_of_aggregation(sizes: Sizes, args: Args) -> Cost:
-    """Estimate the query, and the steps for the matches that are known before it runs."""
-    contents = contents_of(sizes.db, args[1])
-    rows = 0 if contents is None else len(contents)
-    if args[2] != b"*":
-        rows = min(rows, ASSUMED_ROWS)
-    expression_bytes = sum(
-        len(text) for keyword, text in pairwise(args) if keyword[:7].upper() in (b"APPLY", b"FILTER")
-    )
-    parsing_ns = QUERY_BYTE_NS * (expression_bytes + len(args))
-    row_ns = ROW_NS + ARGUMENT_NS * len(args) + EXPRESSION_BYTE_NS * expression_bytes
-    return _cost_of_search(sizes, args) + Cost(parsing_ns + rows * row_ns)
-
-
-@cost_of("FT.TAGVALS")
-def _cost_of_tag_values(sizes: Sizes, args: Args) -> Cost:
-    contents = contents_of(sizes.db, args[1])
-    tags = 0 if contents is None else contents.tag_count(args[2])
-    return cost_of_view(sizes, args[1]) + Cost(QUERY_NS + TAG_NS * tags)
+@size_hint_of("FT.SEARCH", "FT.AGGREGATE", "FT.TAGVALS")
+def _documents(db: Database, args: Args) -> int:
+    contents = contents_of(db, args[1])
+    return len(contents) if contents is not None and args[2] == b"*" else SEARCHED_ELEMENTS
 
 
 # -- cursors of FT.AGGREGATE, which `modules.search.node.cursors` serves

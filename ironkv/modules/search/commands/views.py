@@ -36,7 +36,6 @@ from ironkv.modules.search.state.indexer import (
 )
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE, INDEXES, IndexCatalog, IndexDefinition
 from ironkv.resp.quoting import c_text
-from ironkv.state.commands.costs.model import Cost, Sizes
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 
@@ -50,8 +49,6 @@ SEARCHED_KEYS_MAX: Final = 200_000
 """Maximum keys among which a query looks for these documents."""
 DOCUMENT_NS: Final = 100_000
 """Estimated work for indexing one document."""
-NOTE_NS: Final = 1_000
-"""Estimated work for making a shared key dirty in one index."""
 
 
 class NotBuilt(CommandError):
@@ -169,7 +166,7 @@ def _few_covered_keys(db: Database, definition: IndexDefinition, maximum: int) -
     return keys
 
 
-# -- for estimates, which must change nothing
+# -- for size hints, which must change nothing
 
 
 def contents_of(db: Database, name: bytes) -> IndexContents | None:
@@ -177,17 +174,3 @@ def contents_of(db: Database, name: bytes) -> IndexContents | None:
     definition = INDEXES.of(db.keyspace).get(name)
     index = None if definition is None else local_index(db.keyspace, definition)
     return None if index is None else index.contents
-
-
-def cost_of_view(sizes: Sizes, name: bytes) -> Cost:
-    """Return the cost of `view_of`, without that of the query itself."""
-    keyspace = sizes.db.keyspace
-    definition = INDEXES.of(keyspace).get(name)
-    if definition is None:
-        return Cost()
-    index = local_index(keyspace, definition)
-    if index is None or not index.is_built:
-        keys = min(len(keyspace.database(INDEXED_DATABASE)), SEARCHED_KEYS_MAX)
-        return Cost(5_000_000 + 100 * keys + DOCUMENT_NS * min(keys, APART_MAX))
-    documents = len(index.dirty) + len(_keys_of_draft(keyspace, definition))
-    return Cost(DOCUMENT_NS * documents + NOTE_NS * _indexer(keyspace).shared.backlog_before(index))

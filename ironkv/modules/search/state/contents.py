@@ -24,7 +24,7 @@ from ironkv.modules.search.state.columns import NumberColumn, PlaceColumn, TextC
 from ironkv.modules.search.state.extraction import BadValue, Extractor, FieldValues
 from ironkv.modules.search.state.extraction_timer import ExtractionTimer
 from ironkv.modules.search.state.indexes import FieldType, IndexDefinition, IndexField
-from ironkv.modules.search.state.loading import LoadedDocument, field_position
+from ironkv.modules.search.state.loading import LoadedDocument
 from ironkv.modules.search.state.number_sets import Floats, grown
 from ironkv.modules.search.state.postings import Postings, TextPostings
 from ironkv.modules.search.state.vectors import VectorRows
@@ -162,12 +162,6 @@ class IndexContents:
             return None
         deadline_ms, key = self._by_deadline[0]
         return key if deadline_ms <= now_ms else None
-
-    def tag_count(self, name: bytes) -> int:
-        """Return the number of different terms in the field with this name, or 0."""
-        position = field_position(self.definition, name)
-        store = None if position is None else self.stores.get(position)
-        return len(store) if isinstance(store, Postings) else 0
 
     @property
     def size_bytes(self) -> int:

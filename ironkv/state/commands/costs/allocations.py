@@ -20,7 +20,7 @@ from typing import Final
 
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
 from ironkv.state.commands.arguments import FLOAT_TEXT_MAX, STRING_MAX
-from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost
+from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost, stored
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.strings.bitfields import parse_bitfield
 from ironkv.state.commands.strings.bitmaps import parse_setbit
@@ -28,25 +28,18 @@ from ironkv.state.commands.strings.strings import parse_setrange
 from ironkv.state.commands.table import Args, allocation_of
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb.extent import extent
-from ironkv.state.slots import slot_of
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.packing import ELEMENTS_MAX, readable
 from ironkv.state.types.stream_blocks import ID_MAX
 from ironkv.state.types.stream_groups import PENDING_BYTES
 from ironkv.state.types.streams import Stream
-from ironkv.state.types.values import Value
 
 _has_few_digits: Final = re.compile(rb"[-+.0-9]{0,40}(?:[eE][-+]?[0-9]{1,2})?").fullmatch
 
 
-def _stored(db: Database, key: bytes) -> Value | None:
-    """Return the value of a key as it is stored, also an expired one."""
-    return db.values[slot_of(key)].get(key)
-
-
 def _length(db: Database, key: bytes) -> int:
-    value = _stored(db, key)
+    value = stored(db, key)
     return len(value) if type(value) is bytes else 0
 
 
@@ -85,7 +78,7 @@ def _bitop(db: Database, args: Args) -> Cost:
 @allocation_of("COPY")
 def _copy(db: Database, args: Args) -> Cost:
     """Count the copy and its encoded form. The sample may be wrong, but the meter measures the result."""
-    value = _stored(db, args[1])
+    value = stored(db, args[1])
     return FREE if value is None else Cost(0, 0, 2 * footprint(value, SAMPLES))
 
 
@@ -102,7 +95,7 @@ def _restore(db: Database, args: Args) -> Cost:
 @allocation_of("HEXPIRE", "HEXPIREAT", "HPEXPIRE", "HPEXPIREAT", "HSETEX", "HGETEX")
 def _field_deadlines(db: Database, args: Args) -> Cost:
     """Count the deadlines, and the structure of a small hash, which is no longer packed once it has one."""
-    value = _stored(db, args[1])
+    value = stored(db, args[1])
     length = 0 if value is None or type(value) in (bytes, ExpiringHash) else len(value)
     return Cost(0, WORD_BYTES * (len(args) + (length if length <= ELEMENTS_MAX else 0)))
 
@@ -110,7 +103,7 @@ def _field_deadlines(db: Database, args: Args) -> Cost:
 @allocation_of("HINCRBYFLOAT")
 def _long_number(db: Database, args: Args) -> Cost:
     """Count a sum with thousands of digits. A short increment can stand for that many: `1e4900`."""
-    value = readable(_stored(db, args[1]))
+    value = readable(stored(db, args[1]))
     texts = args[3], (isinstance(value, Hash) and value.get(args[2])) or b""
     return FREE if all(map(_has_few_digits, texts)) else Cost(0, FLOAT_TEXT_MAX)
 
@@ -123,7 +116,7 @@ def _pending_entries(db: Database, args: Args) -> Cost:
         return FREE
     memory = 0
     for key, times in Counter(request.keys).items():
-        stream = _stored(db, key)
+        stream = stored(db, key)
         if type(stream) is Stream and (group := stream.groups.get(request.group or b"")) is not None:
             new = min(len(stream), times * (request.maximum or len(stream)))
             if new > ELEMENTS_MAX:

@@ -5,9 +5,13 @@ Each function looks only at the request. It must handle any request with the rig
 
 from __future__ import annotations
 
-from ironkv.state.commands.costs.estimates import SLOTS_NS
+from typing import Final
+
 from ironkv.state.commands.table import Args, cost_of_arguments, tried_when
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
+
+SLOTS_NS: Final = 1_000_000
+"""Work for a pass over all slots of a database."""
 
 
 @tried_when("SET", minimum=5)

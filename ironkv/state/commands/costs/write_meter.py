@@ -113,9 +113,9 @@ def refusal_for_length(requests: Iterable[tuple[Command, Args]], limit_ns: int) 
         elif command.route is WRITE and not command.runs_lua:
             work += command.word_ns * len(args)
     if work > limit_ns:
-        return TooCostly("write", work, limit_ns)
+        return TooCostly(work, limit_ns)
     if deleting > max(limit_ns, DELETING_NS):
-        return TooCostly("write", deleting, max(limit_ns, DELETING_NS))
+        return TooCostly(deleting, max(limit_ns, DELETING_NS))
     return None
 
 
@@ -397,7 +397,7 @@ class WriteMeter(Struct):
         """Add an estimated cost. Raises Refused or LacksMemory."""
         self.work += cost.work
         if self.work > self.limits.write_ns:
-            raise Refused(TooCostly("write", self.work, self.limits.write_ns))
+            raise Refused(TooCostly(self.work, self.limits.write_ns))
         self.memory = self._check_room(cost)
         self.freed = max(0, self.freed - cost.memory)
 
@@ -419,10 +419,10 @@ class WriteMeter(Struct):
                     keys.add(args[1])
                     memory += command.key_bytes + WORD_BYTES
         if self.deleting > (limit_ns := max(self.limits.write_ns, DELETING_NS)):
-            raise Refused(TooCostly("write", self.deleting, limit_ns))
+            raise Refused(TooCostly(self.deleting, limit_ns))
         self.estimated += work + BYTE_NS * size
         if self.estimated > self.limits.write_ns:
-            raise Refused(TooCostly("write", self.estimated, self.limits.write_ns))
+            raise Refused(TooCostly(self.estimated, self.limits.write_ns))
         self.add(Cost(0, memory + size, size))
 
     def hold(self, reply: Reply) -> None:

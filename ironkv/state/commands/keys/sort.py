@@ -35,7 +35,6 @@ class Pattern:
     """A BY or GET pattern: a key, or a hash and a field. `*` stands for the element: `user:*->name`."""
 
     def __init__(self, text: bytes) -> None:
-        self.size = len(text)
         self._is_element = text == ITSELF
         self._before, star, behind = text.partition(b"*")
         self.is_constant = not star or b"\0" in self._before

@@ -21,7 +21,7 @@ from ironkv.message_pack import FIRST_BYTES, pack_into
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 from ironkv.state.commands.acl.permissions import Denial, Permissions
 from ironkv.state.commands.arguments import database_index, integer
-from ironkv.state.commands.costs.meter import HELD_FREE, check_read
+from ironkv.state.commands.costs.meter import HELD_FREE
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.named_keys import keys_of
@@ -61,8 +61,6 @@ DECODED_WORD_BYTES: Final = 56
 For example, INCR k takes 10 bytes in the log, and about 200 once it is decoded.
 """
 
-LONG_READ_NS: Final = 10_000_000
-"""Estimated work of a read above which it begins where a signal can end it (`ScriptEnv.limited_read`)."""
 SMALL_BYTES: Final = 4_096
 MEMORY_PER_BYTE: Final = 100
 """Upper bound of the memory that one byte of effects may add.
@@ -124,7 +122,7 @@ class ScriptEnv(Protocol):
         """Call the bound handler of a script's read so that it can be ended. Raises CommandError."""
 
     def queued_read(self, client: Any, command: Command, read: Callable[[], Reply], is_long: bool) -> Reply:
-        """Run a read of a transaction, or its estimate. Raises CommandError if its reads take too long."""
+        """Run a read of a transaction. Raises CommandError if its reads take too long."""
 
 
 class Context(Struct):
@@ -370,7 +368,7 @@ class ScriptCommands:
                 if command.audited:
                     return self._write_audited(command, args)
             if command.route is READ:
-                if len(args) >= command.estimated_from:
+                if len(args) >= command.slow_from:
                     return self._read(command, args)
                 handler = command.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
@@ -516,16 +514,14 @@ class ScriptCommands:
 
     @runs_reads
     def _read(self, command: Command, args: Args) -> Reply:
-        """Check the cost of a read, run it, and record its keys if the client tracks them."""
+        """Run a read where it can be ended, and record its keys if the client tracks them."""
         context = self._context
-        work_ns = 0 if context.meter is None else check_read(context.meter.limits, command, self.db, args)
         if context.reads is not None:  # an error such as WRONGTYPE also tells about the key
             context.reads.add(command.key_args(args), self.db.index)
         try:
-            is_long = work_ns > LONG_READ_NS
-            if (is_long or context.is_in_thread) and context.env is not None:
+            if context.is_in_thread and context.env is not None:
                 handler = partial(command.handler, self.db, args, self.now_ms)
-                return context.env.limited_read(context.client, command, handler, is_long)
+                return context.env.limited_read(context.client, command, handler, is_long=False)
             return command.handler(self.db, args, self.now_ms)
         except WouldBlock:  # a script never waits
             return NULL_ARRAY

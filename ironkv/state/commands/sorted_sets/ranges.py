@@ -221,7 +221,7 @@ def _parse_range(kind: bytes | None, backwards: bool | None, stores: bool, *word
 
 
 _parse_repeated: Final = recent(256)(_parse_range)
-"""Most clients repeat a few short ranges, such as the first ten. The estimate needs them, too."""
+"""Most clients repeat a few short ranges, such as the first ten. The size hint needs them, too."""
 
 
 def _reply(db: Database, key: bytes, query: RangeQuery) -> Reply:

@@ -11,10 +11,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.modules.search.state.evaluation import Evaluator
 from tests.modules.search.node.requests import COUNT, CREATE
 from tests.node.virtual import Client, Maker, VirtualNode
-from tests.server.long_reads import is_ended, signal, slow_down
-
-LIMIT_S = 6.0
-"""Twice the default of `limits.max_read_work_ms`."""
+from tests.server.long_reads import READ_LIMIT_S, is_ended, signal, slow_down
 
 
 def node_with_role(make_cluster: Maker, role: str) -> VirtualNode:
@@ -42,16 +39,16 @@ def ask(client: Client, *commands: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("role", ["follower", "single"])
-def test_a_query_ends_after_twice_the_limit_for_reads(
+def test_a_query_ends_after_the_limit_for_reads(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, role: str
 ) -> None:
     node = node_with_role(make_cluster, role)
     client = node.client()
-    slow_queries(monkeypatch, node, LIMIT_S)
+    slow_queries(monkeypatch, node, READ_LIMIT_S)
     (error,) = ask(client, COUNT)
     assert is_ended(error)
     assert "limits.max_read_work_ms" in error
-    for setting in (3_001, 0):
+    for setting in (5_001, 0):
         assert ask(client, f"CONFIG SET limits.max_read_work_ms {setting}", COUNT) == [b"OK", [0]]
 
 
@@ -73,7 +70,7 @@ def test_json_reads_of_a_pipeline_take_turns_and_those_of_a_transaction_share_th
 ) -> None:
     node = node_with_role(make_cluster, "single")
     client = node.client()
-    slow_down(monkeypatch, node, b"slow", 0.6 * LIMIT_S)
+    slow_down(monkeypatch, node, b"slow", 0.6 * READ_LIMIT_S)
     assert client.ask(*["JSON.GET slow $..a"] * 3) == [None]
     assert ask(client, "PING") == [None, None, b"PONG"]
     replies = ask(client, "MULTI", *["JSON.GET slow $..a"] * 3, "EXEC")[-1]
@@ -86,7 +83,7 @@ def test_a_query_ends_although_its_transaction_runs_in_the_script_thread(
 ) -> None:
     node = node_with_role(make_cluster, role)
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
-    slow_queries(monkeypatch, node, LIMIT_S)
+    slow_queries(monkeypatch, node, READ_LIMIT_S)
     script = "EVAL return(redis.call('INCR','a')) 0"
     replies = ask(node.client(), "MULTI", script, COUNT, "INCR a", "EXEC")[-1]
     assert is_ended(replies[1])
