@@ -19,7 +19,7 @@ Admission estimates the cost of a write from the request alone, never from the v
                        refused, or made to wait for an eviction.
     HSET h f v         is plain, but may unpack the hash for good. So the number in flight is limited.
     SADD s m           is plain, too, but gets a trial if a node has no room for the next hash table of `s`.
-    MULTI ... EXEC     gets a trial if one of its writes needs one, or if it has very many writes.
+    MULTI ... EXEC     gets a trial if one of its writes needs one.
     EXPIRE k 60        is charged like SET. It works above `maxmemory`, but only within the margin.
     EVAL ...           runs on a draft, and the log gets only the effects of the script.
 
@@ -482,7 +482,6 @@ class Admission:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
         if not self._has_room(cost):
             return None
-        needs_trial = needs_trial or self.limits.must_measure(writes)
         if enlarging and self._room.table != UNKNOWN and not needs_trial:
             adding = (each for each in commands if each[0].route is WRITE and each[0].enlarges)
             needs_trial = any(self._lacks_table(command, [args], index) for command, args, index in adding)

@@ -4,8 +4,8 @@ The cost of most commands depends on the data, and no estimate of it has held ag
 estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md). So only `+plain` writes are
 logged unseen. A batch with any other write waits until the whole log is applied. Its writes then run on a
 draft, in order and by the same code as on the replicas, and a `WriteMeter` measures those that are not plain.
-A transaction of very many plain writes is tried, too (`Limits.must_measure`). So are plain writes that
-might fill the memory by making packed values too large (`Cost.enlarging`), or by making a hash table double.
+Plain writes are tried, too, if they might fill the memory by making packed values too large
+(`Cost.enlarging`), or by making a hash table double.
 
 The trial of a batch stops at the first request that does not simply pass. The batch ends there:
 
@@ -277,8 +277,6 @@ class Trials:
         try:
             if is_tried:
                 reply = meter.run(command, db, args, now_ms)
-            elif clock.stopwatch_ns() >= self._full_at_ns:
-                reply = meter.run_plain(command, db, args, now_ms)
             else:
                 reply = command.handler(db, args, now_ms)
         except LimitExceeded as error:

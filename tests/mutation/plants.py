@@ -2385,13 +2385,6 @@ PLANTS: Final = (
         ("tests/modules/feeds/test_memory.py",),
     ),
     Plant(
-        "a transaction of very many plain writes gets no trial",
-        "server/admission.py",
-        "needs_trial or self.limits.must_measure(writes)",
-        "needs_trial",
-        MANY_WRITES,
-    ),
-    Plant(
         "writes that may unpack values for good get no trial",
         "server/admission.py",
         "return cost + Cost(self._trial_ns, needs_trial=True)",
@@ -2403,27 +2396,6 @@ PLANTS: Final = (
         "state/commands/costs/write_meter.py",
         "self._add_data(WORD_BYTES * elements)",
         "pass",
-        MANY_WRITES,
-    ),
-    Plant(
-        "the plain writes of a long script are only estimated",
-        "state/commands/scripting/redis_call.py",
-        "elif context.is_in_thread:",
-        "elif False:",
-        MANY_WRITES,
-    ),
-    Plant(
-        "a draft does not pack the values that the leader holds as structures",
-        "state/keyspace/draft.py",
-        "        self.keyspace.pack_later(self.index, key)\n",
-        "",
-        MANY_WRITES,
-    ),
-    Plant(
-        "a measured draft keeps as many values unpacked as a replica",
-        "state/commands/costs/write_meter.py",
-        "len(draft.unpacked) > UNPACKED_MEASURED",
-        "False",
         MANY_WRITES,
     ),
     Plant(

@@ -1,9 +1,7 @@
-"""Very many plain writes in one request: their measured time counts, and not the sum of their estimates."""
+"""Very many plain writes: their memory counts, and their time does not."""
 
 from __future__ import annotations
 
-import random
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -12,30 +10,17 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import machine_memory
 from ironkv.server import admission
-from ironkv.state.commands.costs import write_meter
-from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.model import UNPACKED_BYTES
 from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.scripting import redis_call
-from ironkv.state.commands.table import TABLE, Args, find
-from ironkv.state.keyspace import database
 from ironkv.state.keyspace import keyspace as keyspace_module
-from ironkv.state.keyspace.draft import Draft
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.types.packing import (
     ELEMENTS_MAX,
-    PACKED_AT_ONCE,
-    UNPACKED_MAX,
-    UNPACKED_MEASURED,
-    PackedValue,
 )
-from ironkv.system import clock
 from tests.node.virtual import Maker, VirtualNode
-from tests.server.slow_writes import ENDED, make_costly
+from tests.server.slow_writes import make_costly
 
 LIMIT_MS = 20
-UNMEASURED = 80
-"""Writes of a transaction that need no trial under that limit."""
 
 
 @pytest.fixture
@@ -59,25 +44,12 @@ def ask(node: VirtualNode, way: str, count: int) -> Any:
 
 
 @pytest.mark.parametrize("way", ["transaction", "script", "transaction with a script"])
-def test_slow_plain_writes_are_never_logged(
+def test_plain_writes_are_not_ended_for_their_time(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
-    assert type(ask(node, way, 200)) in (list, int), "the same writes pass while they are quick"
     make_costly(monkeypatch, node, "INCR", ms=1)
-    assert ENDED[1:] in ask(node, way, 200)
+    assert type(ask(node, way, 200)) in (list, int)
     assert node.client().ask("GET n") == [b"200"]
-
-
-def test_wait_for_a_processor_does_not_count(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    make_costly(monkeypatch, node, "INCR", ms=1)
-    with mock.patch.object(clock, "cpu_s", return_value=0.0):
-        assert ask(node, "transaction", 200)[-1] == 200
-
-
-def test_ordinary_transaction_gets_no_trial(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    make_costly(monkeypatch, node, "INCR", ms=1_000)  # only on a draft
-    assert ask(node, "transaction", UNMEASURED)[-1] == UNMEASURED
-    assert ENDED[1:] in ask(node, "transaction", UNMEASURED + 1)
 
 
 def test_transactions_fill_an_entry_with_no_more_writes_than_a_pipeline(
@@ -156,62 +128,3 @@ def test_values_that_are_packed_again_need_none(
 def test_pipeline_waits_instead_of_a_trial(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     with mock.patch.object(WriteMeter, "count_enlarging", side_effect=AssertionError):
         assert change_full_hashes(node, monkeypatch, "pipeline", "HSET f0") == HASHES
-
-
-# -- the forms of the values differ between replicas
-
-SCALE = 16
-"""Divisor of the numbers of unpacked keys."""
-
-
-def sets(count: int, *, unpacked: list[int]) -> Keyspace:
-    """Return small sets. Those in `unpacked` are structures, which will be packed in that order."""
-    keyspace = Keyspace()
-    keyspace.applying = True
-    for number in range(count):
-        run(keyspace, [b"SADD", b"%d" % number, b"1"])
-    while keyspace.unpacked:
-        keyspace.pack_oldest()
-    for number in unpacked:
-        run(keyspace, [b"SREM", b"%d" % number, b"0"])
-    return keyspace
-
-
-def run(keyspace: Keyspace, args: Args) -> None:
-    find(args).handler(keyspace.database(0), args, 0)
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_draft_packs_as_often_as_any_replica(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    """The leader holds all values as structures. Each write names a key that a follower has just packed."""
-    monkeypatch.setattr(keyspace_module, "UNPACKED_MAX", UNPACKED_MAX // SCALE)
-    monkeypatch.setattr(keyspace_module, "PACKED_AT_ONCE", PACKED_AT_ONCE // SCALE)
-    monkeypatch.setattr(write_meter, "UNPACKED_MEASURED", UNPACKED_MEASURED // SCALE)
-    chance = random.Random(seed)
-    count = UNPACKED_MAX // SCALE + 1 + seed
-    follower = sets(count, unpacked=chance.sample(range(count), count - 5))
-    leader = sets(count, unpacked=[*range(count)])
-    leader.unpacked.clear()  # as for large sets that have shrunk
-    draft = Draft(leader, 0, 1)
-    draft.applying = True
-    room: Any = SimpleNamespace(process_bytes=lambda: 0)
-    meter = WriteMeter(Limits(), room, work=write_meter.LONG_WORK_NS + 1)
-    packings = {True: 0, False: 0}
-    pack = database.Database.pack
-
-    def counted(db: database.Database, key: bytes) -> None:
-        packings[db.is_draft] += 1
-        pack(db, key)
-
-    monkeypatch.setattr(database.Database, "pack", counted)
-    keys = [b"%d" % number for number in range(count)]
-    for _ in range(1_000):
-        key = next(key for key in keys if type(follower.database(0).look_at(key)) is PackedValue)
-        args = [b"SREM", key, b"0"]
-        run(follower, args)
-        if follower.packing_due:
-            follower.pack_oldest()
-        meter.run_plain(TABLE[b"SREM"], draft.database(0), args, 0)
-        if draft.packing_due:
-            draft.pack_oldest()
-    assert packings[True] >= packings[False] - 2 * count > 500

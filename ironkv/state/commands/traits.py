@@ -58,8 +58,7 @@ class Traits:
 
     For example, INCR is plain. SUNIONSTORE is not, because a short request may name huge sets. The time to
     free removed data does not count, so DEL is plain, too. The stored values may add a constant
-    (`costs.meter.PLAIN_WRITE_NS`, `costs.model.UNPACKED_BYTES`), so very many plain writes are measured after
-    all.
+    (`costs.model.UNPACKED_BYTES`).
 
     A wrong claim lets one request stop all nodes. So leave the trait out unless the command is very common.
     `costs.plain_forms` names the options that need a trial after all.

@@ -143,9 +143,6 @@ class DraftDatabase(Database):
 
     def own(self, slot: int, key: bytes, value: Value) -> Value:
         """Fork a structure before its first change."""
-        # Another replica may hold the value packed, and will then pack it again. Without this note, a trial
-        # would not see that work for any value that the leader happens to hold as a structure.
-        self.keyspace.pack_later(self.index, key)
         forked = self.keyspace.forked
         if id(value) in forked:
             return value

@@ -37,12 +37,6 @@ BYTES_MAX: Final = 8192
 """Maximum bytes of the strings in a packed value."""
 UNPACKED_MAX: Final = 1024
 """Maximum keys that stay unpacked after a write, so that further writes find their structures."""
-UNPACKED_MEASURED: Final = 400
-"""The same on a draft while a long request is measured (`costs.write_meter`).
-
-Replicas differ in which keys they keep unpacked, and in which order. With less than half as many, the draft
-packs a value before any replica does. So no order of the keys is quick on the draft and slow on a replica.
-"""
 UNPACKED_NAME_MAX: Final = 4096
 """Maximum bytes in the name of a key that stays unpacked."""
 PACKED_AT_ONCE: Final = 64

@@ -13,11 +13,6 @@ from ironkv.state.types.write_limits import WriteLimits
 
 HELD_FREE: Final = 8 << 20
 """Bytes that the replies of a transaction may always hold."""
-PLAIN_WRITE_NS: Final = 250_000
-"""Most work that a plain write may take beyond its estimate, whatever is stored (`tests/rows/test_plain.py`).
-
-SMOVE, for example, may unpack two values, for which two others must be packed.
-"""
 
 
 class Limits(Struct):
@@ -27,10 +22,6 @@ class Limits(Struct):
     reply_bytes: int = UNKNOWN
     of_writes: WriteLimits | None = field(default_factory=WriteLimits)
     """Value of `Keyspace.limits` while a write runs on a draft."""
-
-    def must_measure(self, writes: int) -> bool:
-        """Return whether a request with so many writes needs a trial even if all of them are plain."""
-        return writes > 1 and writes * PLAIN_WRITE_NS > self.write_ns
 
 
 class TooCostly(CommandError):

@@ -14,9 +14,7 @@ thread of a long script (`must_end_in_thread`). Unlike a read, such a handler ma
 because no step of it changes the keyspace below its draft (D1 in `state.keyspace.draft`). The draft is then
 discarded.
 
-The cost of a plain write follows from its request (`add_requests`), except for some microseconds that depend
-on the stored values. A million times that is minutes. So once a request has run for long, its plain writes
-are measured, too (`run_plain`). Each of them is short, and need not be interrupted.
+The cost of a plain write follows from its request (`add_requests`), and its time is not measured.
 """
 
 from __future__ import annotations
@@ -47,7 +45,7 @@ from ironkv.state.commands.table import WRITE, Args, Command, Handler
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import slot_of
-from ironkv.state.types.packing import IMMUTABLE, UNPACKED_MEASURED, PackedValue
+from ironkv.state.types.packing import IMMUTABLE, PackedValue
 from ironkv.state.types.values import Value
 from ironkv.system import clock
 
@@ -55,8 +53,6 @@ POLL_S: Final = 0.001
 """Seconds of processor time from one reading of the process's size to the next."""
 DELETING_NS: Final = 10_000_000_000
 """Work that the arguments of plain deletes may always take, so that no setting refuses a DEL."""
-LONG_WORK_NS: Final = 10_000_000
-"""Work of a request from which its draft keeps only `UNPACKED_MEASURED` values unpacked."""
 
 _SPLIT: Final = "split it, or raise the setting"
 _IN_STEPS: Final = (
@@ -158,9 +154,7 @@ class WriteMeter(Struct):
     _is_tried_delete: bool = False
     """Whether the write that is running, or has run last, is a delete that is not plain."""
     _began_s: float = 0.0
-    """Processor time of its thread when that write began, or when plain writes were last counted."""
-    _plain_s: float = 0.0
-    """Seconds of the stopwatch in plain writes that `work` does not include yet."""
+    """Processor time of its thread when that write began."""
     _watched_s: float = 0.0
     """Seconds for which `must_end_in_thread` has seen that write running."""
     _end: BaseException | None = None
@@ -191,7 +185,6 @@ class WriteMeter(Struct):
             self._first_size = self.room.process_bytes()
             self._polls_at_s = self._began_s + POLL_S
         draft = db.keyspace
-        self._pack_early(draft)
         draft.limits = self.limits.of_writes
         try:
             try:
@@ -208,37 +201,6 @@ class WriteMeter(Struct):
         finally:
             draft.limits = None
             self._count_time()
-
-    def run_plain(self, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
-        """Run a plain write of a long request, and count its time. Raises its CommandError, and Refused."""
-        began_s = clock.stopwatch_s()
-        try:
-            self._pack_early(db.keyspace)
-            return command.handler(db, args, now_ms)
-        finally:
-            self._plain_s += clock.stopwatch_s() - began_s
-            if self._plain_s >= POLL_S:
-                self._count_plain_writes()
-
-    def _count_plain_writes(self) -> None:
-        """Add `_plain_s` to the work. Raises Refused.
-
-        Reading the processor time can take as long as a plain write, so these are timed by the stopwatch. The
-        stopwatch also runs while the thread waits. So no more counts than the thread has used meanwhile.
-        """
-        now_s = clock.cpu_s()
-        if self._first_size is None:
-            self._first_size = self.room.process_bytes()
-        self._is_tried_delete = False
-        self._began_s = max(self._began_s, now_s - self._plain_s)
-        self._plain_s = 0.0
-        self._count_time()
-        self._began_s = now_s
-
-    def _pack_early(self, draft: Keyspace) -> None:
-        """Pack what earlier writes have unpacked, while the clock runs. The replicas spend that time, too."""
-        if self.work > LONG_WORK_NS and len(draft.unpacked) > UNPACKED_MEASURED:
-            draft.pack_oldest()
 
     def _run_interruptibly(
         self, command: Command, handler: Handler, db: Database, args: Args, now_ms: int

@@ -543,12 +543,9 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     handler = command.handler
     before = draft.counters.changes
     meter = context.meter
-    if meter is not None:
-        if len(args) >= command.tried_from and command.needs_trial(args):
-            handler = partial(meter.run, command)
-            meter = None
-        elif context.is_in_thread:  # on the event loop, the whole script has only some milliseconds
-            handler = partial(meter.run_plain, command)
+    if meter is not None and len(args) >= command.tried_from and command.needs_trial(args):
+        handler = partial(meter.run, command)
+        meter = None
     context.has_written = True
     draft.applying = True
     draft.logged_form = None
