@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import re
+import time
 from pathlib import Path
 
 import pytest
+
+from ironkv.errors import CommandError
+from tests.state.commands.local import Local
 
 pytestmark = pytest.mark.lint
 
@@ -35,3 +39,12 @@ def test_no_pattern_has_a_possessive_group() -> None:
 @pytest.mark.parametrize("pattern", ["(?:a|b)*+", "(ab)++", "(?:ab)?+", "(?:ab){2,}+", "%b*+", "(?>a|ab)c"])
 def test_each_form_is_found(pattern: str) -> None:
     assert POSSESSIVE_GROUP.search(pattern)
+
+
+@pytest.mark.speed
+def test_long_number_with_a_wrong_end_is_refused_quickly() -> None:
+    """A score may come from a stranger. A pattern that backtracks would need seconds for this one."""
+    local = Local()
+    began_s = time.thread_time()
+    assert isinstance(local.do(f"ZADD z {'1' * 20_000}x member"), CommandError)
+    assert time.thread_time() - began_s < 0.2

@@ -11,10 +11,11 @@ Four terms recur:
     charge   The work and memory that a request adds to the account of its batch (`Cost`).
     credit   The bytes that writes may add before the memory must be measured again (`Proposals.credit`).
 
-Admission estimates the cost of a write from the request alone, never from the values of keys. For example:
+Admission estimates the cost of a write from the request, and never predicts what the write does. For example:
 
     SET k v            is `+plain`: the cost follows from the arguments. The write is charged and logged.
     SUNIONSTORE d a b  is short, but the sets may be huge. The write is charged, and its batch gets a trial.
+    SETBIT k 7 1       copies the string. It gets a trial only if the string is long, or may be by then.
     SET k <100 MB>     may not fit into the memory. If so, the write is tried alone, and is then logged,
                        refused, or made to wait for an eviction.
     HSET h f v         is plain, but may unpack the hash for good. So the number in flight is limited.
@@ -33,7 +34,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any, Final, NamedTuple, Protocol
 
 from ironkv.errors import (
@@ -75,6 +76,8 @@ ALONE_MAX: Final = 16
 """The same limit for writes that run on a draft by themselves, each of which may need a whole entry."""
 REPLY_BYTE_NS: Final = 8
 """Work that is charged for each byte of a deferred reply. So the replies of a batch take about 12 MB."""
+GROWTH_MAX: Final = 2 << 20
+"""Bytes of writes in flight up to which a value that is small now counts as small (`Command.small_form`)."""
 CREDIT_MAX: Final = 32 << 20
 """Maximum bytes that are admitted between two measurements of the memory."""
 RESERVED_MIN: Final = 8 << 20
@@ -331,7 +334,7 @@ class Admission:
             return refusal
         if command.runs_on_leader or command.uses_index:
             return Undecided.AS_SCRIPT
-        cost = self._cost_of(command, requests)
+        cost = self._cost_of(command, requests, index)
         if cost.work and self.must_wait(owner):
             return Undecided.WAIT
         if cost.work < ENTRY_WORK_NS and (cost.memory <= self._proposals.credit or self._has_credit(cost)):
@@ -359,7 +362,7 @@ class Admission:
                     return Invalid(complaint)
         return None
 
-    def _cost_of(self, command: Command, requests: list[Args]) -> Cost:
+    def _cost_of(self, command: Command, requests: list[Args], index: int) -> Cost:
         """Return the charge for requests of one write command.
 
         A short plain write, such as SET k v, is charged no work. So `must_wait` never holds up a pipeline of
@@ -374,11 +377,38 @@ class Admission:
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
         needs_trial = longest >= command.tried_from and any(map(command.needs_trial, requests))
         if needs_trial:
-            work += count * self._trial_ns
+            extra = self._memory_if_small(zip(repeat(command), requests, repeat(index)), memory)
+            if extra is None:
+                work += count * self._trial_ns
+            else:
+                memory += extra
+                needs_trial = False
         cost = Cost(work, memory, 0, needs_trial)
         for surcharge in self.surcharges:
             cost += surcharge.bound(command, requests)
         return cost
+
+    def _memory_if_small(self, writes: Iterable[tuple[Command, Args, int]], memory: int) -> int | None:
+        """Return the bytes that tried writes need beyond their charge `memory`, if all have a small form.
+
+        Return None if they need their trial. A small form sees only the applied value, so it does not count
+        behind writes that add much. In a transaction of 100,000 APPENDs to a new key, for example, each of
+        the last ones would copy 100 MB.
+        """
+        for batch in self._proposals.unresolved():
+            memory += batch.memory
+        extra = 0
+        for command, args, index in writes:
+            if command.small_form is None or len(args) >= LONG_REQUEST:
+                return None
+            try:
+                size = command.small_form(self._keyspace.database(index), args)
+            except CommandError:
+                return None
+            if size is None or memory + extra + size > GROWTH_MAX:
+                return None
+            extra += size
+        return extra
 
     def _has_credit(self, cost: Cost) -> bool:
         """Return whether a cost that exceeds the credit needs no memory, or fits into a new credit."""
@@ -395,7 +425,8 @@ class Admission:
         """
         if cost.needs_trial or not count:
             return cost
-        if not self._holds_unpacked(self._enlarging + count, cost.memory):
+        worst = cost.memory + (self._enlarging + count) * UNPACKED_BYTES
+        if worst > self._proposals.credit and not self._holds_unpacked(self._enlarging + count, cost.memory):
             # If the batch has a trial anyway, a measurement for each of its writes would gain nothing.
             if not self._proposals.open_batch.needs_trial:
                 self._measure()
@@ -462,7 +493,7 @@ class Admission:
         trial of this request alone can decide, usually because the request may not fit into the memory.
         """
         cost = FREE
-        needs_trial = False
+        tried = []
         writes = 0
         enlarging = 0
         reads = []
@@ -471,7 +502,8 @@ class Admission:
                 writes += 1
                 enlarging += command.enlarges
                 cost += cost_of_request(command, args)
-                needs_trial = needs_trial or command.needs_trial(args)
+                if command.needs_trial(args):
+                    tried.append((command, args, index))
                 for surcharge in self.surcharges:
                     cost += surcharge.bound(command, [args])
             else:
@@ -480,6 +512,10 @@ class Admission:
         # is refused only if the arguments alone exceed the limit. Otherwise a trial shows the cost.
         if cost.work > self.limits.write_ns:
             return self.refusal_for_length((command, args) for command, args, _ in commands)
+        extra = self._memory_if_small(tried, cost.memory) if tried else 0
+        needs_trial = extra is None
+        if extra:
+            cost += Cost(0, extra)
         if not self._has_room(cost):
             return None
         if enlarging and self._room.table != UNKNOWN and not needs_trial:
@@ -654,3 +690,6 @@ class Admission:
         """Charge the batch that is being prepared with the memory that a run on its draft has taken."""
         for batch in self._proposals.closed[:1]:  # none if this node has lost leadership meanwhile
             self._proposals.charge(batch, Cost(0, memory))
+        if memory > GROWTH_MAX:  # the writes behind that run may have been admitted for a small value
+            for batch in (*self._proposals.closed, self._proposals.open_batch):
+                self._proposals.charge(batch, Cost(needs_trial=batch.memory > 0))

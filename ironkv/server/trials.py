@@ -1,9 +1,10 @@
 """Trials: the leader runs a write on a draft, and logs it only if it has stayed within the limits.
 
 The cost of most commands depends on the data, and no estimate of it has held against every request. A wrong
-estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md). So only `+plain` writes are
-logged unseen. A batch with any other write waits until the whole log is applied. Its writes then run on a
-draft, in order and by the same code as on the replicas, and a `WriteMeter` measures those that are not plain.
+estimate was logged, and then stopped all nodes (docs/decisions/0062-trials.md). So only plain and small
+writes are logged unseen. A batch with any other write waits until the whole log is applied.
+Its writes then run on a draft, in order and by the same code as on the replicas, and a `WriteMeter` measures
+those that are not plain.
 Plain writes are tried, too, if they might fill the memory by making packed values too large
 (`Cost.enlarging`), or by making a hash table double.
 

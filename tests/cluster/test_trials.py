@@ -13,7 +13,7 @@ from tests.server.slow_writes import ENDED
 
 pytestmark = pytest.mark.system
 
-ENDLESS_APPEND = """
+ENDLESS_WRITE = """
 from ironkv.state.keyspace.database import Database
 
 def notify(database, event, key, *more, original=Database.notify):
@@ -27,9 +27,9 @@ Database.notify = notify
 
 
 def test_signal_ends_a_write_that_hangs(tmp_path: Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text(ENDLESS_APPEND)
+    (tmp_path / "sitecustomize.py").write_text(ENDLESS_WRITE)
     settings = {"limits": {"max_write_work_ms": 200}}
-    hanging = ("APPEND", "hangs", "x")
+    hanging = ("SETRANGE", "hangs", "1000000", "x")
     ways: list[list[tuple[str, ...]]] = [
         [hanging],
         [("MULTI",), ("INCR", "count"), hanging, ("EXEC",)],

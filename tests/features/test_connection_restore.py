@@ -88,7 +88,9 @@ def test_other_clients_are_served_between_searches_of_the_log(leader: VirtualNod
     client.ask("WATCH a")
     search = [b"IRONKV", b"WATCHED-SINCE", b"%d" % leader.core.term, b"%d" % leader.core.last_index, b"0"]
     requests = [restore_request([search]) if is_restored else search] * 100
+    leader.cluster.clock.tick_ns = 5_000_000
     leader.do(lambda: leader.server.loop.receive(client.connection, requests, 10_000))
+    assert client.connection.waits_for is not None
     first = client.take()
     assert len(first) < 50
     leader.cluster.advance(50)

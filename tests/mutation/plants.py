@@ -44,7 +44,7 @@ LINEAGES: Final = ("tests/modules/archive/test_restored_clusters.py",)
 COPIES: Final = ("tests/modules/archive/test_copies.py",)
 UPLOADS: Final = ("tests/modules/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
-COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
+COSTS: Final = ("tests/state/commands/test_write_memory.py", "tests/server/test_admission.py")
 FIELD_EXPIRY: Final = ("tests/state/types/test_field_expiry.py",)
 EQUAL_FORMS: Final = ("tests/state/test_equal_forms.py",)
 CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
@@ -2270,7 +2270,7 @@ PLANTS: Final = (
         "state/commands/arguments.py",
         r'rb"[+-]?(?:[0-9]++\.?+[0-9]*+|',
         r'rb"[+-]?(?:[0-9]+\.?[0-9]*|',
-        ROWS,
+        ("tests/test_regular_expressions.py",),
     ),
     Plant(
         "garbage: a list that is in use is taken apart",
@@ -2383,6 +2383,27 @@ PLANTS: Final = (
         "return size > SMALL_RECORD and ",
         "return False and ",
         ("tests/modules/feeds/test_memory.py",),
+    ),
+    Plant(
+        "a value counts as small behind writes that add much",
+        "server/admission.py",
+        "size is None or memory + extra + size > GROWTH_MAX",
+        "size is None",
+        ("tests/server/test_small_writes.py",),
+    ),
+    Plant(
+        "writes stay small behind a trial that has made their value large",
+        "server/admission.py",
+        "if memory > GROWTH_MAX:",
+        "if False:",
+        ("tests/server/test_small_writes.py",),
+    ),
+    Plant(
+        "the padding of a short string needs no memory",
+        "state/commands/costs/plain_forms.py",
+        "return new_length - length if",
+        "return 0 if",
+        ("tests/server/test_small_writes.py",),
     ),
     Plant(
         "writes that may unpack values for good get no trial",

@@ -265,7 +265,7 @@ def test_nothing_runs_behind_a_setting_that_fails_within_its_transaction(way: Wa
         replies = ask_past(
             way, obstacle, setting, caller, "MULTI", setting, "INCR a", "EXEC", "INCR {a}later"
         )
-        assert ("would take" in str(replies[-1]), caller.is_closed) == (True, True)
+        assert ("was ended" in str(replies[-1]), caller.is_closed) == (True, True)
     assert way.ask_leader("EXISTS {a}later") == [0]
 
 

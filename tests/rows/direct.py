@@ -72,6 +72,9 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
     if row.size_hint is not None:
         with suppress(CommandError):
             assert row.size_hint(db, args) >= 0
+    if row.small_form is not None:
+        with suppress(CommandError):
+            assert (row.small_form(db, args) or 0) >= 0
     if row.allocates is not None:
         with suppress(CommandError):
             cost = row.allocates(db, args)

@@ -26,3 +26,4 @@ def make_costly(
         return handler(db, args, now_ms)
 
     monkeypatch.setattr(row, "handler", costly)
+    monkeypatch.setattr(row, "small_form", None)

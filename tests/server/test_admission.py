@@ -5,12 +5,14 @@ from __future__ import annotations
 import random
 import sys
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import buffers, counted_memory, machine_memory, room
 from ironkv.server import admission
+from ironkv.server.budget import Budget
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace import slot_codec
@@ -175,18 +177,17 @@ def test_reads_of_a_transaction_end_at_the_limit_for_its_replies(leader: Virtual
     ask(client, "CLIENT NO-EVICT ON", "CONFIG SET maxmemory-clients 4mb")
     ask(client, ["SET", "k", random.Random(1).randbytes(MB // 2).hex()])
     *_, refused, count = ask(client, "MULTI", *[read, "INCR n"] * 20, "EXEC")[-1]
-    assert refused.startswith("-OOM")
+    assert str(refused).startswith("OOM the replies")
     assert count == 20
 
 
-@pytest.mark.parametrize("write", ["HGETEX h FIELDS 30" + " f" * 30, "SORT l" + " GET h*->f" * 30])
 def test_reply_that_repeats_a_value_needs_room_for_each_copy(
-    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, write: str
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10 * MB)
     client = leader.client()
-    ask(client, "CONFIG SET maxmemory 0", f"HSET h f {'v' * MB}", f"HSET h1 f {'v' * MB}", "RPUSH l 1")
-    assert str(ask(client, write)[0])[:4] == "-OOM"
+    ask(client, "CONFIG SET maxmemory 0", f"HSET h1 f {'v' * MB}", "RPUSH l 1")
+    assert str(ask(client, "SORT l" + " GET h*->f" * 30)[0])[:4] == "-OOM"
 
 
 def test_copies_close_the_batch(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -284,36 +285,7 @@ def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gaug
     assert gauge.bytes() <= LIMIT + MARGIN
 
 
-# -- short requests with a large result, and long lists of arguments
-
-
-LONG_NUMBERS = ["INCRBYFLOAT {} 1e4900", "INCREX {} BYFLOAT 0x1p16000"]
-
-
-@pytest.mark.sweep
-@pytest.mark.parametrize("write", LONG_NUMBERS)
-def test_numbers_with_thousands_of_digits_count_as_memory(
-    leader: VirtualNode, gauge: Gauge, write: str
-) -> None:
-    writes = [write.format(number) for number in range(2_900)]
-    assert "OOM" in str(ask(leader.client(), "MULTI", *writes, "EXEC")[-1])
-    assert gauge.bytes() == 0
-
-
-@pytest.mark.nightly  # each node computes thousands of such numbers
-@pytest.mark.parametrize("write", LONG_NUMBERS)
-def test_pipeline_of_numbers_with_thousands_of_digits_stays_within_the_margin(
-    leader: VirtualNode, gauge: Gauge, write: str
-) -> None:
-    writes = [write.format(number) for number in range(2_900)]
-    assert str(ask(leader.client(), *writes)[-1]).startswith("-OOM")
-    assert gauge.bytes() <= LIMIT + MARGIN
-
-
-@pytest.mark.parametrize("write", ["INCRBYFLOAT {} 1.5e-05", "HINCRBYFLOAT h {} 0.25"])
-def test_ordinary_numbers_are_not_charged_as_long_ones(leader: VirtualNode, gauge: Gauge, write: str) -> None:
-    replies = ask(leader.client(), "MULTI", *(write.format(number) for number in range(4_000)), "EXEC")
-    assert {type(reply) for reply in replies[-1]} == {bytes}
+# -- long lists of arguments
 
 
 def test_long_delete_is_never_refused(leader: VirtualNode) -> None:
@@ -326,12 +298,14 @@ def test_long_delete_is_never_refused(leader: VirtualNode) -> None:
 @pytest.mark.parametrize("lines", ["COMMAND INFO get", "AUTH nobody wrong", "KEYS *", "MULTI;KEYS *;EXEC"])
 def test_pipeline_pauses_for_other_clients_by_its_measured_time(leader: VirtualNode, lines: str) -> None:
     requests = lines.split(";") * 10
-    leader.cluster.clock.tick_ns = 20_000_000
-    client = leader.client().send(*requests)
-    leader.server.clients.flush()
-    first = client.take()
-    assert 0 < len(first) < len(requests)
-    assert len(first + ask(client, "PING")) == len(requests) + 1
+    client = leader.client()
+    leader.server.reads.budget = Budget(leader.group)  # that of a virtual node ignores the time
+    kind = type(client.connection)
+    for tick_ns, pauses in ((0, False), (20_000_000, True)):
+        leader.cluster.clock.tick_ns = tick_ns
+        with mock.patch.object(kind, "suspend", autospec=True, side_effect=kind.suspend) as suspend:
+            assert len(ask(client, *requests)) == len(requests)
+        assert any(isinstance(call.args[1], Budget) for call in suspend.call_args_list) is pauses
 
 
 @pytest.mark.parametrize(
@@ -366,6 +340,7 @@ def test_leader_sends_busy_heartbeats_while_a_draft_runs_a_write(
 ) -> None:
     heartbeats: list[bool] = []
     monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
+    monkeypatch.setattr(TABLE[b"APPEND"], "small_form", None)
     monkeypatch.setattr(DraftDatabase, "find", lambda *_: signal(leader, sys._getframe(), 5.0) and None)
     assert ask(leader.client(), *sent) == [1] * len(sent)
     assert heartbeats

@@ -81,6 +81,7 @@ def test_faulty_write_is_never_logged(
             continue
         with monkeypatch.context() as patch:
             patch.setattr(row, "handler", faulty(node, fault))
+            patch.setattr(row, "small_form", None)
             client = node.client().raw(b"".join(map(encode, WAYS[way](requests[row]))))
             other.raw(encode(INNOCENT))
             cluster.advance(30)

@@ -153,17 +153,8 @@ def test_slow_plain_writes_end_the_entry_of_a_trial(
 ) -> None:
     make_costly(monkeypatch, node, "LPOP", ms=60)
     before = node.core.last_index
-    assert node.client().ask(*["LPOP l", "RPOP l"] * 6, "APPEND a x") == [None] * 12 + [1]
+    assert node.client().ask(*["LPOP l", "RPOP l"] * 6, "SUNIONSTORE a b") == [None] * 12 + [0]
     assert node.core.last_index - before >= 3
-
-
-def test_slow_plain_writes_end_a_tried_transaction(
-    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    make_costly(monkeypatch, node, "LPOP", ms=1_000)
-    client = node.client()
-    assert "max_write_work_ms" in client.ask("MULTI", *["LPOP l"] * 20, "APPEND a x", "EXEC")[-1]
-    assert client.ask("EXISTS a") == [0]
 
 
 def test_restore_makes_no_block_in_which_a_plain_xdel_would_be_slow(

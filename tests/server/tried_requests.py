@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
-from ironkv.state.commands.table import NEVER, WRITE, Args, Command, every, find
+from ironkv.state.commands.table import LONG_REQUEST, NEVER, WRITE, Args, Command, every, find
 from tests.modules.feeds.trials import TRIALS, Trial
 from tests.rows.data import Data
 from tests.rows.requests import Requests
@@ -17,9 +17,10 @@ _STREAM: Final = "XADD @a 1-0 f x & XGROUP CREATE @a g 0 & XREADGROUP GROUP g c 
 _INDEX: Final = "HSET @a f 1 & FT.CREATE i PREFIX 1 @a SCHEMA f TAG & FT.ALIASADD alias i"
 _TEXTS: Final = {
     "SET @a 10": "SET @a 1 IFDNE 0123456789abcdef",
-    "RPUSH @a 1 2": "LPOP @a 1000; RPOP @a 1000",
+    "RPUSH @a 1 2": "LPOP @a 1000; RPOP @a 1000; LMPOP 1 @a LEFT COUNT 99; BLMPOP 1 1 @a LEFT COUNT 99",
     "SADD @a x y": "SPOP @a 99",
-    "ZADD @a 1 x": "ZPOPMIN @a 99; ZPOPMAX @a 99",
+    "ZADD @a 1 x": "ZPOPMIN @a 99; ZPOPMAX @a 99; ZMPOP 1 @a MIN COUNT 99; BZMPOP 1 1 @a MIN COUNT 99",
+    "PFADD @a x": "PFADD @a" + " y" * LONG_REQUEST,
     _STREAM: """
         XADD @a DELREF MAXLEN 1 * f y; XTRIM @a MAXLEN 0 DELREF; XDELEX @a DELREF IDS 1 1-0;
         XREADGROUP GROUP g d STREAMS @a >""",

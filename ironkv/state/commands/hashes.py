@@ -171,7 +171,9 @@ def parse_float_amount(args: Args) -> tuple[int, int]:
     return amount
 
 
-@command("HINCRBYFLOAT", 4, Route.WRITE, "write denyoom fast @hash", keys=ONE_KEY, check=parse_float_amount)
+@command(
+    "HINCRBYFLOAT", 4, Route.WRITE, "write denyoom fast @hash +plain", keys=ONE_KEY, check=parse_float_amount
+)
 def hincrbyfloat(db: Database, args: Args, now_ms: int) -> Reply:
     """HINCRBYFLOAT key field increment."""
     amount = parse_float_amount(args)

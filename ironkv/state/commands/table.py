@@ -11,10 +11,10 @@ Every fact about a command is a field of its row, or one of its `traits`. No oth
 The documentation of the commands is in `command_docs.json`, which `command_info` reads.
 
 The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `size_hint`,
-`tried_when` and `allocates`. A hook must handle every request that has the right number of arguments, whether
-or not `check` has seen the request. Gates look for keys before any check, and scripts and migrations have
-checks of their own. For a malformed request, `fills`, `tried_when` and `key_flags_of` return any value of
-their type, and the other hooks may raise CommandError. `tests/rows` holds every row to this rule.
+`tried_when`, `small_form` and `allocates`. A hook must handle every request that has the right number of
+arguments, whether or not `check` has seen the request. Gates look for keys before any check, and scripts and
+migrations have checks of their own. For a malformed request, `fills`, `tried_when` and `key_flags_of` return
+any value of their type, and the other hooks may raise CommandError. `tests/rows` holds each row to this rule.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from ironkv.state.types.value_types import VALUE_TYPES
 
 if TYPE_CHECKING:
     from ironkv.state.commands.arguments import Expiry
-    from ironkv.state.commands.costs.model import Allocation, SizeHint
+    from ironkv.state.commands.costs.model import Allocation, SizeHint, SmallForm
     from ironkv.state.keyspace.keyspace import Keyspace
 
 log = logging.getLogger(__name__)
@@ -200,6 +200,7 @@ class Command(Traits):
         "shard_refusal",
         "size_hint",
         "slow_from",
+        "small_form",
         "subcommands",
         "takes_memory",
         "timed",
@@ -324,6 +325,8 @@ class Command(Traits):
         """WRITE: number of arguments from which a request may need a trial (`server.trials`)."""
         self.tried_when: Callable[[Args], bool] | None = None
         """Returns whether such a request needs the trial. None if all do."""
+        self.small_form: SmallForm | None = None
+        """WRITE: finds the requests that admission spares their trial (`costs.plain_forms`)."""
         self.allocates: Allocation | None = None
         """WRITE: returns the memory that a trial would notice too late or never (`costs.allocations`)."""
         self.takes_memory = self.adds_data or (names_keys and not (self.deletes or self.never_grows))
@@ -356,7 +359,7 @@ class Command(Traits):
         return no_room is not None and self.adds_data and not (self.runs_lua and no_room is OUT_OF_MEMORY)
 
     def needs_trial(self, args: Args) -> bool:
-        """Return whether the leader must run a request of this write on a draft before logging it."""
+        """Return whether a request of this write is measured on a draft. A `small_form` may need no draft."""
         return len(args) >= self.tried_from and (self.tried_when is None or self.tried_when(args))
 
     def verify(self, args: Args, keyspace: Keyspace) -> None:
@@ -536,6 +539,17 @@ def tried_when(*names: str, minimum: int) -> Callable[[Callable[[Args], bool]], 
             command.tried_from = minimum
             command.tried_when = is_tried
         return is_tried
+
+    return enter
+
+
+def small_form_of(*names: str) -> Callable[[SmallForm], SmallForm]:
+    """Add the function that is `Command.small_form` for these writes."""
+
+    def enter(small_form: SmallForm) -> SmallForm:
+        for command in map(_named, names):
+            command.small_form = small_form
+        return small_form
 
     return enter
 

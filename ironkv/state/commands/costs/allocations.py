@@ -12,14 +12,12 @@ data exceed the margin of `maxmemory` until the next measurement.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from ironkv.state.commands.admin.memory import SAMPLES, footprint
-from ironkv.state.commands.arguments import FLOAT_TEXT_MAX, STRING_MAX
+from ironkv.state.commands.arguments import STRING_MAX
 from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost, stored
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.strings.bitfields import parse_bitfield
@@ -28,14 +26,10 @@ from ironkv.state.commands.strings.strings import parse_setrange
 from ironkv.state.commands.table import Args, allocation_of
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb.extent import extent
-from ironkv.state.types.field_expiry import ExpiringHash
-from ironkv.state.types.hashes import Hash
-from ironkv.state.types.packing import ELEMENTS_MAX, readable
+from ironkv.state.types.packing import ELEMENTS_MAX
 from ironkv.state.types.stream_blocks import ID_MAX
 from ironkv.state.types.stream_groups import PENDING_BYTES
 from ironkv.state.types.streams import Stream
-
-_has_few_digits: Final = re.compile(rb"[-+.0-9]{0,40}(?:[eE][-+]?[0-9]{1,2})?").fullmatch
 
 
 def _length(db: Database, key: bytes) -> int:
@@ -46,12 +40,19 @@ def _length(db: Database, key: bytes) -> int:
 # -- one huge allocation
 
 
-def _end_of_range(args: Args) -> int:
+def end_of_bit(args: Args) -> int:
+    """Return the length to which SETBIT pads its string. Raises CommandError."""
+    return (parse_setbit(args)[0] >> 3) + 1
+
+
+def end_of_range(args: Args) -> int:
+    """Return the same for SETRANGE."""
     end = parse_setrange(args) + len(args[3])
     return end if args[3] and end <= STRING_MAX else 0
 
 
-def _end_of_fields(args: Args) -> int:
+def end_of_fields(args: Args) -> int:
+    """Return the same for BITFIELD."""
     return max((step.field.end for step in parse_bitfield(args) if step.name != b"GET"), default=0)
 
 
@@ -64,9 +65,9 @@ def _padding(end_of: Callable[[Args], int], db: Database, args: Args) -> Cost:
     return Cost(0, end - length, 2 * end) if end > length else Cost(0, 0, 2 * length)
 
 
-allocation_of("SETRANGE")(partial(_padding, _end_of_range))
-allocation_of("SETBIT")(partial(_padding, lambda args: (parse_setbit(args)[0] >> 3) + 1))
-allocation_of("BITFIELD")(partial(_padding, _end_of_fields))
+allocation_of("SETRANGE")(partial(_padding, end_of_range))
+allocation_of("SETBIT")(partial(_padding, end_of_bit))
+allocation_of("BITFIELD")(partial(_padding, end_of_fields))
 allocation_of("APPEND")(lambda db, args: Cost(0, 0, _length(db, args[1])))
 
 
@@ -90,22 +91,6 @@ def _restore(db: Database, args: Args) -> Cost:
 
 
 # -- growth in place
-
-
-@allocation_of("HEXPIRE", "HEXPIREAT", "HPEXPIRE", "HPEXPIREAT", "HSETEX", "HGETEX")
-def _field_deadlines(db: Database, args: Args) -> Cost:
-    """Count the deadlines, and the structure of a small hash, which is no longer packed once it has one."""
-    value = stored(db, args[1])
-    length = 0 if value is None or type(value) in (bytes, ExpiringHash) else len(value)
-    return Cost(0, WORD_BYTES * (len(args) + (length if length <= ELEMENTS_MAX else 0)))
-
-
-@allocation_of("HINCRBYFLOAT")
-def _long_number(db: Database, args: Args) -> Cost:
-    """Count a sum with thousands of digits. A short increment can stand for that many: `1e4900`."""
-    value = readable(stored(db, args[1]))
-    texts = args[3], (isinstance(value, Hash) and value.get(args[2])) or b""
-    return FREE if all(map(_has_few_digits, texts)) else Cost(0, FLOAT_TEXT_MAX)
 
 
 @allocation_of("XREADGROUP")

@@ -1,15 +1,34 @@
-"""Plain forms: the options with which a `+plain` write must be tried after all, and the work of the others.
+"""Plain forms: which requests of a write are logged without a trial, where its row alone does not tell.
 
-Each function looks only at the request. It must handle any request with the right number of arguments.
+    tried_when      A `+plain` write needs a trial after all with some options, such as a large count.
+    small_form_of   A tried write needs none if both the request and the present value are small.
+
+Each function must handle any request with the right number of arguments. A small form may raise CommandError.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from ironkv.state.commands.table import Args, cost_of_arguments, tried_when
+from ironkv.state.commands.costs.allocations import end_of_bit, end_of_fields, end_of_range
+from ironkv.state.commands.costs.model import stored
+from ironkv.state.commands.costs.stream_estimates import REPLY_WORD_BYTES
+from ironkv.state.commands.streams.stream_claims import parse_xautoclaim
+from ironkv.state.commands.streams.stream_reads import parse_read
+from ironkv.state.commands.table import LONG_REQUEST, Args, cost_of_arguments, small_form_of, tried_when
+from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
+from ironkv.state.types.stream_groups import PENDING_BYTES
+from ironkv.state.types.streams import Stream
 
+SHORT_STRING: Final = 128 << 10
+"""Bytes of a string up to which a write may copy it without a trial."""
+SHORT_LIST: Final = 1_024
+"""Elements of a list up to which a write may search it without a trial."""
+FEW_ENTRIES: Final = 100
+"""Entries of a stream that a write may deliver without a trial."""
 SLOTS_NS: Final = 1_000_000
 """Work for a pass over all slots of a database."""
 
@@ -37,8 +56,70 @@ def _asks_groups(args: Args) -> bool:
 # list then take 9 kB instead of 2 kB. So only a count below 10 is plain.
 tried_when("LPOP", "RPOP", "SPOP", "ZPOPMIN", "ZPOPMAX", minimum=3)(lambda args: len(args[2]) > 1)
 
+
+@tried_when("LMPOP", "BLMPOP", "ZMPOP", "BZMPOP", minimum=6)
+def _pops_many(args: Args) -> bool:
+    return args[-2].upper() == b"COUNT" and len(args[-1]) > 1
+
+
+# Each element is hashed in Python, and may rewrite a sparse HyperLogLog.
+tried_when("PFADD", minimum=LONG_REQUEST)(lambda args: True)
+
 cost_of_arguments(4_000, "GEOADD")
 cost_of_arguments(5_000, "XACK", "XDEL")
 cost_of_arguments(3 * SLOTS_NS, "FLUSHDB")
 cost_of_arguments(48 * SLOTS_NS, "FLUSHALL")
 cost_of_arguments(2 * SLOTS_NS, "SWAPDB")
+
+
+# -- small forms
+
+
+def _short_string(end_of: Callable[[Args], int], db: Database, args: Args) -> int | None:
+    """Return the padding of a write that changes a short string up to some byte."""
+    value = stored(db, args[1])
+    length = len(value) if type(value) is bytes else 0
+    new_length = max(length, end_of(args))
+    return new_length - length if new_length <= SHORT_STRING else None
+
+
+small_form_of("APPEND")(partial(_short_string, lambda args: 0))
+small_form_of("SETRANGE")(partial(_short_string, end_of_range))
+small_form_of("SETBIT")(partial(_short_string, end_of_bit))
+small_form_of("BITFIELD")(partial(_short_string, end_of_fields))
+
+
+@small_form_of("LREM", "LINSERT")
+def _short_list(db: Database, args: Args) -> int | None:
+    value = stored(db, args[1])
+    return 0 if value is None or len(value) <= SHORT_LIST else None
+
+
+def _few_entries(db: Database, keys: list[bytes], count: int | None) -> int | None:
+    """Return the bytes of `count` delivered entries of each stream: as pending entries, and in the reply."""
+    if count is None or count > FEW_ENTRIES:
+        return None
+    size = 0
+    for key in keys:
+        stream = stored(db, key)
+        size += PENDING_BYTES
+        if type(stream) is Stream:
+            size += stream.entries.bytes_max + REPLY_WORD_BYTES * stream.entries.words_max
+    return count * size
+
+
+@small_form_of("XREADGROUP")
+def _reads_few(db: Database, args: Args) -> int | None:
+    request = parse_read(args)
+    if request.claim_ms is not None:  # it searches all pending entries
+        return None
+    return _few_entries(db, request.keys, request.maximum)
+
+
+@small_form_of("XAUTOCLAIM")
+def _claims_few(db: Database, args: Args) -> int | None:
+    _, _, maximum, _ = parse_xautoclaim(args)
+    return _few_entries(db, args[1:2], maximum)
+
+
+small_form_of("XCLAIM")(lambda db, args: _few_entries(db, args[1:2], len(args) - 5))

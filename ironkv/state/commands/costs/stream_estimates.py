@@ -11,6 +11,9 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.stream_blocks import ID_MAX, Id
 from ironkv.state.types.streams import Stream
 
+REPLY_ENTRY_BYTES: Final = 300
+REPLY_WORD_BYTES: Final = 50
+"""Memory in a reply for an entry, and for a field or a value, without their text."""
 FEW: Final = 1_000
 """Number of entries up to which all of them count, because finding the range would cost more."""
 
@@ -26,7 +29,7 @@ def reply_bytes(stream: Stream, first: Id, last: Id, maximum: int | None) -> int
     if size > 16 << 20:
         size = min(size, entries.weight())
         words = min(words, size)
-    return 300 * count + 50 * words + size
+    return REPLY_ENTRY_BYTES * count + REPLY_WORD_BYTES * words + size
 
 
 def unread_bytes(db: Database, args: Args) -> int:

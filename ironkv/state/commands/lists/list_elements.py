@@ -127,7 +127,7 @@ def lpos(db: Database, args: Args, now_ms: int) -> Reply:
 # -- changing
 
 
-@command("LSET", 4, Route.WRITE, "write denyoom @list +heavy", keys=ONE_KEY, key_flags="RW update")
+@command("LSET", 4, Route.WRITE, "write denyoom @list +heavy +plain", keys=ONE_KEY, key_flags="RW update")
 def lset(db: Database, args: Args, now_ms: int) -> Reply:
     """Replace an element: LSET key index element."""
     items = list_at(db, args[1])

@@ -181,7 +181,7 @@ def parse_lmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "LMPOP",
     -4,
     Route.WRITE,
-    "write movablekeys @list +deletes +heavy +counts_changes",
+    "write movablekeys @list +deletes +heavy +counts_changes +plain",
     key_specs="1 keynum 0 1 1: RW access delete",
     check=parse_lmpop,
     find_keys=numbered_keys(1),

@@ -298,7 +298,7 @@ def parse_zmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "ZMPOP",
     -4,
     Route.WRITE,
-    "write movablekeys @sortedset +deletes +heavy +counts_changes",
+    "write movablekeys @sortedset +deletes +heavy +counts_changes +plain",
     key_specs="1 keynum 0 1 1: RW access delete",
     check=parse_zmpop,
     find_keys=numbered_keys(1),

@@ -90,7 +90,7 @@ def _key_flags_of_delex(args: Args) -> str:
     "DELEX",
     -2,
     Route.WRITE,
-    "write fast @string +deletes +counts_changes",
+    "write fast @string +deletes +counts_changes +plain",
     keys=ONE_KEY,
     key_flags="RW delete variable_flags",
     key_flags_of=_key_flags_of_delex,

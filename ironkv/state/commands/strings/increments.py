@@ -70,7 +70,9 @@ def _add(db: Database, key: bytes, amount: int) -> int:
     return total
 
 
-@command("INCRBYFLOAT", 3, Route.WRITE, "write denyoom fast @string", keys=ONE_KEY, check=parse_float_amount)
+@command(
+    "INCRBYFLOAT", 3, Route.WRITE, "write denyoom fast @string +plain", keys=ONE_KEY, check=parse_float_amount
+)
 def incrbyfloat(db: Database, args: Args, now_ms: int) -> Reply:
     """Add a floating-point number: INCRBYFLOAT key increment."""
     key = args[1]

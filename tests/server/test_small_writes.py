@@ -1,0 +1,69 @@
+"""Everyday writes run once. The same commands keep their trial for a large value, count or offset."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from ironkv.features.memory import machine_memory
+from ironkv.state.commands.costs.write_meter import WriteMeter
+from tests.node.virtual import Client, Maker
+
+ONCE = """
+PFADD p a; APPEND s x; DELEX s IFEQ y; INCREX n; INCRBYFLOAT n 1.5; HINCRBYFLOAT h f 1.5;
+HEXPIRE h 99 FIELDS 1 f; HPEXPIRE h 99999 FIELDS 1 f; HEXPIREAT h 9999999999 FIELDS 1 f;
+HPEXPIREAT h 9999999999999 FIELDS 1 f; HGETEX h EX 99 FIELDS 1 f; HSETEX h EX 99 FIELDS 1 f 1;
+LINSERT l BEFORE a b; LREM l 1 b; LSET long 500 b; LMPOP 1 long LEFT; BLMPOP 1 1 long LEFT COUNT 5;
+ZMPOP 1 z MIN; BZMPOP 1 1 z MIN; XREADGROUP GROUP g c COUNT 100 STREAMS x >; XCLAIM x g d 0 1;
+XAUTOCLAIM x g d 0 0; SETBIT s 1000000 1; SETRANGE s 5 x; BITFIELD s INCRBY u8 0 1
+"""
+TRIED = """
+APPEND large x; SETBIT large 1 1; SETBIT s 9000000 1; SETRANGE t 900000 x; BITFIELD u SET u8 9000000 1;
+LREM long 1 a; LINSERT long BEFORE a b; LMPOP 1 long LEFT COUNT 100; XREADGROUP GROUP g c STREAMS x >;
+XREADGROUP GROUP g c COUNT 1000 STREAMS x >; XAUTOCLAIM x g d 0 0 COUNT 1000
+"""
+
+
+@pytest.fixture
+def client(make_cluster: Maker) -> Client:
+    client = make_cluster(1).boot().elect().client()
+    client.ask("RPUSH l a", "RPUSH long" + " a" * 2_000, "ZADD z 1 a 2 b 3 c 4 d", "SETRANGE large 200000 x")
+    client.ask("XADD x 1 f v", "XGROUP CREATE x g 0")
+    return client
+
+
+def tried_among(client: Client, *lines: str) -> int:
+    """Send requests that must succeed, and return how many writes the leader has measured."""
+    with mock.patch.object(WriteMeter, "run", autospec=True, side_effect=WriteMeter.run) as run:
+        client.send(*lines).node.cluster.advance(50)
+    replies = client.take()
+    assert len(replies) == len(lines)
+    assert not any(isinstance(reply, str) for reply in replies), replies
+    return run.call_count
+
+
+@pytest.mark.parametrize(("lines", "count"), [(ONCE, 0), (TRIED, 1)], ids=["once", "tried"])
+def test_only_large_forms_are_tried(client: Client, lines: str, count: int) -> None:
+    for line in map(str.strip, lines.split(";")):
+        assert tried_among(client, line) == count, line
+        assert tried_among(client, "MULTI", line, "EXEC") == count, line
+
+
+def test_value_that_a_transaction_makes_large_is_not_small(client: Client) -> None:
+    assert tried_among(client, "MULTI", *["APPEND k " + "x" * 100_000] * 30, "EXEC") == 30
+
+
+def test_value_that_an_earlier_entry_makes_large_is_not_small(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.replication.proposals.ENTRY_COMMANDS", 1)
+    assert tried_among(client, "SETBIT k 30000000 1", "SETBIT k 1 1", "SETBIT k 2 1") == 3
+
+
+def test_padding_of_short_strings_needs_room(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 500_000)
+    client.node.server.admission.forget()
+    client.send("MULTI", *(f"SETBIT {number} 800000 1" for number in range(10)), "EXEC")
+    client.node.cluster.advance(50)
+    assert "OOM" in client.take()[-1]
