@@ -25,7 +25,9 @@ PUSH: Final = ord(">")
 OK: Final = b"+OK\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 UNKNOWN: Final = errors.OutcomeUnknown(errors.UNKNOWN).wire
-NO_LEADER: Final = b"-CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable\r\n"
+NO_LEADER: Final = (
+    b"-CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable, or their disks are full\r\n"
+)
 NOAUTH: Final = b"-NOAUTH Authentication required.\r\n"
 NOT_INSIDE: Final = b"-ERR Command not allowed inside a transaction\r\n"
 DENIED: Final = (

@@ -31,6 +31,8 @@ AGAIN: Final = 1.1
 """Factor on the reserve and the quota that ends a refusal, so that a node does not switch back and forth."""
 JOURNAL_SHARE: Final = 0.2
 """Fraction of a node's space that is set aside for the journal."""
+FRAGMENTATION: Final = 1.1
+"""Factor on the size of a snapshot, for the free pages between its records that are too few for another."""
 GROWTH_MIN: Final = 1 << 20
 """Fewest bytes of new entries for which a snapshot is taken early."""
 OVERDRAFT: Final = 8 << 20
@@ -154,12 +156,16 @@ class DiskUsage(NamedTuple):
         return max(0, int(self.space * JOURNAL_SHARE))
 
     @property
+    def per_snapshot(self) -> int:
+        return int((self.saved + self.unsaved) * FRAGMENTATION)
+
+    @property
     def spare(self) -> int:
         """Space that is left beside the journal and two snapshots; negative if they do not fit.
 
         Both count with the unsaved data, because the snapshot after the next one must fit, too.
         """
-        snapshots = 2 * (self.saved + self.unsaved)
+        snapshots = 2 * self.per_snapshot
         with_file = snapshots + self.journal_used + self.journal_free
         with_share = ceil(snapshots / (1 - JOURNAL_SHARE))
         return self.space - max(with_file, with_share)
@@ -183,7 +189,7 @@ class DiskUsage(NamedTuple):
     def snapshots_max(self) -> int:
         """Number of snapshots that can be kept beside the next one."""
         spare = max(0, int(self.spare * (1 - JOURNAL_SHARE)))
-        return 1 + spare // max(self.saved + self.unsaved, 1)
+        return 1 + spare // max(self.per_snapshot, 1)
 
     def with_entry(self, size: int) -> DiskUsage:
         """Return the usage after an entry with `size` bytes of new data."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -93,6 +94,21 @@ def test_deletes_free_space_although_the_snapshots_have_no_free_pages(disk: Path
         with node.connect(30) as client:
             client.call("DEL", *(f"key{number}" for number in range(20, count)))
         wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
+
+
+def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(disk: Path, node: Node) -> None:
+    """The entries of COPY are short, so only a snapshot shows how much data they have added."""
+    copies = [f"copy{number}" for number in range(600)]
+    with node.connect(30) as client:
+        client.call("SET", "original", os.urandom(100_000))
+        client.pipeline([("COPY", "original", copy) for copy in copies])
+        for _ in range(4):
+            with pytest.raises(ErrorReply, match=r"no room|in progress"):
+                client.call("SAVE")
+        wait_for(lambda: not takes_writes(node), "it refuses new data")
+        assert shutil.disk_usage(disk).free >= RESERVE_MB << 20
+        client.call("DEL", *copies[100:])
+    wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
 
 
 def test_write_too_large_for_the_disk_is_refused_and_blocks_no_client(disk: Path, node: Node) -> None:

@@ -65,12 +65,12 @@ def holding(saved_mb: int, unsaved_mb: int = 0, journal_mb: int = 100) -> DiskUs
 @pytest.mark.parametrize(
     ("usage", "is_refused"),
     [
-        (holding(399), False),
-        (holding(401), True),
-        (holding(350, 49), False),
-        (holding(350, 51), True),
-        (holding(299, journal_mb=400), False),
-        (holding(301, journal_mb=400), True),
+        (holding(363), False),
+        (holding(364), True),
+        (holding(314, 49), False),
+        (holding(314, 51), True),
+        (holding(272, journal_mb=400), False),
+        (holding(273, journal_mb=400), True),
     ],
 )
 def test_data_is_refused_while_the_next_snapshot_still_fits(
@@ -93,13 +93,13 @@ def test_compaction_is_advised_only_if_the_journal_has_the_missing_space(disk: D
 
 
 def test_older_snapshots_give_way_to_the_next_one() -> None:
-    assert [holding(saved).snapshots_max for saved in (150, 250, 390, 500)] == [4, 2, 1, 1]
+    assert [holding(saved).snapshots_max for saved in (140, 230, 360, 500)] == [4, 2, 1, 1]
 
 
 def test_a_large_entry_must_fit_into_the_snapshots_unless_it_deletes(disk: DiskSpace) -> None:
-    assert disk.for_entry(90 * MB, holding(300), refusing=False) is None
+    assert disk.for_entry(60 * MB, holding(300), refusing=False) is None
     assert "missing" in str(disk.for_entry(150 * MB, holding(300), refusing=False))
-    assert disk.for_entry(2 * MB, holding(400), refusing=False) is None
+    assert disk.for_entry(2 * MB, holding(363), refusing=False) is None
     assert disk.for_entry(50 * MB, holding(410), refusing=True) is None
 
 
