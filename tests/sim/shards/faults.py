@@ -299,7 +299,7 @@ class Faults:
             yield self._chance.uniform(0, 30)
             replies = yield from machine.ask([b"READONLY"], [b"GET", b"a"], [b"SET", b"a", b"1"])
             for reply in (replies or ())[1:]:
-                is_refused = str(reply).startswith(("CLUSTERDOWN", "LOADING"))
+                is_refused = str(reply).startswith(("CLUSTERDOWN", "LOADING", "MISCONF"))
                 must(is_refused, f"{machine.name} answers {reply!r} after its shard has lost all disks")
 
     def _snapshot(self, machine: Machine) -> None:

@@ -28,6 +28,7 @@ from tests.sim.checks import Violation, must
 from tests.sim.whole import (
     administration,
     documents,
+    full_disks,
     lifecycle,
     marked,
     relocation,
@@ -254,6 +255,9 @@ class Cluster:
         """Whether the nodes scrub their files, and records of running nodes are damaged."""
         if self.has_decay:
             self.knobs.draw_for_scrubbing()
+        may_fill = not (self.is_serial or self.is_feed_history) and seed not in seeds.WITHOUT_FULL_DISKS
+        self.has_full_disks = may_fill and self.knobs.chance("full disks").random() < 0.2
+        """Whether `full_disks` adds its troubles. Operators then prefer to remove voters."""
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
@@ -555,6 +559,8 @@ class Cluster:
                 self.world.after(300, self.serial.go_on)
             if self.has_decay:
                 self.world.after(600, Decay(self).go_on)
+            if self.has_full_disks:
+                self.world.after(900, lambda: full_disks.go_on(self))
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
             if self.searches is not None:

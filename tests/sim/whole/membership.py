@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 REFUSALS = (
     "ERR", "NOTLEADER", "CLUSTERDOWN", "LOADING", "UNKNOWN", "TRYAGAIN", "MOVED", "BUSY", "LIMITED",
-    "READONLY",
+    "READONLY", "MISCONF",
 )  # fmt: skip
 
 
@@ -54,6 +54,8 @@ class Operator(Caller):
         cluster = self.cluster
         chance = self.cluster.chance
         now = cluster.checks.configurations[-1][1]
+        if cluster.has_full_disks and len(now.voters) > 1 and chance.random() < 0.8:
+            return [b"REMOVE", chance.choice(sorted(now.voters)).encode()]
         what = chance.choice(("ADD", "ADD", "PROMOTE", "REMOVE", "REMOVE", "TRANSFER"))
         if what == "REMOVE" and len(now.voters) <= 3 and chance.random() < 0.8:
             what = "ADD"  # three voters tolerate the loss of one: have fewer only rarely

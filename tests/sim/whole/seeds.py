@@ -47,3 +47,5 @@ WITHOUT_DECAY: Final = frozenset(FAILED[: FAILED.index(15) + 1])
 """Seeds that failed before records of running nodes were damaged."""
 WITH_SINGLE_CLOCK_STEPS: Final = frozenset(FAILED[: FAILED.index(15) + 1])
 """Seeds that failed before several clocks were set at once, and before runs drew `knobs.OF_CLOCKS`."""
+WITHOUT_FULL_DISKS: Final = frozenset(FAILED[: FAILED.index(15) + 1])
+"""Seeds that failed before runs had the troubles of `full_disks`."""
