@@ -83,7 +83,6 @@ class PeerEvents(LinkEvents):
             return group.skips.allows(peer, content.messages, group.driver.core)
         except Fault as fault:
             group.scheduler.fail(fault)
-            return False
 
     def on_busy_heartbeat(self, peer: str, term: int) -> None:
         if not self._group.loading:
