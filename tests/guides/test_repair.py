@@ -161,13 +161,14 @@ def is_busy(node: Node) -> bool:
 
 @pytest.mark.slow
 def test_scripts_that_hang(cluster: Cluster) -> None:
+    section = Section("repair.md", "Scripts that hang or crash", cluster.directory)
     leader = cluster.wait_for_leader()
     with leader.connect() as operator, socket.create_connection((leader.host, leader.port)) as client:
         operator.call("CONFIG", "SET", "busy-reply-threshold", 100)
         endless = b"""EVAL "redis.call('DEL', 'founded') while true do end" 0\r\n"""
         client.sendall(endless)
         wait_for(lambda: is_busy(leader), "the script runs")
-        operator.call("SCRIPT", "KILL")
+        operator.call(*section.command("SCRIPT").split())
         assert b"killed" in client.recv(1000)
         client.sendall(endless)
         wait_for(lambda: is_busy(leader), "the script runs again")
