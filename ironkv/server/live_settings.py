@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
 from ironkv.errors import CommandError
@@ -16,14 +16,14 @@ class LiveSettings:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._callbacks: dict[str, list[Callable[[], None]]] = {}
+        self._callbacks: dict[Callable[[], None], set[str]] = {}
+        """Names of the settings that each callback watches, in the order of registration."""
         self.changed: set[str] = set()
         """Names of the settings that CONFIG SET has changed, for CONFIG REWRITE."""
 
     def on_change(self, apply: Callable[[], None], *names: str) -> None:
         """Call `apply` whenever one of these settings has changed. It may raise CommandError."""
-        for name in names:
-            self._callbacks.setdefault(name, []).append(apply)
+        self._callbacks.setdefault(apply, set()).update(names)
 
     def apply_and_watch(self, apply: Callable[[], None], *names: str) -> None:
         """Call `apply` now, and as `on_change` does."""
@@ -42,6 +42,7 @@ class LiveSettings:
             raise
         self.changed.update(changes)
 
-    def _apply(self, names: Iterable[str]) -> None:
-        for apply in dict.fromkeys(apply for name in names for apply in self._callbacks.get(name, ())):
-            apply()
+    def _apply(self, names: Collection[str]) -> None:
+        for apply, watched in self._callbacks.items():
+            if not watched.isdisjoint(names):
+                apply()

@@ -33,10 +33,10 @@ def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
     with Cluster(1) as cluster, cluster.connect_to_leader() as client:
         limit = int(facts(client)["used_memory"]) + 10 * MB
         client.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru")
-        for number in range(400):
-            assert client.call("SET", number, "v" * 100_000) == "OK"
+        for number in range(3_000):
+            assert client.call("SET", number, "v" * 10_000) == "OK"
         wait_for(lambda: excess(client) <= 0, "enough is evicted")
-        assert 70 <= int(client.call("DBSIZE")) <= 110  # type: ignore[call-overload]
+        assert 700 <= int(client.call("DBSIZE")) <= 1_100  # type: ignore[call-overload]
 
 
 @pytest.mark.nightly  # tests/features/memory/test_eviction.py has the same in virtual time

@@ -2329,6 +2329,20 @@ PLANTS: Final = (
         LAZY_FREE,
     ),
     Plant(
+        "an estimate evicts keys far below the limit",
+        "features/memory/eviction.py",
+        "memory.forget()",
+        "pass",
+        ("tests/features/memory/test_eviction.py",),
+    ),
+    Plant(
+        "a cache ignores the free memory of its followers",
+        "features/memory/free_memory.py",
+        "min(machine_memory.until_full(process_memory.unused), self._of_followers())",
+        "machine_memory.until_full(process_memory.unused)",
+        ("tests/features/memory/test_eviction.py",),
+    ),
+    Plant(
         "a write without denyoom takes no memory",
         "state/commands/table.py",
         " or (names_keys and not (self.deletes or self.never_grows))",
@@ -3376,8 +3390,8 @@ PLANTS: Final = (
     Plant(
         "free memory: the gaps of one follower stop all writes",
         "features/memory/free_memory.py",
-        "free = max(free, without_gaps(GAPS_MAX))",
-        "pass",
+        "without_gaps(GAPS_MAX))",
+        "free)",
         FREE_MEMORY,
     ),
     Plant(

@@ -55,7 +55,6 @@ class Gauge:
 @pytest.fixture
 def gauge(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> Gauge:
     gauge = Gauge(leader)
-    monkeypatch.setattr(counted_memory, "KEYS_MAX", -1)
     monkeypatch.setattr(counted_memory, "process_memory", gauge)
     monkeypatch.setattr(buffers, "log_bytes", lambda _: 0)
     monkeypatch.setattr(buffers, "client_bytes", lambda _: 0)

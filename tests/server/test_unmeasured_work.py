@@ -112,7 +112,7 @@ def test_waiter_with_many_keys_is_examined_once(node: VirtualNode, monkeypatch: 
 
 
 def test_measuring_the_memory_does_not_visit_the_fields_of_a_stream(node: VirtualNode) -> None:
-    """A full leader with few keys measures each of them for each write that it refuses."""
+    """A leader measures each key that it evicts."""
     node.client().ask("XADD s 1" + " field value" * 1_000)
     stream = node.keyspace.database(0).look_at(b"s")
     with mock.patch.object(stream.entries.blocks[0], "fields", None):

@@ -6,9 +6,13 @@ https://man7.org/linux/man-pages/man3/mallopt.3.html
 from __future__ import annotations
 
 import ctypes
+import logging
 from typing import Final
 
 from ironkv.features.memory.machine_memory import has_limit_on_addresses
+from ironkv.state.commands.admin.process_memory import process_memory
+
+log = logging.getLogger(__name__)
 
 M_MMAP_THRESHOLD: Final = -3
 """Parameter of `mallopt`: the size from which a block gets a mapping of its own."""
@@ -19,6 +23,12 @@ MAPPED_FROM: Final = 128 << 10
 
 def configure_allocator() -> None:
     """Configure the allocator of this process. Call it before the first thread starts."""
+    if not process_memory.is_measurable:
+        log.warning(
+            "the allocator does not report the memory in use, so maxmemory limits the resident size, and no "
+            "keys are evicted: eviction needs glibc 2.33 or newer, and no other allocator in LD_PRELOAD or "
+            "PYTHONMALLOC"
+        )
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is None:  # another C library
         return

@@ -26,10 +26,21 @@ The uploader of an archive is not included. The kernel ends it first, and the no
 
 
 @cache
+def container_size() -> int | None:
+    """Return the limit of the container in bytes, or None. `ReachableLimit.fit` has it read again."""
+    return memory_limit()
+
+
 def _container_limit() -> int | None:
     """Return the bytes that this process may take of its container, or None outside of one."""
-    limit = memory_limit()
+    limit = container_size()
     return None if limit is None else limit - min(OTHERS_IN_CONTAINER, limit // 16)
+
+
+def usable_in_container() -> int:
+    """Return the resident size up to which the container has room for writes, or UNLIMITED."""
+    limit = _container_limit()
+    return UNLIMITED if limit is None else limit - RESERVE
 
 
 def available_bytes(unused: int) -> int:
@@ -39,7 +50,19 @@ def available_bytes(unused: int) -> int:
     """
     machine = _fields("/proc/meminfo")
     free = int(machine["MemAvailable"] * SHARE_OF_MACHINE) if "MemAvailable" in machine else UNLIMITED
-    return min(free - RESERVE, below_limits()) + min(unused, RESERVE // 2)
+    return min(free - RESERVE, below_limits()) + reusable(unused)
+
+
+def until_full(unused: int) -> int:
+    """Return the bytes by which this process can grow, write by write, until `available_bytes` is 0."""
+    free = _fields("/proc/meminfo").get("MemAvailable", UNLIMITED)
+    kept = int((RESERVE - reusable(unused)) / SHARE_OF_MACHINE)
+    return min(free - kept, below_limits() + reusable(unused))
+
+
+def reusable(unused: int) -> int:
+    """Return how many of a process's `unused` bytes count as free. New values may not fit into them."""
+    return min(unused, RESERVE // 2)
 
 
 def free_for_query() -> int:

@@ -10,9 +10,11 @@ stays the same (decision 69). In the same way, old keys give way to the snapshot
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory import machine_memory
+from ironkv.features.memory.limit import HEADROOM
 from ironkv.state.commands.admin.process_memory import process_memory
 
 if TYPE_CHECKING:
@@ -26,7 +28,10 @@ UNMEASURED_BYTES: Final = 1 << 20
 class MemoryPressure:
     """Frees garbage at once, and gives up a snapshot in progress, when the machine runs short of memory."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, is_cache: Callable[[], bool]) -> None:
+        self._is_cache = is_cache
+        self._first_size = 0
+        """Size of the process at the first measurement since it holds anything extra, else 0."""
         self._keyspace = group.keyspace
         self._persistence = group.persistence
         self._measured_size = 0
@@ -42,13 +47,19 @@ class MemoryPressure:
         """Let go of what the machine has no room for. No entry may be running."""
         keyspace = self._keyspace
         if not holds_extra(keyspace):
+            self._first_size = 0
             return
         self._measured_size = process_memory.own_bytes()
+        self._first_size = self._first_size or self._measured_size
         # Freeing only costs a pause, so it begins well before writes are refused.
-        if machine_memory.available_bytes(process_memory.unused) >= machine_memory.RESERVE:
+        free = machine_memory.available_bytes(process_memory.unused)
+        if free >= machine_memory.RESERVE:
             return
         keyspace.free_at_once()
-        if not _has_room_for_snapshot(0):
+        # A snapshot keeps evicted values, so in a cache it must end before writes are refused. But one that
+        # fits into the pages of the process goes on, or a fragmented node could never shorten its log.
+        has_grown = self._measured_size - self._first_size > HEADROOM // 4
+        if (has_grown and free < HEADROOM and self._is_cache()) or not _has_room_for_snapshot(0):
             self._persistence.give_up_snapshot()
             keyspace.free_at_once()  # a snapshot keeps flushed databases
 

@@ -100,8 +100,7 @@ class RoomForWrites:
         if not limit:
             return machine
         memory.notice_clears()
-        # The size of the process also shows what the estimate for a few large keys misses.
-        used = max(memory.bytes(IMPORTING), memory.of_process(IMPORTING) - transient)
+        used = memory.bytes(IMPORTING) - transient
         highest = limit + MARGIN_MIN // 2 if is_frozen else import_limit(limit, memory.empty)
         return min(highest - used, machine)
 

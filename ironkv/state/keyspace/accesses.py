@@ -95,7 +95,8 @@ class _Records:
         slots = range(self._slot, self._slot + CHECKED)
         self._slot = slots.stop % SLOTS
         if self._gaps and not self._in_runs:
-            self.scores((slot, values[slot]) for slot in slots)
+            for slot in filter(values.__getitem__, slots):
+                self.scores(slot, values[slot])
             self._gaps -= CHECKED
         for slot in slots:
             records = self.by_slot[slot]
@@ -103,12 +104,12 @@ class _Records:
                 for key in set(records).difference(values[slot]):
                     del records[key]
 
-    def scores(self, found: Iterable[tuple[int, Collection[bytes]]]) -> list[int]:
-        """Return a number for each key of some slots. The lowest belongs to the best key to evict.
+    def scores(self, slot: int, keys: Iterable[bytes]) -> list[int]:
+        """Return a number for each of these keys of a slot. The lowest belongs to the best key to evict.
 
         Keys without a record get one, which is older than those of later uses.
         """
-        raise NotImplementedError
+        return [*map(self._of(slot).setdefault, keys, repeat(self._missing))]
 
     def _of(self, slot: int) -> dict[bytes, int]:
         records = self.by_slot[slot]
@@ -145,13 +146,6 @@ class AccessTimes(_Records):
         A slot without records needs `note`. While `paused` is set, so does each slot.
         """
         return None if self.paused else self.by_slot
-
-    def scores(self, found: Iterable[tuple[int, Collection[bytes]]]) -> list[int]:
-        missing = repeat(self._missing)
-        scores: list[int] = []
-        for slot, keys in found:
-            scores += map(self._of(slot).setdefault, keys, missing)
-        return scores
 
     def idle_s(self, slot: int, key: bytes) -> int:
         """Return the seconds since the last use."""
@@ -244,13 +238,8 @@ class AccessFrequencies(_Records):
             return counter
         return max(0, counter - (self._minute - (record >> 8)) // self._decay_minutes)
 
-    def scores(self, found: Iterable[tuple[int, Collection[bytes]]]) -> list[int]:
-        missing = repeat(self._missing)
-        decayed = self._decayed
-        scores: list[int] = []
-        for slot, keys in found:
-            scores += map(decayed, map(self._of(slot).setdefault, keys, missing))
-        return scores
+    def scores(self, slot: int, keys: Iterable[bytes]) -> list[int]:
+        return [*map(self._decayed, super().scores(slot, keys))]
 
     def frequency(self, slot: int, key: bytes) -> int:
         """Return the present counter of a key."""

@@ -288,9 +288,5 @@ class DerivedData(Protocol):
     Otherwise eviction would underestimate what it frees, and remove more keys than necessary.
     """
 
-    @property
-    def size_bytes(self) -> int:
-        """Memory for all keys."""
-
     def bytes_for(self, database: int, key: bytes) -> int:
         """Estimate the bytes that are freed when a key of the database with this index is deleted."""

@@ -1,29 +1,33 @@
 """Victims: chooses keys to evict by the policy of each database.
 
-The leader examines whole slots, one after the other, and takes the coldest of their keys. A key's slot is a
-hash, so the keys of a slot are a random sample. Examining a slot costs less than finding as many random keys.
+The leader examines a random sample of the keys, and takes the coldest of them. Each key has the same chance
+to be in a sample. The keys of some slots would not do: keys with one hash tag share a slot, which may hold
+most of the data, and they tend to be hot or cold together. A dict cannot return a random key, so thousands of
+*candidates* are drawn in one pass and shuffled, and the samples are taken from these.
 
 Each examined key costs a cache miss or two, which is most of the cost of an eviction. Redis examines
 `maxmemory-samples` keys for each evicted one. To take the coldest keys of one large sample is more accurate,
-so half as many are enough for the same hit rate.
+so fewer are enough for the same hit rate.
 """
 
 from __future__ import annotations
 
 import random
-from bisect import bisect_left
-from collections.abc import Collection, Sequence
-from itertools import chain, compress, islice
-from math import ceil
-from typing import Final, NamedTuple, TypeAlias
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import accumulate, compress, islice, repeat
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from ironkv.state.keyspace.keyspace import DATABASES, Database, Keyspace
 from ironkv.state.slots import SLOTS
 
 EXAMINED_MIN: Final = 50
 """Minimum keys that are examined. Among few keys, the coldest one may be in use."""
-SLOT_KEYS_MAX: Final = 1_000
-"""Maximum keys of a slot that are examined at once. Keys with the same hash tag share a slot."""
+CANDIDATES: Final = 8_192
+"""Number of keys that are drawn at once, unless one sample needs more."""
+NEIGHBOURS: Final = 8
+"""Number of adjacent keys that are drawn and examined together. That saves most of the cache misses."""
 
 
 class Policy(NamedTuple):
@@ -49,68 +53,12 @@ POLICIES: Final[dict[str, Policy | None]] = {
 }
 """Policies by name, in the order in which Redis lists them."""
 
-Victims: TypeAlias = dict[Database, list[bytes]]
-"""Keys to evict, by database."""
-
-
-class _EvictionSample:
-    """Examined keys of all databases with the same order, and their scores."""
-
-    def __init__(self) -> None:
-        self.parts: list[tuple[Database, Sequence[bytes], Sequence[int]]] = []
-        """(database, keys, a score for each key)."""
-        self.size = 0
-        """Number of keys."""
-
-    def add(self, database: Database, policy: Policy, slots: range) -> int:
-        """Examine the keys of some slots, and return how many there are."""
-        keys, scores = _examined(database, policy, slots)
-        self.parts.append((database, keys, scores))
-        self.size += len(keys)
-        return len(keys)
-
-    def coldest(self, count: int) -> Victims:
-        """Return up to `count` keys with the lowest scores, in no order.
-
-        Sorting the keys themselves would take three times as long.
-        """
-        if count < 1 or not self.size:
-            return {}
-        lowest = sorted(chain.from_iterable(scores for _, _, scores in self.parts))[:count]
-        limit = lowest[-1]
-        equal = len(lowest) - bisect_left(lowest, limit)
-        found: Victims = {}
-        for database, keys, scores in self.parts:
-            chosen = [*compress(keys, map(limit.__gt__, scores))]
-            if equal:
-                more = [*islice(compress(keys, map(limit.__eq__, scores)), equal)]
-                equal -= len(more)
-                chosen += more
-            if chosen:
-                found.setdefault(database, []).extend(chosen)
-        return found
-
-
-def _examined(database: Database, policy: Policy, slots: range) -> tuple[Sequence[bytes], Sequence[int]]:
-    """Return the evictable keys of some slots, and their scores. The lowest belongs to the coldest key."""
-    accesses = database.accesses
-    all_keys = database.deadlines if policy.volatile else database.values
-    served = database.served
-    found = [(slot, own) for slot in slots if (own := all_keys[slot]) and served[slot]]
-    if any(len(keys) > SLOT_KEYS_MAX for _, keys in found):
-        found = [(slot, _window(keys)) for slot, keys in found]  # type: ignore[misc]
-    if streams := database.keyspace.recorded_streams(database.index):
-        found = [(slot, _without(keys, streams)) for slot, keys in found]  # type: ignore[misc]
-    keys = [*chain.from_iterable(keys for _, keys in found)]
-    if policy.order == "ttl":
-        return keys, [database.deadlines[slot][key] for slot, keys in found for key in keys]  # type: ignore[index]
-    if policy.order == "random" or accesses is None:
-        return keys, [0] * len(keys)  # the keys of a slot are random ones already
-    return keys, accesses.scores(found)
+Candidate: TypeAlias = tuple[int, int, bytes]
+"""Index of a database, slot and key."""
 
 
 class VictimChooser:
-    """Chooser of the keys to evict. It remembers the slot at which it continues."""
+    """Chooser of the keys to evict."""
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
@@ -118,39 +66,79 @@ class VictimChooser:
         """Policy of each database."""
         self.samples = 5
         """The setting maxmemory-samples."""
-        self._slot = 0
-        self._slot_keys = 1.0
-        """Average number of keys in the slots that were examined last."""
+        self._candidates: list[tuple[int, int, list[bytes]]] = []
+        """(database, slot, neighbours) that are not yet examined, in random order. Keys may be gone."""
 
-    def coldest(self, count: int) -> Victims:
-        """Return up to `count` keys to evict, or none if the policies allow none.
+    def forget(self) -> None:
+        """Drop the candidates."""
+        self._candidates = []
+
+    def coldest(self, count: int) -> list[Candidate]:
+        """Return up to `count` keys to evict, the coldest first, or none if the policies allow none.
 
         Databases whose policies have different orders give up keys in proportion to their sizes.
         """
-        samples: dict[str, _EvictionSample] = {}
-        databases = self._evictable()
-        chooses = any(policy.order != "random" for _, policy in databases)
-        wanted = max(self.samples * count * 2 // 5, count, EXAMINED_MIN) if chooses else count
-        examined = 0
-        left = SLOTS if databases else 0
-        while examined < wanted and left:
-            end = self._slot + min(left, ceil((wanted - examined) / self._slot_keys))
-            slots = range(self._slot, min(end, SLOTS))
-            self._slot = slots.stop % SLOTS
-            left -= len(slots)
-            for database, policy in databases:
-                examined += samples.setdefault(policy.order, _EvictionSample()).add(database, policy, slots)
-            self._slot_keys = max(examined, 1) / (SLOTS - left)
-        found: Victims = {}
-        # Rounding at random keeps the proportions also if `count` is small.
-        share = random.random()
-        taken = 0
-        for sample in samples.values():
-            share += count * sample.size / max(examined, 1)
-            chosen = sample.coldest(int(share) - taken)
-            taken += sum(map(len, chosen.values()))
-            found |= chosen
-        return found
+        orders = {database.index: policy.order for database, policy in self._evictable()}
+        chooses = any(order != "random" for order in orders.values())
+        wanted = max(self.samples * count * 3 // 5, count, EXAMINED_MIN) if chooses else count
+        scores: dict[Candidate, int] = {}
+        self._examine(scores, wanted)
+        if len(scores) < wanted:
+            self._draw(max(wanted, CANDIDATES))
+            self._examine(scores, wanted)
+        # The sort is stable, so keys with equal scores stay in random order.
+        hottest_first: defaultdict[str, list[Candidate]] = defaultdict(list)
+        for candidate in sorted(scores, key=scores.__getitem__, reverse=True):
+            hottest_first[orders[candidate[0]]].append(candidate)
+        # Scores of different orders cannot be compared. A random key decides which order gives up the next.
+        return [hottest_first[orders[index]].pop() for index, _, _ in islice(scores, count)]
+
+    def _examine(self, scores: dict[Candidate, int], wanted: int) -> None:
+        """Move candidates that may be evicted now to `scores`, until it has `wanted`. Colder is lower."""
+        evictable = {
+            database.index: (database, policy, self._keyspace.recorded_streams(database.index))
+            for database, policy in self._evictable()
+        }
+        candidates = self._candidates
+        while candidates and (missing := wanted - len(scores)):
+            index, slot, keys = candidates.pop()
+            if len(keys) > missing:
+                candidates.append((index, slot, keys[missing:]))
+                del keys[missing:]
+            if index not in evictable:
+                continue
+            database, policy, streams = evictable[index]
+            present = (database.deadlines if policy.volatile else database.values)[slot]
+            if not present or not database.served[slot]:
+                continue
+            # Evicting the stream of a change feed would lose records that readers need.
+            keys = [key for key in keys if key in present and key not in streams]
+            found: Iterable[int]
+            if policy.order == "ttl":
+                found = map(present.__getitem__, keys)
+            elif policy.order == "random" or database.accesses is None:
+                found = repeat(0)
+            else:
+                found = database.accesses.scores(slot, keys)
+            for key, score in zip(keys, found, strict=False):
+                scores[index, slot, key] = score
+
+    def _draw(self, count: int) -> None:
+        """Replace the candidates by about `count` keys, or by all if there are not many more."""
+        tables = []
+        for database, policy in self._evictable():
+            by_slot: Sequence[Any] = database.deadlines if policy.volatile else database.values
+            slots = [*filter(database.served.__getitem__, compress(range(SLOTS), by_slot))]
+            keys = [*map(by_slot.__getitem__, slots)]
+            tables.append((database.index, slots, keys, [*accumulate(map(len, keys), initial=0)]))
+        total = sum(starts[-1] for *_, starts in tables)
+        stride = NEIGHBOURS * max(total // count, 1)
+        self._candidates = [
+            (index, slots[number], neighbours)
+            for index, slots, keys, starts in tables
+            for number, neighbours in _evenly_spaced(keys, starts, stride)
+        ]
+        random.shuffle(self._candidates)
 
     def has_candidates(self) -> bool:
         """Return whether the policies allow the eviction of any key."""
@@ -171,14 +159,24 @@ class VictimChooser:
         ]
 
 
-def _without(keys: Collection[bytes], streams: set[bytes]) -> Collection[bytes]:
-    """Return keys without the streams of change feeds. Evicting one would lose records that readers need."""
-    return keys if streams.isdisjoint(keys) else [key for key in keys if key not in streams]
+def _evenly_spaced(
+    slots: Sequence[Collection[bytes]], starts: Sequence[int], stride: int
+) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield `NEIGHBOURS` of every `stride` keys from a random place on, as (position in `slots`, keys).
 
-
-def _window(keys: Collection[bytes]) -> Collection[bytes]:
-    """Return all keys of a slot, or some neighbours at a random place if there are too many."""
-    if len(keys) <= SLOT_KEYS_MAX:
-        return keys
-    start = random.randrange(len(keys) - SLOT_KEYS_MAX + 1)
-    return list(islice(keys, start, start + SLOT_KEYS_MAX))
+    The keys of all slots count as one sequence. `starts` has the place of each slot in it, and then its end.
+    """
+    number = -1
+    keys: Iterator[bytes] = iter(())
+    reached = 0
+    for first in range(-random.randrange(stride), starts[-1], stride):
+        start = max(first, 0)
+        stop = min(first + NEIGHBOURS, starts[-1])
+        while start < stop:
+            if start >= starts[number + 1]:  # else go on, so that a huge slot is passed only once
+                number = bisect_right(starts, start) - 1
+                keys = iter(slots[number])
+                reached = starts[number]
+            taken = [*islice(keys, start - reached, stop - reached)]
+            yield number, taken
+            start = reached = start + len(taken)

@@ -148,7 +148,7 @@ class Block:
         self.fields = fields
         """Field names of the first entry."""
         self.fields_bytes = _bytes_of(fields)
-        """Their memory. An entry may have 100,000 fields, and a full leader calls `footprint` very often."""
+        """Their memory. An entry may have 100,000 fields, which `footprint` must not visit."""
         self.taken = 0
         """Entries that were added, including deleted ones."""
         self.size = _FRAME + 3 * _SMALL + _number_size(len(fields)) + sum(map(_size_of, fields))

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.features.memory import allocator
+from ironkv.state.commands.admin import process_memory
 from ironkv.testing import Cluster
 
 pytestmark = [pytest.mark.system, pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")]
@@ -61,3 +63,22 @@ def test_no_thread_of_a_node_has_a_heap_of_its_own() -> None:
         maps = Path(f"/proc/{process.pid}/maps").read_text()
     reserved = re.findall(r"^(\w+)-(\w+) ---p 0+ 00:00 0 *$", maps, re.MULTILINE)
     assert sum(int(end, 16) - int(begin, 16) for begin, end in reserved) < 32 << 20
+
+
+@pytest.mark.parametrize("blind", ["", "_small", "_mallinfo"])
+def test_allocator_that_reports_nothing_is_noticed(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, blind: str
+) -> None:
+    """mimalloc replaces pymalloc, and jemalloc the C library's allocator."""
+    allocators = process_memory._Allocators
+    if blind == "_small":
+        monkeypatch.setattr(allocators, "_small", lambda self: 0)
+    elif blind:
+        monkeypatch.setattr(allocators, "allocated", allocators._small)
+    memory = process_memory._ProcessMemory()
+    memory.bytes()
+    assert memory.measurements == (0 if blind else 1)
+    monkeypatch.setattr(allocator, "process_memory", memory)
+    monkeypatch.setattr("ctypes.CDLL", lambda name: None)  # leave the allocator of the tests as it is
+    allocator.configure_allocator()
+    assert ("no keys are evicted" in caplog.text) == bool(blind)

@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable
+from functools import cache
 from itertools import accumulate
 from typing import Any
 
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.features.memory import buffers, counted_memory
-from ironkv.features.memory.counted_memory import FLUCTUATION
+from ironkv.features.memory import buffers, counted_memory, eviction, machine_memory
 from ironkv.modules.migration.state.migration import Migration
 from ironkv.replication.item_keys import named_among
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.bulk import split_into_bulks
 from ironkv.state.keyspace import slot_codec
 from tests.node.virtual import Client, Cluster, VirtualNode
-from tests.profiles import chosen
 from tests.state.commands.compare import meaning
 from tests.state.commands.oracle import Oracle
 
-BASE = 50 << 20
 KEY_BYTES = 500
 KEYS = 400
 """Number of keys that fit into the limit."""
@@ -52,20 +52,7 @@ class Gauge:
         return int(self._used)
 
     def forget(self) -> None:
-        self._measured_ms = -1.0
-
-
-class Buffers:
-    """Takes the place of `process_memory`: besides the keys, the process has buffers that come and go."""
-
-    measurements = 0
-
-    def bytes(self, share: float = 0.0) -> int:
-        self.measurements += 1
-        return BASE + random.randrange(-FLUCTUATION // 4, FLUCTUATION // 4)
-
-    def forget(self) -> None:
-        pass
+        self._measured_ms = -math.inf
 
 
 def keys_of(node: VirtualNode) -> int:
@@ -78,7 +65,6 @@ def gauge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Gauge:
 
 
 def installed_gauge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Gauge:
-    monkeypatch.setattr(counted_memory, "KEYS_MAX", -1)
     gauge = Gauge(cluster)
     monkeypatch.setattr(counted_memory, "process_memory", gauge)
     for node in cluster.nodes.values():
@@ -118,7 +104,7 @@ def test_a_full_leader_does_not_count_its_keys_for_each_refused_write(
         counts.append(memory)
         cluster.clock.ns += 1_000_000
 
-    monkeypatch.setattr(counted_memory.CountedMemory, "_keys_bytes", count_slowly)
+    monkeypatch.setattr(counted_memory.CountedMemory, "notice_clears", count_slowly)
     assert client.ask(*["SET k v"] * 100) == [OOM] * 100
     assert len(counts) <= 5
     assert client.ask("FLUSHALL", "SET k v") == [b"OK", b"OK"]
@@ -145,49 +131,91 @@ def test_leader_makes_room_and_all_replicas_stay_equal(
     assert leader.driver.core.last_index <= before + 2, "an idle leader evicts nothing more"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "policy",
-    chosen(
-        ["noeviction", "allkeys-lru", "volatile-lru", "volatile-ttl"], in_ci=["noeviction", "allkeys-lru"]
-    ),
-)
-def test_limit_close_to_the_memory_in_use(
+@pytest.mark.parametrize("obstacle", ["snapshot", "slow measurements"])
+def test_overwrites_far_below_the_limit_evict_nothing(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
+    limit(cluster, "allkeys-lru")
+    client = leader.client()
+    fill(client, 100, "session")
+    if obstacle == "snapshot":
+        monkeypatch.setattr(leader.keyspace, "before_write", lambda *_: None)
+    else:
+        gauge.interval_ms = 10_000.0
+    for _ in range(20):
+        fill(client, 50)
+    assert leader.keyspace.counters.evicted == 0
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+def test_one_long_element_does_not_stand_for_its_whole_list(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, policy: str
 ) -> None:
-    """This is `maxmemory - is the memory limit honoured?` of Redis's suite, while the buffers come and go."""
-    choose = random.Random(1)
-    monkeypatch.setattr(counted_memory, "process_memory", Buffers())
-    leader.features.memory.counted._rest = BASE
-    leader.features.memory.counted._tolerance = FLUCTUATION
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 1 << 30)
+    limit(cluster, policy, keys=(process_memory.bytes() + (500 << 20)) // KEY_BYTES)
     client = leader.client()
+    client.raw(encode(["RPUSH", "jobs", *["job"] * 20_000]))
+    cluster.advance(1_100)
+    monkeypatch.setattr(leader.keyspace, "before_write", lambda *_: None)  # as during a snapshot
+    client.raw(encode(["LPUSH", "jobs", "j" * 1_000_000]))
+    cluster.advance(1_100)
+    assert client.take() == [20_000, 20_001]
+    assert client.ask("RPUSH jobs job", "COPY jobs copy") == [20_002, 1]
 
-    def used() -> int:
-        return int(client.ask("INFO memory")[0].split(b"used_memory:")[1].split()[0])
 
-    def add() -> Any:
-        (reply,) = client.ask(f"SET {choose.randrange(1 << 60)} x EX 10000")
-        cluster.advance(3)
-        return reply
+@pytest.mark.parametrize("short", ["leader", "follower"])
+def test_cache_shrinks_to_its_floor_while_a_voter_is_nearly_full(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch, short: str
+) -> None:
+    limit(cluster, "allkeys-lru")
+    client = leader.client()
+    fill(client, KEYS)
+    with monkeypatch.context() as patch:
+        if short == "leader":
+            patch.setattr(machine_memory, "until_full", lambda unused: 10 << 20)
+        else:
+            patch.setattr(leader.features.memory.free, "_of_followers", lambda: 10 << 20)
+        assert fill(client, KEYS, "more") == [b"OK"] * KEYS
+        cluster.advance(5_000)
+        assert 0.6 * KEYS < keys_of(leader) <= KEYS * 2 / 3
+    fill(client, KEYS, "again")
+    assert keys_of(leader) > 0.9 * KEYS
 
-    limit = used() + 100 * 1024
-    assert client.ask(f"CONFIG SET maxmemory {limit} maxmemory-policy {policy}") == [b"OK"]
-    count = 0
-    while used() + 4096 <= limit:
-        assert add() == b"OK"
-        count += 1
-    assert 100 < count < 1_000
-    assert leader.keyspace.counters.evicted == 0
-    replies = [add() for _ in range(count)]
-    if policy == "noeviction":
-        cluster.advance(1_000)
-        assert add() == OOM
-        client.ask("FLUSHALL")
-        assert add() == b"OK"
-    else:
-        assert set(replies) == {b"OK"}
-        assert used() < limit + 4096
-        assert keys_of(leader) > count - 20, "no more is evicted than necessary"
+
+def test_writes_wait_for_evictions_that_are_behind(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limit(cluster, "allkeys-lru")
+    client = leader.client()
+    fill(client, KEYS - 50)
+    monkeypatch.setattr(eviction, "HEADROOM", 60 * KEY_BYTES)
+    monkeypatch.setattr(eviction.Eviction, "_evict", lambda self: None)
+    monkeypatch.setattr(machine_memory, "until_full", lambda unused: 0)
+    cluster.advance(1_500)
+    before = leader.driver.core.last_index
+    assert fill(client, 50, "more") == [b"OK"] * 50
+    assert keys_of(leader) <= KEYS - 50
+    assert leader.driver.core.last_index - before < 10, "one eviction catches up for all of them"
+
+
+def test_maxmemory_follows_the_limit_of_the_container(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def megabytes_after(settings: str) -> int:
+        return int(leader.client().ask(f"CONFIG SET {settings}", "CONFIG GET maxmemory")[1][1]) >> 20
+
+    container = 512 << 20
+    monkeypatch.setattr(machine_memory, "container_size", cache(lambda: container))
+    assert megabytes_after("maxmemory 0") == 0
+    assert megabytes_after("maxmemory 400mb") == 400
+    assert megabytes_after("maxmemory 1gb") == 416
+    assert megabytes_after("maxmemory-policy allkeys-lru maxmemory 435mb") == 312
+    cluster.advance(5_500)
+    assert caplog.text.count("maxmemory is lowered") == 2
+    container = 1 << 30
+    cluster.advance(5_500)
+    assert leader.settings.limits.maxmemory == 435 << 20
+    assert machine_memory.usable_in_container() > 900 << 20
 
 
 @pytest.mark.slow
@@ -300,10 +328,9 @@ def test_volatile_key_stays_if_a_script_makes_it_permanent_meanwhile(
     """The script does not declare the key, so the leader does not know that it is in use."""
     limit(cluster, "volatile-lru")
     client = leader.client()
-    database = leader.keyspace.database(0)
     client.ask("SET a 1 EX 1000", "SET b 1 EX 1000")
     client.raw(encode([b"EVAL", b"return redis.call('persist', 'a')", b"0"]))
-    leader.features.memory.eviction._choose = lambda wanted: {database: [b"a", b"b"]}  # type: ignore[method-assign]
+    leader.features.memory.eviction._choose = lambda wanted: {(0, b"a"): 1, (0, b"b"): 1}  # type: ignore[method-assign]
     leader.features.memory.eviction._used = 1e12
     leader.features.memory.eviction._evict()
     cluster.settle()
@@ -317,10 +344,9 @@ def test_eviction_leaves_the_run_of_commands_beside_it_whole(
     """Commands that are applied one by one take several times as long."""
     limit(cluster, "allkeys-lru")
     client = leader.client()
-    database = leader.keyspace.database(0)
     client.ask("SET a 1")
     client.ask("CONFIG RESETSTAT")
-    leader.features.memory.eviction._choose = lambda wanted: {database: [b"a"]}  # type: ignore[method-assign]
+    leader.features.memory.eviction._choose = lambda wanted: {(0, b"a"): 1}  # type: ignore[method-assign]
     leader.features.memory.eviction._used = 1e12
     client.raw(b"".join(encode(["SET", f"k{n}", "1"]) for n in range(5)))
     leader.features.memory.eviction._evict()

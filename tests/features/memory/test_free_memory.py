@@ -37,6 +37,7 @@ def process(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> SimpleNames
     process = SimpleNamespace(size=100 * MB, free=machine_memory.UNLIMITED, gaps=0)
     monkeypatch.setattr(process_memory, "own_bytes", lambda: process.size)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 1 << 40)
+    monkeypatch.setattr(machine_memory, "reusable", lambda unused: 0)
     monkeypatch.setattr(free_memory, "below_limits", lambda: process.free)
     monkeypatch.setattr(free_memory, "without_gaps", lambda counted: process.free + process.gaps - counted)
     return process

@@ -21,7 +21,7 @@ def test_only_writes_renew_a_key(make_cluster: Maker, policy: str) -> None:
     assert isinstance(accesses, ModificationTimes)
 
     def times() -> list[int]:
-        return accesses.scores((slot_of(key), [key]) for key in (b"read", b"written"))
+        return [accesses.scores(slot_of(key), [key])[0] for key in (b"read", b"written")]
 
     before = times()
     accesses.now_ms += 5_000

@@ -73,6 +73,28 @@ def test_a_follower_gives_up_its_snapshot_for_an_entry(
     assert_next_snapshot_is_complete(cluster, follower)
 
 
+@pytest.mark.parametrize(
+    ("policy", "grows", "ends"),
+    [("allkeys-lru", True, True), ("allkeys-lru", False, False), ("noeviction", True, False)],
+)
+def test_a_cache_gives_up_a_growing_snapshot_before_it_refuses_writes(
+    cluster: Cluster,
+    leader: VirtualNode,
+    monkeypatch: pytest.MonkeyPatch,
+    policy: str,
+    grows: bool,
+    ends: bool,
+) -> None:
+    monkeypatch.setattr(writer, "QUEUED_MAX", 0)  # the snapshot stays in progress
+    assert leader.client().ask(f"CONFIG SET maxmemory-policy {policy}", "SET k v") == [b"OK"] * 2
+    assert leader.persistence.begin()
+    leave(monkeypatch, 10 << 20)
+    if not grows:
+        monkeypatch.setattr(process_memory, "own_bytes", lambda: 100 << 20)
+    cluster.advance(500)
+    assert pressure.holds_extra(leader.keyspace) is not ends
+
+
 @pytest.mark.parametrize("is_written", [False, True])
 def test_a_slot_that_cannot_be_copied_fails_a_snapshot_only_if_it_is_written(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_written: bool
@@ -143,8 +165,7 @@ def test_reads_and_snapshots_leave_room_for_the_entries_of_the_log(
 
 def test_a_container_keeps_room_for_its_other_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A snapshot may take most of the reserve, and a second process may take as much as the rest."""
-    monkeypatch.setattr(machine_memory, "memory_limit", lambda: 512 << 20)
-    monkeypatch.setattr(machine_memory, "_container_limit", machine_memory._container_limit.__wrapped__)
+    monkeypatch.setattr(machine_memory, "container_size", lambda: 512 << 20)
     monkeypatch.setattr(machine_memory, "_fields", lambda path: {"RssAnon": 480 << 20})
     assert machine_memory.below_limits() == -machine_memory.RESERVE
 

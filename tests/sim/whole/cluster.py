@@ -666,6 +666,8 @@ class Cluster:
         limits = self.knobs.chance("free memory")
         has_room = pressure._has_room_for_snapshot
         memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else MACHINE_BYTES)
+        fragmentation = self.knobs.chance("fragmentation")
+        memory.until_full = lambda: 0 if self.stormy and fragmentation.random() < 0.2 else MACHINE_BYTES
         with (
             self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, memory),
             self.knobs.applied(),

@@ -171,6 +171,10 @@ CONSTANTS: Final[Table] = {
     "state.types.lists.BLOCK": (4, 8),
     "state.types.zsets.BLOCK": (4, 8),
     "features.memory.eviction.KEYS_MAX": (1, 2),
+    "state.keyspace.victims.CANDIDATES": (1, 4),
+    "state.keyspace.victims.EXAMINED_MIN": (1, 4),
+    "state.keyspace.victims.NEIGHBOURS": (1, 2),
+    "features.memory.limit.HEADROOM": (0,),
     "features.memory.eviction.NAMES_BYTES": (1, 20),
     # search
     "modules.search.node.indexing.SLICE_STEPS": (1, 3),

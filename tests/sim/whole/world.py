@@ -41,6 +41,8 @@ class Memory:
     def __init__(self, used: Callable[[], int], of_machine: int) -> None:
         self.of_machine = of_machine
         """Bytes that writes may take at once."""
+        self.until_full: Callable[[], int] = lambda: 1 << 40
+        """Returns the free bytes by which a cache chooses its size."""
         self._used = used
         self.measurements = 0
 
@@ -136,8 +138,7 @@ class World:
             "ironkv.features.memory.machine_memory.available_bytes": lambda unused: memory.of_machine,
             "ironkv.features.memory.buffers.log_bytes": lambda _: 0,
             "ironkv.features.memory.buffers.client_bytes": lambda _: 0,
-            # `memory` counts the keys.
-            "ironkv.features.memory.counted_memory.CountedMemory._keys_bytes": lambda _: None,
+            "ironkv.features.memory.machine_memory.until_full": lambda unused: memory.until_full(),
             "ironkv.node.join.join": lambda settings: self.turn_of.told,  # type: ignore[union-attr]
             "ironkv.storage.lmdb_env.lmdb": lmdb,
             "ironkv.storage.journal.lmdb": lmdb,

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import random
 from collections import Counter, OrderedDict
-from itertools import accumulate
+from itertools import accumulate, product
 
 import pytest
 
 from ironkv.state.commands.bulk import BULK_HANDLERS
 from ironkv.state.keyspace.accesses import BUSY, CHECKED, AccessFrequencies, AccessTimes
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.keyspace.victims import POLICIES, SLOT_KEYS_MAX, VictimChooser
+from ironkv.state.keyspace.victims import POLICIES, VictimChooser
 from ironkv.state.slots import SLOTS, slot_of
 
 MINUTE_MS = 60_000
@@ -28,6 +28,16 @@ def chooser_of(keyspace: Keyspace, **policies: str) -> VictimChooser:
     chooser = VictimChooser(keyspace)
     chooser.policies = [POLICIES[policies.get(f"db{index}", "noeviction")] for index in range(16)]
     return chooser
+
+
+def test_tables_share_the_name_of_a_key_that_is_saved_again() -> None:
+    db = keyspace_with().database(0)
+    assert db.accesses is not None
+    for deadline_ms in (10_000, 20_000):
+        db.set_until(b"session:".upper(), b"v", deadline_ms)
+    slot = slot_of(b"SESSION:")
+    tables = db.values[slot], db.deadlines[slot], db.accesses.by_slot[slot]
+    assert len({id(name) for table in tables for name in table or ()}) == 1
 
 
 def test_idle_time_counts_from_the_last_use() -> None:
@@ -131,9 +141,9 @@ def test_volatile_policies_choose_only_keys_with_deadlines(policy: str) -> None:
     chooser = chooser_of(keyspace, db0=policy)
     for n in range(100):
         db.set(b"%d" % n, b"v")
-    assert chooser.coldest(5) == {}
+    assert chooser.coldest(5) == []
     db.set_deadline(b"7", 1_000)
-    assert chooser.coldest(5) == {db: [b"7"]}
+    assert chooser.coldest(5) == [(0, slot_of(b"7"), b"7")]
 
 
 def test_nearest_deadlines_are_chosen_first() -> None:
@@ -145,7 +155,7 @@ def test_nearest_deadlines_are_chosen_first() -> None:
     chooser = chooser_of(keyspace, db0="volatile-ttl")
     chooser.samples = 25
     found = chooser.coldest(20)
-    assert sorted(found[db]) == sorted(b"%d" % n for n in range(20)), "200 keys are examined"
+    assert [key for _, _, key in found] == [b"%d" % n for n in range(20)], "200 keys are examined"
 
 
 def test_databases_with_different_orders_give_up_keys_by_their_sizes() -> None:
@@ -155,19 +165,46 @@ def test_databases_with_different_orders_give_up_keys_by_their_sizes() -> None:
             keyspace.database(index).set(b"%d" % n, b"v")
             keyspace.database(index).set_deadline(b"%d" % n, 1_000)
     chooser = chooser_of(keyspace, db1="allkeys-random", db2="volatile-ttl")
-    chosen = Counter(db.index for _ in range(400) for db in chooser.coldest(1))
+    chosen = Counter(index for _ in range(400) for index, _, _ in chooser.coldest(1))
     assert chosen[1] + chosen[2] == 400
     assert 250 < chosen[1] < 350
 
 
-def test_slot_with_many_keys_is_examined_in_part() -> None:
+@pytest.mark.parametrize("tags", [0, 1, 30])
+@pytest.mark.parametrize("index", [0, 5])
+@pytest.mark.parametrize(("policy", "share"), [("allkeys-lru", 0.3), ("allkeys-random", 0.15)])
+def test_chance_of_a_key_depends_neither_on_its_slot_nor_on_its_database(
+    monkeypatch: pytest.MonkeyPatch, tags: int, index: int, policy: str, share: float
+) -> None:
+    """Half of the keys are cold, and lie under so many hash tags. `share` of these must be evicted."""
+    monkeypatch.setattr("ironkv.state.keyspace.victims.random", random.Random(1))
     keyspace = keyspace_with()
     db = keyspace.database(0)
-    for n in range(5 * SLOT_KEYS_MAX):
-        db.set(b"{tag}%d" % n, b"v")
-    chooser = chooser_of(keyspace, db0="allkeys-lru")
-    found = {key for _ in range(50) for key in chooser.coldest(100)[db]}
-    assert len(found) > 4 * 100, "other parts are examined each time"
+    for n in range(10_000):
+        keyspace.database(index).set(b"cold{%d}%d" % (n % tags if tags else n, n), b"v")
+    assert db.accesses is not None
+    db.accesses.advance(1_000, db.values)
+    for n in range(10_000):
+        db.set(b"hot%d" % n, b"v")
+    chooser = chooser_of(keyspace, db0=policy, db5=policy)
+    cold = 0
+    for _ in range(150):
+        for number, _, key in chooser.coldest(20):
+            keyspace.database(number).remove(key)
+            cold += key.startswith(b"cold")
+    assert cold / 10_000 == pytest.approx(share, abs=0.03)
+
+
+def test_candidate_stays_if_it_may_no_longer_be_evicted() -> None:
+    keyspace = keyspace_with()
+    for index, n in product((0, 1), range(500)):
+        keyspace.database(index).set_until(b"%d" % n, b"v", 1_000)
+    chooser = chooser_of(keyspace, db0="volatile-lru", db1="allkeys-lru")
+    assert chooser.coldest(1)
+    chooser.policies = chooser_of(keyspace, db0="volatile-lru").policies
+    for n in range(1, 500):
+        keyspace.database(0).set(b"%d" % n, b"without a deadline")
+    assert chooser.coldest(10) == [(0, slot_of(b"0"), b"0")]
 
 
 @pytest.mark.slow
@@ -200,5 +237,5 @@ def test_hit_rate_is_that_of_exact_lru(at_once: int) -> None:
             size += 1
             if size >= 2_000 + at_once:
                 victims = chooser.coldest(at_once)
-                size -= len(db.remove_all(victims[db]))
+                size -= len(db.remove_all([key for _, _, key in victims]))
     assert hits["ours"] > 0.98 * hits["exact"], hits

@@ -37,7 +37,7 @@ from ironkv.modules.migration.node import stream as replication_stream
 from ironkv.modules.migration.node.stream import ReplicationStream, Unusable
 from ironkv.modules.migration.state.migration import Migration, Phase
 from ironkv.modules.search.state.indexes import create_command
-from ironkv.state.commands.admin.memory import KEY_BYTES, SAMPLES, footprint
+from ironkv.state.commands.admin.memory import KEY_BYTES, footprint
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import file, payload
@@ -494,7 +494,7 @@ class SourceLink:
                 memory += len(data)
             else:  # the enclosing list tells a DUMP payload from a string
                 records += key, deadline_ms or 0, [data]
-                memory += footprint(value, SAMPLES)
+                memory += footprint(value, 0)
             count += 1
             size += len(key) + len(data)
             memory += KEY_BYTES + len(key)

@@ -33,7 +33,7 @@ from ironkv.modules.search.state.indexes import (
     IndexField,
 )
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.admin.memory import SAMPLES, footprint
+from ironkv.state.commands.admin.memory import footprint
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.table import (
     WRITE,
@@ -50,6 +50,10 @@ from ironkv.state.tables.size_limits import INDEXES_BYTES, check_total
 
 SAMPLED_KEYS: Final = 256
 """Keys from which the memory of a new index is estimated."""
+SAMPLED_FIELDS: Final = 256
+"""Fields from which the size of each of these keys is estimated."""
+OUTLIERS: Final = 3
+"""Number of the largest sampled documents that are not taken as typical."""
 DOCUMENT_BYTES: Final = 250
 """Memory of a document in an index, without its fields."""
 FIELD_BYTES: Final = 50
@@ -225,14 +229,16 @@ def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequenc
     has_text = any(each.type is FieldType.TEXT for each in fields)
     vectors = [each.vector for each in fields if each.vector is not None]
     vector_bytes = sum(max(ELEMENT_BYTES[each.data_type], 4) * each.dimensions for each in vectors)
-    memory = 0
+    sizes = []
     for position in range(0, ends[-1], stride):
         number = bisect_right(ends, position) - 1
         # One slot may hold most keys, if they have a hash tag. Only its first keys are cheap to reach.
         key = next(islice(slots[number], (position - ends[number]) % SAMPLED_KEYS, None))
         value = document_at(indexed, definition.on, key, as_logged=True) if definition.covers(key) else None
         if value is not None:
-            value_bytes = footprint(slots[number][key], SAMPLES)
-            memory += DOCUMENT_BYTES + FIELD_BYTES * len(fields)
-            memory += min(vector_bytes, 4 * value_bytes) + has_text * value_bytes
-    return Cost(0, memory * stride)
+            value_bytes = footprint(slots[number][key], SAMPLED_FIELDS)
+            contents = min(vector_bytes, 4 * value_bytes) + has_text * value_bytes
+            sizes.append(DOCUMENT_BYTES + FIELD_BYTES * len(fields) + contents)
+    # If one huge document stood for thousands, keys would be evicted for an index that fits easily.
+    usual_max = sorted(sizes)[-1 - OUTLIERS] if len(sizes) > OUTLIERS else 0
+    return Cost(0, sum(size + (stride - 1) * min(size, usual_max) for size in sizes))

@@ -546,12 +546,6 @@ class Indexer(Observer):
         return sum(each.backlog for each in [*self.unfinished])
 
     @property
-    def size_bytes(self) -> int:
-        """Memory of the contents of all indexes."""
-        every = [index.contents for index in self._indexes.values()]
-        return sum(contents.size_bytes for contents in every if contents is not None)
-
-    @property
     def growth_bytes(self) -> int:
         """Memory that one of the next steps may take at once, apart from that for its own document."""
         every = [each.contents for each in self.unfinished if isinstance(each, LocalIndex)]

@@ -7,7 +7,8 @@ reuse.
 Python has two allocators. Objects up to 512 bytes come from pymalloc, larger ones from the C library. Both
 report what they have handed out, but they walk their free blocks for that: 80 ms with a million of them. So
 between two measurements the unused part counts as constant, and a measurement waits until its cost is a small
-share of the time. Where an allocator does not report (musl, macOS), the resident size counts.
+share of the time. Where an allocator does not report (musl, macOS, jemalloc, mimalloc), the resident size
+counts.
 
 LMDB maps its files, and every page that was read stays resident until the system reclaims it. These pages are
 the system's cache, and never count.
@@ -38,6 +39,10 @@ URGENT: Final = 0.2
 """Maximum share of the time while a write would be rejected."""
 WORTH_RETURNING: Final = 64 << 20
 """Minimum number of unused bytes that are returned to the system."""
+WORTH_RETURNING_IF_SHORT: Final = 8 << 20
+"""The same for a process that is near its limit."""
+PROBE_BYTES: Final = 256 << 10
+"""Bytes that are allocated to check that the allocators report them."""
 
 
 class _Mallinfo2(ctypes.Structure):
@@ -63,6 +68,16 @@ class _Allocators:
         libc.fclose.argtypes = libc.free.argtypes = (ctypes.c_void_p,)
         self._pymalloc: Any = ctypes.pythonapi._PyObject_DebugMallocStats
         self._pymalloc.argtypes = (ctypes.c_void_p,)
+        # These functions still exist if another allocator has taken over, but they know nothing of it.
+        if not (self._sees_objects(256) and self._sees_objects(8192)):
+            raise OSError("another allocator is in use")
+
+    def _sees_objects(self, size: int) -> bool:
+        """Return whether `allocated` counts objects of `size` bytes."""
+        objects = [bytes(size) for _ in range(PROBE_BYTES // size)]
+        with_objects = self.allocated()
+        objects.clear()
+        return with_objects - self.allocated() >= PROBE_BYTES // 2
 
     def allocated(self) -> int:
         """Return the bytes that both have handed out."""
@@ -105,6 +120,11 @@ class _ProcessMemory:
         except (AttributeError, OSError):
             self._allocators = None
 
+    @property
+    def is_measurable(self) -> bool:
+        """Whether the allocators report what they have handed out."""
+        return self._allocators is not None
+
     def bytes(self, share: float = USUAL) -> int:
         """Return the bytes in use. They are measured again if that takes at most `share` of the time."""
         resident, of_files = _resident()
@@ -133,11 +153,12 @@ class _ProcessMemory:
         """Return the resident size, mapped files included."""
         return _resident()[0]
 
-    def return_unused(self) -> None:
-        """Return free pages to the system if much was freed since the last time."""
-        used = self.bytes(SELDOM)
+    def return_unused(self, *, is_short: bool = False) -> None:
+        """Return free pages to the system if much was freed since the last time, or if memory `is_short`."""
+        used = self.bytes(USUAL if is_short else SELDOM)
         self._left = min(self._left, self.unused)
-        if self.unused - self._left > max(WORTH_RETURNING, used // 8):
+        worth = WORTH_RETURNING_IF_SHORT if is_short else max(WORTH_RETURNING, used // 8)
+        if self.unused - self._left > worth:
             self.return_pages()
 
     def return_pages(self) -> None:

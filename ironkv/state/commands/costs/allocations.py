@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from ironkv.state.commands.admin.memory import SAMPLES, footprint
+from ironkv.state.commands.admin.memory import footprint
 from ironkv.state.commands.arguments import STRING_MAX
 from ironkv.state.commands.costs.model import FREE, WORD_BYTES, Cost, stored
 from ironkv.state.commands.streams.stream_reads import parse_read
@@ -78,9 +78,9 @@ def _bitop(db: Database, args: Args) -> Cost:
 
 @allocation_of("COPY")
 def _copy(db: Database, args: Args) -> Cost:
-    """Count the copy and its encoded form. The sample may be wrong, but the meter measures the result."""
+    """Count the copy and its encoded form. One long element in a sample would refuse a copy that fits."""
     value = stored(db, args[1])
-    return FREE if value is None else Cost(0, 0, 2 * footprint(value, SAMPLES))
+    return FREE if value is None else Cost(0, 0, 2 * footprint(value, 0))
 
 
 @allocation_of("RESTORE")

@@ -50,7 +50,7 @@ class CollectionType(ValueType):
             items_taken += len(piece)
             sample = piece[: 2 * samples - items_measured] if samples else piece
             items_measured += len(sample)
-            measured_bytes += sum(ITEM_BYTES + getsizeof(item) for item in sample)
+            measured_bytes += ITEM_BYTES * len(sample) + sum(map(getsizeof, sample))
             if samples and items_measured >= 2 * samples:
                 break
         if not items_measured:

@@ -19,6 +19,7 @@ from ironkv.modules.search.state.contents import IndexContents
 from ironkv.modules.search.state.indexer import CoveredKeys, LocalIndex
 from ironkv.modules.search.state.postings import Postings
 from ironkv.state.commands.table import find
+from ironkv.state.slots import slot_of
 from tests.modules.search.node.requests import COUNT, CREATE, fill, further_indexes, info, pairs
 from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Client, Cluster, Maker
@@ -206,17 +207,21 @@ def test_an_index_counts_as_memory_of_its_keys(client: Client, monkeypatch: pyte
         node.server.admission.forget()
         assert client.ask(create)[0].startswith("-OOM")
 
-    counted = node.features.memory.counted._keys_bytes
-    all_before = counted()
-    one_before = _size_of(db, b"d:0001")
+    one_before = _size_of(db, slot_of(b"d:0001"), b"d:0001")
     node.server.admission.forget()
     assert client.ask(create) == [b"OK"]
     size = int(info(client)["search_used_memory_indexes"])
     assert 600 * 4000 < size < 2 * estimate < 4 * size
-    assert counted() - all_before > 600 * 4000
-    assert _size_of(db, b"d:0001") > one_before + 4000
+    assert _size_of(db, slot_of(b"d:0001"), b"d:0001") > one_before + 4000
     client.ask(*(f"DEL d:{number:04}" for number in range(600)))
     assert int(info(client)["search_used_memory_indexes"]) < size / 20
+
+
+def test_one_huge_document_does_not_stand_for_many(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.modules.search.commands.definitions.SAMPLED_KEYS", 10)
+    client.ask("HSET {d}:first t " + "x" * 60_000, *(f"HSET {{d}}:{number} t x" for number in range(100)))
+    args = b"FT.CREATE i SCHEMA t TEXT".split()
+    assert find(args).allocates(client.node.keyspace.database(0), args).memory < 200_000
 
 
 def test_the_doctor_reports_documents_that_failed_to_index(client: Client) -> None:

@@ -288,7 +288,6 @@ def limit_memory(shard: Shard, size: int, monkeypatch: pytest.MonkeyPatch) -> No
 
     monkeypatch.setattr(counted, "empty", EMPTY)
     monkeypatch.setattr(counted, "bytes", used)
-    monkeypatch.setattr(counted, "of_process", used)
     assert shard.ask(f"CONFIG SET maxmemory {EMPTY + size}") == [b"OK"]
 
 
@@ -395,7 +394,8 @@ def test_snapshot_that_holds_older_fragments_does_not_stop_the_move(
     first.ask(f"SETRANGE a {2 * VALUE} x")
     limit_memory(second, 4 * VALUE, monkeypatch)
     counted = second.leader().features.memory.counted
-    monkeypatch.setattr(counted, "of_process", lambda share: EMPTY + 2 * (counted.bytes() - EMPTY))
+    of_keys = counted.bytes
+    monkeypatch.setattr(counted, "bytes", lambda share=0.0: EMPTY + 2 * (of_keys() - EMPTY))
     second.leader().keyspace.before_write = lambda values: None  # as during a long snapshot
     shards.move(str(A), second)
     assert second.ask("STRLEN a") == [2 * VALUE + 1]

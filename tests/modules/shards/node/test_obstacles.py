@@ -56,7 +56,7 @@ def test_frozen_keys_are_not_evicted(shards: Shards, first: Shard, second: Shard
     begin(shards, second, without_report)
     chooser = VictimChooser(first.leader().keyspace)
     chooser.policies = [POLICIES["allkeys-random"]]
-    assert (chooser.has_candidates(), chooser.coldest(1)) == (False, {})
+    assert (chooser.has_candidates(), chooser.coldest(1)) == (False, [])
     evict(first, b"a")  # it was chosen before the freeze was applied
     assert stored(first) == 1
 
