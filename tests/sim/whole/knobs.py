@@ -169,6 +169,7 @@ CONSTANTS: Final[Table] = {
     "modules.json.state.document.CHUNK_BYTES": (7, 100),
     "modules.json.commands.access.CHECKED_BYTES_MAX": (0,),
     "state.types.lists.BLOCK": (4, 8),
+    "state.types.lists.PACKED_BYTES_MAX": (0, 4),
     "state.types.zsets.BLOCK": (4, 8),
     "features.memory.eviction.KEYS_MAX": (1, 2),
     "state.keyspace.victims.CANDIDATES": (1, 4),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.types import lists
 from ironkv.state.types.lists import List
+from ironkv.state.types.value_types import type_of
 from tests.state.commands.compare import agree, answer, written_out
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
@@ -55,6 +57,7 @@ def check_invariants(value: List) -> None:
     blocks = value._blocks
     assert all(blocks) or blocks == [[]], "L1"
     assert max(map(len, blocks)) <= 2 * lists.BLOCK, "L2"
+    assert type(blocks[0]) is type(blocks[-1]) is list, "L5"
     assert len(value) == sum(map(len, blocks))
     if value._positions is not None:
         assert [value._positions.before(n) for n in range(len(blocks) + 1)] == [
@@ -92,6 +95,20 @@ def test_lists_behave_like_python_lists(steps: list[Any], block: int) -> None:
             check_invariants(value)
         copied = value.copy()
         assert (list(copied), copied.encoding()) == (model, value.encoding())
+
+
+def test_long_list_has_no_object_for_each_element() -> None:
+    before = sys.getallocatedblocks()
+    value = List()
+    for number in range(20_000):
+        value.push_left([b"job %d" % number])
+    assert value.remove(b"job 5000", 0) == 1
+    frozen = type_of(value).frozen_pieces(value, 30_000)
+    assert sys.getallocatedblocks() - before < 5_000
+    expected = list(value)
+    value.replace(10_000, b"changed")
+    value.trim(3_000, 15_000)
+    assert list(frozen()) == [expected]
 
 
 def _do(value: List, model: list[bytes], what: str, *given: Any) -> None:

@@ -20,7 +20,7 @@ def test_memory_usage_grows_with_the_number_of_elements(fill: str) -> None:
         sizes.append(local.do(f"MEMORY USAGE k{count}"))
     assert sizes[0] < sizes[1] <= sizes[2]
     if fill != "PFADD":
-        assert 30_000 * 40 < sizes[2] < 30_000 * 200
+        assert 30_000 * 20 < sizes[2] < 30_000 * 200
         for samples in (0, 1, 100):
             assert 0.5 < local.do(f"MEMORY USAGE k30000 SAMPLES {samples}") / sizes[2] < 2
 
