@@ -26,6 +26,8 @@ from ironkv.testing import Server, wait_for
 CHUNK: Final = 500
 SETTLE_S: Final = 0.5
 """Seconds in which a server returns the memory of its buffers."""
+UNPACKED_RATIO: Final = 10
+"""Limit from which a data set shows the worst case, just too large to be packed. The mean omits these."""
 MEAN: Final = Target("memory of the data sets, to redis: geometric mean", 1.9, 1.5, smaller_is_better=True)
 
 
@@ -45,6 +47,10 @@ def _pairs(count: int, pair: Callable[[int], tuple[object, object]]) -> list[obj
     return [word for number in range(count) for word in pair(number)]
 
 
+def _ids(first: int, count: int) -> range:
+    return range(1_000_000 + first, 1_000_000 + first + count)
+
+
 DATA_SETS: Final = {
     "string of 100 bytes": DataSet(400_000, lambda i: ("SET", f"page:{i:012}", f"{i:0100}"), 1.4),
     "string of 100 bytes with a TTL": DataSet(
@@ -59,6 +65,14 @@ DATA_SETS: Final = {
         50_000, lambda i: ("ZADD", f"rl:{i}", *_pairs(20, lambda f: (i + f, f"m{i}-{f}"))), 1.6
     ),
     "list of 20": DataSet(50_000, lambda i: ("RPUSH", f"q:{i}", *(f"item-{i}-{f}" for f in range(20))), 1.5),
+    "set of 300 integers": DataSet(2_000, lambda i: ("SADD", f"tags:{i}", *_ids(i, 300)), 20),
+    "list of 500 integers": DataSet(2_000, lambda i: ("RPUSH", f"q:{i}", *_ids(i, 500)), 15),
+    "hash of 200 fields": DataSet(
+        2_000, lambda i: ("HSET", f"h:{i}", *_pairs(200, lambda f: (f"f{f}", i + f))), 19
+    ),
+    "sorted set of 100": DataSet(
+        4_000, lambda i: ("ZADD", f"z:{i}", *_pairs(100, lambda f: (i + f, f"m{i}-{f}"))), 10
+    ),
     "member of a large sorted set": DataSet(
         5_000, lambda i: ("ZADD", "board", *_pairs(100, lambda f: (i * 100 + f, f"player:{i}-{f}"))), 2.5, 100
     ),
@@ -133,7 +147,8 @@ def stats(found: dict[str, Sizes]) -> list[tuple[Target, float]]:
         for name, sizes in found.items()
     ]
     is_complete = len(found) == len(DATA_SETS)
-    return [*each, (MEAN, geometric_mean(ratio for _, ratio in each))] if is_complete else each
+    typical = (sizes.ratio for name, sizes in found.items() if DATA_SETS[name].at_most < UNPACKED_RATIO)
+    return [*each, (MEAN, geometric_mean(typical))] if is_complete else each
 
 
 def answers(found: dict[str, Sizes]) -> tuple[list[str], list[list[str]]]:
