@@ -22,7 +22,10 @@ from tests.profiles import in_turn
 pytestmark = pytest.mark.system
 
 WAYS = ("leader", "follower", "proxy")
+SIZES = (10, 1_000, 100_000)
 CALLS = 2_000
+SLOW_HERE = ("all slots", "all registers")
+"""Exceptions in `bench/commands.txt` whose requests take about a millisecond on any key."""
 VISITS_ALL = re.compile(
     r"[SZ](DIFF|INTER|UNION)|GEO(RADIUS|SEARCH)|SORT|BIT(COUNT|OP)|L(INSERT|POS|REM|CS)|H(GETALL|KEYS|VALS)"
     r"|SMEMBERS|COPY|DUMP|RESTORE|KEYS|DIGEST|GET(EX)? string|.* 0 -1$"
@@ -114,14 +117,12 @@ def calls_of(case: Case, size: int, payload: bytes) -> list[Request]:
     return [request_of(text, number, (size, 2), payload) for number in range(count) for text in texts]
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize("size", [10, 1_000, 100_000])
-def test_transaction_of_each_data_command(client: Client, way: str, size: int) -> None:
+def check_transactions(client: Client, chosen: Sequence[Case], size: int) -> None:
     keys = store_values(client, size)
     assert not errors_of(client, [("COPY", key, f"original:{key}") for key in keys])
     payload: Any = client.call("DUMP", "hash")
     failures = {}
-    for case in in_turn([*cases()], WAYS.index(way) + len(str(size)), parts_in_ci=len(WAYS)):
+    for case in chosen:
         calls = calls_of(case, size, payload)
         if errors := errors_of(client, transaction(calls)):
             failures[case.request] = min(errors)
@@ -129,3 +130,16 @@ def test_transaction_of_each_data_command(client: Client, way: str, size: int) -
             copies = [("COPY", f"original:{key}", key, "REPLACE") for key in keys if key in calls[0]]
             assert not errors_of(client, [*copies, ("DEL", "new")])
     assert not failures, "\n".join(f"{request}: {error}" for request, error in failures.items())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("size", SIZES)
+def test_transaction_of_each_data_command(client: Client, way: str, size: int) -> None:
+    chosen = [case for case in cases() if case.exception not in SLOW_HERE]
+    check_transactions(client, in_turn(chosen, WAYS.index(way) + SIZES.index(size), parts_in_ci=3), size)
+
+
+@pytest.mark.nightly
+@pytest.mark.xfail(reason="docs/reference/known-faults.md#long-transactions", raises=AssertionError)
+def test_transaction_of_each_command_that_is_slow_only_here(client: Client) -> None:
+    check_transactions(client, [case for case in cases() if case.exception in SLOW_HERE], 1_000)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from types import FrameType
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -15,6 +16,7 @@ from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.database import Database
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.system import clock
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.server.long_reads import READ_LIMIT_S, at_each_step, is_ended, signal, slow_down
 
@@ -233,6 +235,9 @@ def test_medium_reads_of_a_transaction_in_the_script_thread_add_up(
     cluster.clock.tick_ns = 500_000_000  # a read spans three ticks, so it takes 1.5 s
     replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "INCR a", "EXEC")
     assert replies[-1] == [b"OK", *[PLACE] * 4, "ended", "ended", 2]
+    with mock.patch.object(clock, "cpu_s", return_value=0.0):
+        replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "EXEC")
+    assert replies[-1] == [b"OK", *[PLACE] * 6], "the wait for a processor does not count"
 
 
 @pytest.mark.parametrize(

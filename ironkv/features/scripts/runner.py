@@ -499,11 +499,16 @@ class Runner:
             return read()
         if timer.is_up and timer.refuses(client.id, command):
             raise timer.error()
-        began_s = clock.stopwatch_s()
-        try:
-            return self._run_read(read, is_long)
-        finally:
-            timer.count(client.id, command, clock.stopwatch_s() - began_s)
+
+        def timed() -> Reply:
+            # Processor time counts, as for a tried write. This thread often waits for that of the event loop.
+            began_s = clock.cpu_s()
+            try:
+                return read()
+            finally:
+                timer.count(client.id, command, clock.cpu_s() - began_s)
+
+        return self._run_read(timed, is_long)
 
 
 def _refusal(call: ScriptCall, error: ReplyError) -> ReplyError:
