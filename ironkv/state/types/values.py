@@ -35,7 +35,7 @@ class Structure(Protocol):
     def __len__(self) -> int:
         """Return the number of elements.
 
-        Cost estimates charge some work for each element, and a value with many is stored and moved in several
+        Size hints charge some work for each element, and a value with many is stored and moved in several
         steps. So a type that is one long text counts the chunks in its pieces here, and not its bytes.
         """
 

@@ -25,7 +25,6 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.extent import extent
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.tables.feature_level import LEVEL
-from ironkv.state.types.value_types import type_of
 
 COUNT = 5_000
 DOCUMENTS = 200
@@ -187,6 +186,7 @@ def test_stored_strings_are_not_shared(line: str) -> None:
     run(db, [b"SADD", b"members", large])
     run(db, line.encode().split() + [b"new"] * ("new" not in line))
     new = db.find(b"new")
-    (stored,) = [new] if type(new) is bytes else type_of(new).words(new)
+    read = [b"SORT_RO", b"new", b"ALPHA"]
+    (stored,) = [new] if type(new) is bytes else find(read).handler(db, read, 1)
     assert stored == large
     assert stored is not large

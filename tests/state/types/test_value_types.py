@@ -141,10 +141,9 @@ def test_the_entry_agrees_with_the_commands(name: bytes) -> None:
 
 @each_type
 @each_shape
-def test_the_length_counts_elements_and_the_weight_bytes(local: Local, name: bytes, shape: str) -> None:
+def test_the_length_counts_elements(local: Local, name: bytes, shape: str) -> None:
     count, size = SHAPES[shape]
     value = local.db.find(KEY)
-    assert count * size <= VALUE_TYPES[name].weight(value) <= count * (size + 100) + 100
     if type(value) is not bytes:
         assert 0 < len(value) <= max(count, count * size // 1_024)  # elements, or chunks of bytes
 

@@ -60,9 +60,6 @@ class BloomType(ValueType):
     def footprint(self, value: BloomFilter, samples: int) -> int:
         return memory_of(value.layout)
 
-    def weight(self, value: BloomFilter) -> int:
-        return value.layout.header_size + value.layout.size
-
     def length(self, value: BloomFilter) -> int:
         return value.layout.items
 
@@ -70,7 +67,7 @@ class BloomType(ValueType):
         return value.extended(items)
 
     def move_sizes(self, value: BloomFilter, maximum: int) -> Iterator[int]:
-        yield self.weight(value) + MOVED_ITEM_BYTES * len(value)
+        yield value.layout.header_size + value.layout.size + MOVED_ITEM_BYTES * len(value)
 
     def rdb_encode(self, value: BloomFilter, version: int) -> bytes:
         return rdb.encode(value)

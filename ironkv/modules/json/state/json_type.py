@@ -107,9 +107,6 @@ class JsonType(ValueType):
     def footprint(self, value: JsonDocument, samples: int) -> int:
         return getsizeof(value) + _EMPTY_BYTES + value.size
 
-    def weight(self, value: JsonDocument) -> int:
-        return value.size
-
     def length(self, value: JsonDocument) -> int:
         return value.size
 

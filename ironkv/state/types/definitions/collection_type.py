@@ -30,10 +30,6 @@ class CollectionType(ValueType):
     """Command that adds elements: its arguments are the key and those of `arguments`."""
 
     @abstractmethod
-    def words(self, value: Value) -> Iterable[bytes]:
-        """Return all strings that a value holds."""
-
-    @abstractmethod
     def arguments(self, value: Value) -> Iterable[Sequence[bytes]]:
         """Return the arguments of `add_command` for each element, in the order of the value's pieces."""
 
@@ -58,9 +54,6 @@ class CollectionType(ValueType):
         # The pieces of a hash with field deadlines have further items after those of its elements.
         items = max(len(value) * self.items_each, items_taken)
         return getsizeof(value) + measured_bytes * items // items_measured
-
-    def weight(self, value: Value) -> int:
-        return sum(map(len, self.words(value)))
 
     def extended(self, value: Value, items: list[Any]) -> Value:
         value.extend(items)

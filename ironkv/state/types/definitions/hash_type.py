@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, groupby
+from itertools import groupby
 from typing import Any, Final
 
 from ironkv.state.rdb.formats import listpack, numbers, ziplist
@@ -208,9 +208,6 @@ class HashType(CollectionType):
         numbers.HASH_FIELDS_LISTPACK: RdbDecoder(_read_listpack_with_deadlines),
     }
     console = ConsoleForm(Paging.CURSOR, read=b"HSCAN", length=b"HLEN", cells=2, has_field_ttls=True)
-
-    def words(self, value: Hash) -> Iterable[bytes]:
-        return chain(value.fields(), value.values())
 
     def arguments(self, value: Hash) -> Iterable[Sequence[bytes]]:
         return zip(value.fields(), value.values(), strict=True)

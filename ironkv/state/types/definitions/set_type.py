@@ -81,9 +81,6 @@ class SetType(CollectionType):
     }
     console = ConsoleForm(Paging.CURSOR, read=b"SSCAN", length=b"SCARD")
 
-    def words(self, value: Set) -> Iterable[bytes]:
-        return value
-
     def arguments(self, value: Set) -> Iterable[Sequence[bytes]]:
         return zip(value)
 

@@ -73,9 +73,6 @@ class StreamType(ValueType):
         groups = value.groups.values()
         return len(value) // 10 + sum(1 + len(group.consumers) + len(group.pending) for group in groups)
 
-    def weight(self, value: Stream) -> int:
-        return value.entries.weight()
-
     def copied(self, value: Stream) -> Stream:
         """Copy piece by piece.
 

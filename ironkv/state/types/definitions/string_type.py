@@ -31,9 +31,6 @@ class StringType(ValueType):
     def footprint(self, value: bytes, samples: int) -> int:
         return getsizeof(value)
 
-    def weight(self, value: bytes) -> int:
-        return len(value)
-
     def copied(self, value: bytes) -> bytes:
         return bytes(memoryview(value))  # `bytes(value)` would return the same object
 

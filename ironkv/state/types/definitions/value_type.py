@@ -175,10 +175,6 @@ class ValueType(ABC):
         the time must not depend on the size of the value.
         """
 
-    @abstractmethod
-    def weight(self, value: Value) -> int:
-        """Return an upper bound of the bytes of all strings in a value, for estimates of COPY and DUMP."""
-
     def elements_to_free(self, value: Value) -> int:
         """Return the work of freeing a value, as a number of elements with a few small objects each.
 

@@ -129,9 +129,6 @@ class SortedSetType(CollectionType):
         cells=2,
     )
 
-    def words(self, value: SortedSet) -> Iterable[bytes]:
-        return value.members(0, len(value))
-
     def arguments(self, value: SortedSet) -> Iterable[Sequence[bytes]]:
         return ((repr(score).encode(), member) for member, score in value.by_position())
 
