@@ -23,6 +23,7 @@ from ironkv.state.machine.receipts import SKIPPED_REPLY, after_skip
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.sessions import Ticket
 from ironkv.storage.codec import checksum_of
+from ironkv.storage.skips import FILE
 from ironkv.testing import Cluster, Server, wait_for
 from tests.cli.conftest import STAMP_MS, Builder
 
@@ -104,6 +105,32 @@ def test_other_entries_are_not_skipped_without_force(
     assert main(["skip", *arguments(path, good), "--force"]) == 0
     assert main(["skip", *arguments(path, poison)]) == 0
     assert sorted(held(path)) == [b"key0", b"key1", b"key3", b"key4", b"later"]
+
+
+def test_intact_entry_is_not_blamed_for_damage_behind_it(
+    builder: Builder, capsys: pytest.CaptureFixture[str]
+) -> None:
+    builder.write("SET unlucky undamaged")
+    builder.write("SET later 1")
+    builder.crash()
+    with OfflineNode(builder.path, writable=True) as node:
+        (intact,) = node.entries(5, 5)
+    file = builder.path / "journal" / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"undamaged", b"--damaged"))
+    for words in ([str(builder.path)], arguments(builder.path, intact)):
+        assert main(["skip", *words]) != 0
+        printed = capsys.readouterr()
+        assert not printed.out
+        assert "entry 6 is damaged" in printed.err
+    assert not (builder.path / FILE).exists()
+
+
+def test_single_server_is_not_promised_a_repaired_entry(tmp_path: Path) -> None:
+    single = Builder(tmp_path / "single", members=())
+    single.write("SET key value")
+    single.crash()
+    assert main(["skip", *arguments(single.path, Entry(9, 1, EntryKind.BATCH, b""))]) == 1
+    assert not (single.path / FILE).exists()
 
 
 def test_applied_entry_is_not_skipped_and_missing_entry_needs_no_skip(

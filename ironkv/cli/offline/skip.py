@@ -174,8 +174,9 @@ def _print_entry(options: argparse.Namespace, heading: str, entry: Entry, item: 
     if is_single_server(options.directory):
         text.append("To lose these writes and continue, copy the directory and run this:")
     else:
+        text.append("Skip nothing if another node gets past this entry.")
         text.append(
-            "To lose these writes and continue, stop all nodes and run this for each node's directory:"
+            "To lose these writes and continue, stop all nodes, copy their directories and run this for each:"
         )
     text.append(f"  {command}")
     _print(options, "\n".join(text), found=found)
@@ -205,7 +206,8 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
     since = time.monotonic()
     with output.progress(quiet) as report:  # after the fork, because it has a thread
         while not receiver.poll(0.05):
-            report(f"replaying the journal: entry {index:,}", None)
+            if index:
+                report(f"replaying the journal: entry {index:,}", None)
             if applying.index != index:
                 index = applying.index
                 since = time.monotonic()
@@ -241,6 +243,7 @@ def _replay(directory: Path, examined: int, applying: _Position, sender: Connect
                     machine.run(entry.index, stamp_ms, _with_markers(items, applying), receipts)
                     break
                 machine.apply(entry)
+                applying.index = 0  # if the next entry cannot be read, that is no failure of this one
     except Exception as error:
         sender.send(str(error) or repr(error))
     else:
@@ -337,8 +340,10 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
             advice = "It can no longer be skipped"
         raise Refused(f"{name} has applied entry {index}: its snapshot at {newest} includes it. {advice}")
     if index > node.journal.last_index:
-        record_skip(name, skip)  # the archive's uploader may ask this node
         last = node.journal.last_index
+        if is_single_server(name):
+            raise Refused(f"{name} ends at entry {last}, so nothing was skipped")
+        record_skip(name, skip)  # the archive's uploader may ask this node
         _print(options, f"{name} ends at entry {last}: it will receive the repaired entry", skipped=False)
         return None
     (entry,) = node.entries(index, index)
@@ -347,9 +352,10 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
         if entry.term == skip.term and is_recorded:
             _print(options, f"{name}: {skip} is already skipped", skipped=True)
             return None
-        raise Refused(
-            f"{name} holds another entry {index}: of term {entry.term}, with checksum {checksum_of(entry)}"
-        )
+        why = f"{name} holds another entry {index}: of term {entry.term}, with checksum {checksum_of(entry)}"
+        if entry.term != skip.term and not is_single_server(name):
+            why += ". If --index and --term are right, this node needs no skip"
+        raise Refused(why)
     if entry.kind is not EntryKind.BATCH:
         raise Refused(f"entry {index} holds no commands: it belongs to Raft and cannot be skipped")
     try:
