@@ -306,7 +306,7 @@ class Driver:
             return
         clock = self.clock
         before = clock.rate
-        wall_ms = self._env.wall_ms()
+        wall_ms = self._wall_at(now)
         others = self.core.other_voters
         if step_ms := clock.catch_up(now, wall_ms, others):
             log.warning("the cluster's time steps %.1f s forward, to that of most machines", step_ms / 1000)
@@ -319,6 +319,15 @@ class Driver:
             )  # fmt: skip
         elif clock.rate > before:
             log.info("the cluster's time agrees with the machines again")
+
+    def _wall_at(self, now: float) -> float:
+        """Return what the wall clock showed at the steady time `now`, in ms.
+
+        The process may have been paused since. That pause would look like a step of the wall clock, and keys
+        would lose it twice. In this order of the readings, a further pause can only make the result earlier.
+        """
+        wall_ms = self._env.wall_ms()
+        return wall_ms - (self._env.steady_ms() - now)
 
     def _guard_deadlines(self) -> None:
         """Have the deadlines in clients' writes checked, but only while the cluster's time is far ahead."""
@@ -334,8 +343,9 @@ class Driver:
         if now_ms - skew_ms < deadline_ms <= now_ms:
             raise CommandError(
                 f"ERR the expire time has passed only by the cluster's time, which is {skew_ms / 1000:.0f} s "
-                "ahead of its machines. Use a relative time, or set the cluster's time back with "
-                "'ironkv recover --reset-time' (docs/guides/repair.md#the-cluster-time-is-ahead)"
+                "ahead of its machines. If their clocks are wrong, correct them. Otherwise use a relative "
+                "time, or set the cluster's time back with 'ironkv recover --reset-time' "
+                "(docs/guides/repair.md#the-cluster-time-is-ahead)"
             )
 
     def _tick(self, now: float) -> None:
@@ -584,7 +594,7 @@ class Driver:
             self.proposals.in_flight.orphan(now + self._unknown_after_ms)
         if leads and (not led or before[1] != core.term):
             self._advance_clock(now)
-            off = self.clock.anchor(now, self._env.wall_ms(), core.other_voters)
+            off = self.clock.anchor(now, self._wall_at(now), core.other_voters)
             if abs(off) > 1000:
                 log.warning(
                     "this machine's clock is %+.1f s off the cluster's: using the cluster's time", off / 1000

@@ -262,10 +262,10 @@ class Group:
         return self.time.now_ms(clock.boot_ms()) if self.leading else int(self.time.last_shown[1])
 
     def clock_us(self) -> int:
-        """Return this node's best estimate of the time, in microseconds since the epoch."""
+        """Return this node's best estimate of the cluster time, in microseconds since the epoch."""
         if self.leading:
             return max(self.time.now_us(clock.boot_ms()), self.keyspace.stamp_ms * 1000)
-        return int(self.scheduler.wall_ms() * 1000)
+        return int(self.time.follower_ms(clock.boot_ms(), self.scheduler.wall_ms()) * 1000)
 
     def hold_state(self, abort: Callable[[NotAvailable], None] | None) -> None:
         """Apply no commands until the next call with None, because another thread reads the state.

@@ -24,7 +24,7 @@ STOPPABLE: Final = ("kvm-clock", "hyperv", "xen")
 STEP_MIN_MS: Final = 500.0
 """The cluster clock steps forward once it is more than this behind most of its machines."""
 FRESH_MS: Final = 1_000.0
-"""Age up to which a peer's report of its clock can move the cluster clock forward."""
+"""Age up to which a peer's report of its clock can move the cluster clock."""
 FAR_AHEAD_MS: Final = 10_000.0
 """Lead over most machines above which the cluster's time counts as wrong (`ClusterClock.is_far_ahead`)."""
 SLOW_RATE: Final = 0.9
@@ -230,8 +230,13 @@ class ClusterClock:
         return offsets[(len(offsets) - 1) // 2]
 
     def _lead_ms(self, now: float, wall: float, others: Collection[str]) -> float:
-        """Return by how much the cluster time is ahead of a majority of all voters, or 0."""
-        offsets = self._offsets(now, wall, others, missing=inf)
+        """Return by how much the cluster time is ahead of a majority of all voters, or 0.
+
+        A silent voter counts as ahead. Silence is measured from the newest report, because heartbeats may be
+        rarer than `FRESH_MS`, and the lead must not vanish between them.
+        """
+        newest = max([self._reports[peer][1] for peer in others if peer in self._reports], default=now)
+        offsets = self._offsets(now, wall, others, missing=inf, since=newest - FRESH_MS)
         return max(0.0, self.rate * now + self.offset_ms - (now + offsets[len(offsets) // 2]))
 
     def _offsets(
@@ -255,6 +260,18 @@ class ClusterClock:
     def now_ms(self, now: float) -> int:
         """Return the cluster time in whole milliseconds since the epoch."""
         return int(self.rate * now + self.offset_ms)
+
+    def follower_ms(self, now: float, wall: float) -> float:
+        """Return the time that a follower shows: its own, unless that is far from the last leader's.
+
+        Clients compute deadlines from TIME, so one wrong clock must not reach them. But a clock that is right
+        is the better source, because the estimate of the leader's jitters with the delay of each message.
+        """
+        has_heard_leader = self.last_shown[0] > 0
+        leader_ms = now + self.offset_ms
+        if has_heard_leader and abs(leader_ms - wall) > STEP_MIN_MS:
+            return leader_ms
+        return wall
 
     def now_us(self, now: float) -> int:
         """Return the cluster time in whole microseconds since the epoch."""

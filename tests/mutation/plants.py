@@ -1663,6 +1663,13 @@ PLANTS: Final = (
         CLOCK,
     ),
     Plant(
+        "a pause of the leader looks like a step of its clock",
+        "replication/driver.py",
+        "return wall_ms - (self._env.steady_ms() - now)",
+        "return wall_ms",
+        ("tests/replication/test_corrected_clocks.py",),
+    ),
+    Plant(
         "a script's SET loses its key while the cluster's time is ahead",
         "state/commands/scripting/redis_call.py",
         " or self.db.keyspace.check_deadline is not None",

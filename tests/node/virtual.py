@@ -520,7 +520,7 @@ class Cluster:
         while self._events and self._events[0][0] <= end:
             self.now = max(self.now, self._events[0][0])
             self.settle()
-        self.now = end
+        self.now = max(self.now, end)
         return self.settle()
 
     # -- leadership

@@ -7,6 +7,7 @@ from importlib.resources import files
 
 import pytest
 
+from ironkv.replication.environment import Environment
 from ironkv.state.commands.table import TABLE, WRITE
 from tests.node.virtual import Cluster, Maker
 from tests.replication.test_time import HOUR, YEAR, off_by, right_now
@@ -175,3 +176,65 @@ def test_a_restart_gives_no_idle_time_back_while_the_time_is_ahead(make_cluster:
     cluster.leader().client().ask("SET a 1 EX 100")
     restart(cluster.advance(20_000))
     assert cluster.leader().client().ask("TTL a") == [pytest.approx(82, abs=2)]
+
+
+# -- faults that must not move the time
+
+
+@pytest.mark.parametrize("is_election", [False, True])
+def test_a_pause_between_two_readings_is_not_taken_for_a_step(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, is_election: bool
+) -> None:
+    cluster = make_cluster(1).boot()
+    cluster.elect().client().ask("SET lock 1 EX 30")
+    wall_ms = Environment.wall_ms
+    pauses_ms = [20_000]
+
+    def after_a_pause(environment: Environment) -> float:
+        if pauses_ms and any(not node.group.loading for node in cluster.nodes.values()):
+            cluster.now += pauses_ms.pop()
+        return wall_ms(environment)
+
+    monkeypatch.setattr(Environment, "wall_ms", after_a_pause)
+    if is_election:
+        restart(cluster)
+    cluster.advance(300)
+    assert not pauses_ms
+    assert off_by(cluster.leader()) < 10
+    assert cluster.leader().client().ask("GET lock") == [b"1"]
+
+
+def test_the_last_report_of_a_dead_node_does_not_slow_the_time(make_cluster: Maker) -> None:
+    cluster = make_cluster().boot()
+    leader = cluster.elect("node1")
+    cluster.nodes["node3"].wall_off_ms = -DAY
+    cluster.advance(200).crash("node3")
+    cluster.advance(1_500).nodes["node2"].wall_off_ms = -DAY
+    cluster.advance(3_000)
+    assert off_by(leader) < 10
+    assert not leader.group.time.is_far_ahead
+
+
+# -- the times that a node shows
+
+
+@pytest.mark.parametrize("off_ms", [-DAY, DAY])
+def test_a_follower_with_a_wrong_clock_shows_the_clusters_time(make_cluster: Maker, off_ms: float) -> None:
+    cluster = make_cluster(walls={"node3": off_ms}).boot()
+    cluster.elect("node1")
+    ((seconds, _),) = cluster.advance(200).nodes["node3"].client().ask("TIME")
+    assert int(seconds) == pytest.approx(right_now(cluster) / 1000, abs=1)
+
+
+def test_a_node_that_has_heard_no_leader_shows_its_own_time(make_cluster: Maker) -> None:
+    cluster = corrected(make_cluster, DAY).advance(2_000)
+    for name in NAMES:
+        cluster.crash(name)
+    ((seconds, _),) = cluster.boot().nodes["node1"].client().ask("TIME")
+    assert int(seconds) == pytest.approx(right_now(cluster) / 1000, abs=1)
+
+
+def test_the_age_of_a_local_event_does_not_include_the_lead(make_cluster: Maker) -> None:
+    client = corrected(make_cluster, DAY, 1).leader().client()
+    _, (entry,) = client.ask("AUTH nobody wrong", "ACL LOG")
+    assert float(entry[entry.index(b"age-seconds") + 1]) < 1

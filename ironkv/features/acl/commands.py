@@ -17,6 +17,7 @@ from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import wrong_subcommand
 from ironkv.state.commands.table import Args, find
 from ironkv.state.tables.users import Selector
+from ironkv.system import clock
 
 LOG_SHOWN: Final = 10
 
@@ -82,7 +83,7 @@ class AclCommands(Feature):
             log.clear()
             return OK
         count = max(0, integer(args[2])) if len(args) == 3 else LOG_SHOWN
-        now_ms = self.group.clock_us() // 1000
+        now_ms = int(clock.wall_ms())
         return [
             {
                 b"count": entry.count,

@@ -66,7 +66,7 @@ class LatencyMonitor(Feature):
         event = self._latencies.events.get(decode_text(args[2]))
         if event is None:
             raise CommandError(f"ERR No samples available for event '{decode_text(args[2])}'")
-        return Verbatim(_graph(decode_text(args[2]), event, self.group.clock_us() // 1_000_000).encode())
+        return Verbatim(_graph(decode_text(args[2]), event, int(clock.wall_s())).encode())
 
     @serves("LATENCY|DOCTOR")
     def latency_doctor(self, client: Client, args: Args) -> Reply:
