@@ -16,4 +16,5 @@ Reading order
     archive_marks         what the log keeps for archives
     disk_space, integrity_check   the reserve on the disk, and the search for damage
     page_cache            how a check reaches the disk
+    lmdb_pages, damaged_journal   what a salvage reads from damaged files
 """

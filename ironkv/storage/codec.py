@@ -138,7 +138,7 @@ def encode_hard(hard: Hard, version: int = HARD_FORMAT) -> bytes:
 
 def is_intact(record: bytes) -> bool:
     """Return whether a record other than an entry has the right checksum."""
-    return crc32(record[_CRC.size :]) == stored_crc(record)
+    return len(record) > _CRC.size and crc32(record[_CRC.size :]) == stored_crc(record)
 
 
 def decode_hard(record: bytes) -> Hard:

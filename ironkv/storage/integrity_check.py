@@ -39,8 +39,7 @@ def check_files(directory: Path, parts: Iterable[str] = PARTS) -> None:
     for part in parts:
         file = directory / part / DATA
         if file.exists() and (why := _damage(file)):
-            advice = after_damage(directory, can_salvage=part == "journal")
-            raise Fault(f"{file} is damaged: {why}. {advice}")
+            raise Fault(f"{file} is damaged: {why}. {after_damage(directory)}")
 
 
 def check_unlocked(directory: Path) -> None:
@@ -60,7 +59,7 @@ def check_unlocked(directory: Path) -> None:
 
 def _damage(file: Path) -> str:
     """Return what is wrong with a file, or an empty string."""
-    if why := _of_metas(file):
+    if why := damage_of_metas(file):
         return why
     child = os.fork()
     if not child:
@@ -71,7 +70,7 @@ def _damage(file: Path) -> str:
     return "its pages are inconsistent" if status else ""
 
 
-def _of_metas(file: Path) -> str:
+def damage_of_metas(file: Path) -> str:
     """Return what is wrong with the two meta pages of a file, or an empty string.
 
     LMDB writes the two pages alternately, and uses the one with the higher transaction number. If that number

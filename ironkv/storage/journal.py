@@ -56,9 +56,10 @@ from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 
-_HARD = b"hard"
-_BASE = b"base"
-_WAL = b"wal"
+JOURNAL_TABLES: Final = (b"entries", b"node")
+HARD_KEY = b"hard"
+BASE_KEY = b"base"
+WAL_KEY = b"wal"
 WAL_FILE: Final = "wal"
 TRIM_ALONG: Final = 64
 """Number of trimmed entries that a write removes in its own transaction, beyond as many as it adds."""
@@ -92,12 +93,13 @@ class Journal:
         readonly: bool = False,
         write_ahead: bool = False,
         accept_loss: bool = False,
+        env_path: Path | None = None,
     ) -> None:
         """With `write_ahead`, small writes go to the write-ahead log. Its records are always read.
 
         With `accept_loss`, a journal that has lost its last writes opens with what is left, and sets `loss`.
         A journal that has lost everything always opens: it has no `hard`, so no caller can mistake it for a
-        complete one.
+        complete one. `env_path` is the directory of data.mdb, if that is not `path`.
         """
         self.path = path
         self._readonly = readonly
@@ -105,7 +107,7 @@ class Journal:
         try:
             if not readonly and not (path / "data.mdb").exists():
                 _set_aside(path / WAL_FILE)  # its records continue a file that is gone
-            self._env = open_env(path, map_size, (b"entries", b"node"), readonly=readonly)
+            self._env = open_env(env_path or path, map_size, JOURNAL_TABLES, readonly=readonly)
             self._entries = self._env.open_db(b"entries", create=False)
             self._node = self._env.open_db(b"node", create=False)
         except lmdb.Error as error:
@@ -159,9 +161,9 @@ class Journal:
     def _read_hard(self) -> None:
         """Read term and vote, and the records of the write-ahead log that LMDB does not contain."""
         with self._env.begin(db=self._node) as txn:
-            hard = self._usable_hard(txn.get(_HARD))
-            wal = txn.get(_WAL)
             self._node_copy = self._node_records(txn)
+        hard = self._node_copy.get(HARD_KEY)
+        wal = self._node_copy.get(WAL_KEY)
         self.hard = codec.decode_hard(hard) if hard is not None else None
         version = codec.format_of(hard) if hard is not None else codec.HARD_FORMAT
         needs_wal = version > codec.HARD_FORMAT  # otherwise the node has stopped cleanly
@@ -184,10 +186,6 @@ class Journal:
             self._tail.update(zip(range(first, first + len(records)), records, strict=True))
         if needs_wal and not self._wal.size:
             self._give_up_wal()
-
-    def _usable_hard(self, record: bytes | None) -> bytes | None:
-        """Return the record of term and vote with which the journal opens (see `DamagedJournal`)."""
-        return record
 
     def _compare_with_mark(self) -> None:
         """Set `loss` if the high-water mark knows of writes that this journal lacks."""
@@ -234,7 +232,7 @@ class Journal:
     def _read_bounds(self) -> None:
         """Read the bounds of the log. Raises Fault if entries are missing."""
         with self._env.begin() as txn:
-            base = txn.get(_BASE, db=self._node)
+            base = txn.get(BASE_KEY, db=self._node)
             begins = codec.decode_base(base) if base is not None else codec.Base()
             cursor = txn.cursor(self._entries)
             first = codec.index_of(cursor.key()) if cursor.first() else begins.index + 1
@@ -323,7 +321,7 @@ class Journal:
         """Return the term of the hard state, which no entry exceeds (J2)."""
         if not self.writes:
             return self.term_now
-        return codec.decode_hard(self._tail_hard or self._node_copy[_HARD]).term
+        return codec.decode_hard(self._tail_hard or self._node_copy[HARD_KEY]).term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
         """Return verified entries low..high: at most `max_bytes`, but at least one entry.
@@ -654,8 +652,8 @@ class Journal:
                 records = [(codec.key_of(index), record) for index, record in self._tail.items()]
                 txn.cursor(self._entries).putmulti(records, append=True)
             if self._tail_hard:
-                txn.put(_HARD, self._tail_hard, db=self._node)
-            txn.put(_WAL, codec.encode_wal(wal.identity, checkpoint), db=self._node)
+                txn.put(HARD_KEY, self._tail_hard, db=self._node)
+            txn.put(WAL_KEY, codec.encode_wal(wal.identity, checkpoint), db=self._node)
             yield txn
             node_records = self._node_records(txn)
         self._node_copy = node_records
@@ -672,7 +670,7 @@ class Journal:
     def _put(self, txn: lmdb.Transaction, persist: Persist) -> None:
         version = codec.HARD_WITH_WAL if self._write_ahead and self._wal.size else codec.HARD_FORMAT
         if hard := self._hard_of(persist, version):
-            txn.put(_HARD, hard, db=self._node)
+            txn.put(HARD_KEY, hard, db=self._node)
         if persist.reset is not None:
             self._begin_anew(txn, *persist.reset)
         if not persist.entries:
@@ -735,7 +733,7 @@ class Journal:
         cursor.first()
         for _ in range(base.index - self._gone):
             cursor.delete()
-        txn.put(_BASE, codec.encode_base(base), db=self._node)
+        txn.put(BASE_KEY, codec.encode_base(base), db=self._node)
         self._gone = base.index
 
     def note_commit(self, commit: int) -> None:
@@ -746,7 +744,7 @@ class Journal:
         hard = codec.Hard(term, voted_for, min(commit, self.last_index), recovering)
         try:
             with self._transaction() as txn:
-                txn.put(_HARD, codec.encode_hard(hard), db=self._node)
+                txn.put(HARD_KEY, codec.encode_hard(hard), db=self._node)
         except (lmdb.Error, OSError) as error:
             raise Fault(self._explain(error)) from error
 
@@ -767,7 +765,7 @@ class Journal:
         try:
             with self._transaction() as txn:
                 self._begin_anew(txn, index, term)
-                txn.put(_HARD, codec.encode_hard(self.hard), db=self._node)
+                txn.put(HARD_KEY, codec.encode_hard(self.hard), db=self._node)
         except (lmdb.Error, OSError) as error:
             raise Fault(self._explain(error)) from error
 
@@ -790,7 +788,7 @@ class Journal:
     def _begin_anew(self, txn: lmdb.Transaction, index: int, term: int) -> None:
         txn.drop(self._entries, delete=False)
         base = codec.Base(index, term, 0)
-        txn.put(_BASE, codec.encode_base(base), db=self._node)
+        txn.put(BASE_KEY, codec.encode_base(base), db=self._node)
         with self._moving:
             self._base = base
             self._gone = self.last_index = index
@@ -826,33 +824,6 @@ class Journal:
         self._wal.close()
         self._mark.close()
         self._env.close()
-
-
-class DamagedJournal(Journal):
-    """Read-only journal for a salvage. It opens although its term, its vote or some entries are damaged."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(path, readonly=True, accept_loss=True)
-
-    def _usable_hard(self, record: bytes | None) -> bytes | None:
-        """Return the record of term and vote. A damaged one counts as empty: a salvage needs neither."""
-        if record is not None and not codec.is_intact(record):
-            return codec.encode_hard(codec.Hard(), codec.HARD_WITH_WAL)
-        return record
-
-    def _read_bounds(self) -> None:
-        """Count the entries, because the keys of the first and the last one may be damaged."""
-        with self._env.begin() as txn:
-            base = txn.get(_BASE, db=self._node)
-            count = txn.stat(self._entries)["entries"]
-            if base is None and count and txn.get(codec.key_of(1), db=self._entries) is None:
-                raise Fault(f"journal {self.path} has lost the record of its first entry")
-        self._base = codec.decode_base(base) if base is not None else codec.Base()
-        self._gone = self._base.index
-        self.last_index = max([self._gone + count, self.commit, *self._tail])
-
-    def _check(self) -> None:
-        """Do nothing: a reader finds out which entries are missing."""
 
 
 def _missing(index: int) -> DamagedEntry:

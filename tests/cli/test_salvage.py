@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import mmap
+import os
 import random
 import shutil
 from collections import Counter
@@ -18,13 +21,14 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slot_ranges import parse_ranges, slots_in
 from ironkv.state.slots import slot_of
 from ironkv.storage import codec
+from ironkv.storage.lmdb_pages import GAP, read_table
 from ironkv.storage.snapshots import chunks
 from ironkv.storage.snapshots.store import EXTRAS, KEY
 from tests.node.conftest import make_cluster as make_cluster
 from tests.node.virtual import Cluster, Maker
 from tests.profiles import scaled
 from tests.replication.test_damaged_files import files_of
-from tests.replication.test_scrubbing import NO_TAIL, TERM_AT, flip, flip_in, records_of, save
+from tests.replication.test_scrubbing import NO_TAIL, TERM_AT, flip, flip_in, records_of, save, saved
 
 pytestmark = pytest.mark.system
 Captured = pytest.CaptureFixture[str]
@@ -36,39 +40,54 @@ def values_of(keyspace: Keyspace) -> dict[bytes, Any]:
     return {key.name: key_listing.plain(key.value) for key in key_listing.keys(keyspace)}
 
 
+def pages_of(data: bytes) -> list[bytes]:
+    return [data[at : at + mmap.PAGESIZE] for at in range(0, len(data), mmap.PAGESIZE)]
+
+
 class OnlyCopy:
     """A killed server with two snapshots, and with later entries in LMDB and in the write-ahead log."""
 
-    def __init__(self, cluster: Cluster, captured: Captured) -> None:
+    def __init__(self, cluster: Cluster, captured: Captured, *, is_large: bool = False) -> None:
+        """`is_large`: each table has many pages."""
         self._captured = captured
         self.path = cluster.path / "node1"
         self.new = cluster.path / "new"
         node = cluster.boot().elect()
         client = node.client()
+        padding = random.Random(0).randbytes(700).hex() if is_large else ""
+        self.states = {}
         for value in ("stale", "current"):
-            client.ask(*(f"SET key{number} {value}{number}" for number in range(20)))
+            for number in range(20):
+                client.ask(f"SET key{number} {value}{number}{padding}")
             client.ask("SET {a}first 1", f"RPUSH {{a}}list {' '.join(map(str, range(200)))}", "SET {a}last 1")
             assert save(node) == b"OK"
+            self.states[node.state_machine.applied] = values_of(node.keyspace)
         cluster.advance(500)
         self.snapshot = node.state_machine.applied
-        self.states = {self.snapshot: values_of(node.keyspace)}
         for number in range(12):
-            client.ask(f"SET key{number} later{number}")
+            client.ask(f"SET key{number} later{number}{padding}")
             self.states[node.state_machine.applied] = values_of(node.keyspace)
             if number == 7:
                 node.persistence.writer._trim()
         self.last = max(self.states)
-        self._records = {table: dict(records_of(node, table)[1]) for table in ("images", "entries", "node")}
+        self.records = {table: dict(records_of(node, table)[1]) for table in ("images", "entries", "node")}
         cluster.crash("node1")
 
     def damage_chunk(self, key: bytes | None, chunk: int = 0, offset: int = -1) -> None:
         """Flip a bit in the LMDB key or the record of the image with this key, or of the tables."""
         group = EXTRAS if key is None else (0, slot_of(key) // slot_codec.GROUP_SLOTS)
         name = KEY.pack(*group, self.snapshot, chunk)
-        flip_in(self.path / "snapshots/data.mdb", name + self._records["images"][name], offset)
+        flip_in(self.path / "snapshots/data.mdb", name + self.records["images"][name], offset)
 
     def damage_journal(self, table: str, key: bytes, offset: int = -1) -> None:
-        flip_in(self.path / "journal/data.mdb", key + self._records[table][key], offset, bit=6)
+        flip_in(self.path / "journal/data.mdb", key + self.records[table][key], offset, bit=6)
+
+    def lose_page(self, part: str, content: bytes) -> None:
+        """Fill each page of an LMDB file with zeros that has this content."""
+        file = self.path / part / "data.mdb"
+        pages = pages_of(file.read_bytes())
+        assert any(content in page for page in pages)
+        file.write_bytes(b"".join(bytes(len(page)) if content in page else page for page in pages))
 
     def run(self, tool: str, *options: str) -> int:
         self._captured.readouterr()
@@ -93,7 +112,8 @@ class OnlyCopy:
         assert last == self.last or str(last + 1) in facts["lost entries"]
         stated = facts.get("lost slots", "")
         if "unknown" not in stated:
-            slots = slots_in(parse_ranges(stated.removesuffix(" of database 0"))) if stated else []
+            ranges, is_named, _ = stated.partition(" of database 0")
+            slots = slots_in(parse_ranges(ranges)) if is_named else []
             expected = self.states[last]
             assert self.values == {
                 key: value
@@ -171,6 +191,105 @@ def test_damaged_tables_are_refused_but_dump_shows_the_keys(copy: OnlyCopy) -> N
     assert copy.run("dump", "--accept-loss", "--keys", "*", "--json") == 0
     assert len(copy.out.splitlines()) == len(copy.states[copy.last])
     assert "lost tables" in copy.err
+
+
+@pytest.fixture
+def large(make_cluster: Maker, capsys: Captured) -> OnlyCopy:
+    if mmap.PAGESIZE != 4096:
+        pytest.skip("the sizes of the records are chosen for pages of 4 KiB")
+    return OnlyCopy(
+        make_cluster(1, snapshot={"trailing_log_entries": 15, "retain": 2}), capsys, is_large=True
+    )
+
+
+def test_lost_page_of_the_snapshot_costs_only_its_slots(large: OnlyCopy) -> None:
+    file = large.path / "snapshots/data.mdb"
+    intact = file.read_bytes()
+    keys = sorted((b"key%d" % number for number in range(12, 20)), key=slot_of)
+    for key in keys[:-2]:  # the last page has the tables
+        name = KEY.pack(0, slot_of(key) // slot_codec.GROUP_SLOTS, large.snapshot, 0)
+        large.lose_page("snapshots", name + large.records["images"][name])
+        assert large.recover("--accept-loss") == "loss"
+        assert "unknown" not in large.facts["lost slots"]
+        assert len(large.values) >= 18
+        file.write_bytes(intact)
+
+
+def test_lost_page_of_the_journal_costs_no_entry_before_it(large: OnlyCopy) -> None:
+    large.lose_page("journal", b"current14")  # the snapshot covers it
+    assert large.recover() == "refusal"
+    assert large.recover("--accept-loss") == "right"
+    large.lose_page("journal", b"later7")
+    assert large.recover("--accept-loss") == "loss"
+    assert large.values[b"key4"].startswith(b"later4")
+
+
+def test_damaged_base_of_the_journal_loses_nothing(large: OnlyCopy) -> None:
+    large.damage_journal("node", b"base")
+    assert large.recover("--accept-loss") == "right"
+
+
+def test_log_is_shown_without_a_snapshot(copy: OnlyCopy) -> None:
+    (copy.path / "snapshots/data.mdb").write_bytes(b"damaged")
+    assert copy.recover("--accept-loss") == "refusal"
+    assert "no usable snapshot" in copy.err
+    assert copy.run("dump", "--accept-loss", "--log") == 0
+    assert "later11" in copy.out
+
+
+def test_unreadable_page_is_a_gap(large: OnlyCopy, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = large.path / "journal/data.mdb"
+    intact = list(read_table(file, b"entries"))
+    pread = os.pread
+
+    def failing_pread(fd: int, size: int, at: int) -> bytes:
+        data = pread(fd, size, at)
+        if b"current14" in data:
+            raise OSError(errno.EIO, "Input/output error")
+        return data
+
+    monkeypatch.setattr(os, "pread", failing_pread)
+    left = list(read_table(file, b"entries"))
+    assert {*left} - {*intact} == {GAP}
+    assert left[-1] == intact[-1]
+
+
+def test_last_member_is_saved_after_it_has_started_without_its_journal(
+    make_cluster: Maker, capsys: Captured
+) -> None:
+    cluster = make_cluster(3)
+    expected = values_of(saved(cluster).keyspace)
+    for name in list(cluster.nodes):
+        cluster.crash(name)
+    (cluster.path / "node1/journal/data.mdb").unlink()
+    cluster.boot("node1").crash("node1")
+    new = cluster.path / "new"
+    recover = ["recover", str(cluster.path / "node1"), "--into", str(new), "--cluster", "new", "--yes"]
+    assert main(recover) != 0
+    assert main([*recover, "--accept-loss"]) == 0
+    assert "lost entries" in capsys.readouterr().out
+    with OfflineNode(new) as node:
+        assert values_of(node.state().keyspace) == expected
+
+
+@pytest.mark.parametrize("part", ["journal", "snapshots"])
+def test_random_blocks(large: OnlyCopy, part: str) -> None:
+    """A sector or a page has zeros, noise or the content of another one, or the file ends there."""
+    file = large.path / part / "data.mdb"
+    intact = file.read_bytes()
+    chance = random.Random(part)
+    outcomes: Counter[str] = Counter()
+    for attempt in range(FLIPS):
+        size = chance.choice((512, 4096))
+        at, other = chance.sample(range(0, len(intact), size), 2)
+        block = (bytes(size), chance.randbytes(size), intact[other : other + size], b"")[attempt % 4]
+        file.write_bytes(intact[:at] + (block + intact[at + size :] if block else b""))
+        try:
+            outcomes[large.recover("--accept-loss")] += 1
+        except Exception as failure:
+            failure.add_note(f"attempt {attempt}: {size} bytes at {at}")
+            raise
+    print(outcomes)
 
 
 def test_random_bits_of_each_file(copy: OnlyCopy) -> None:

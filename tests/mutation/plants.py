@@ -3495,8 +3495,15 @@ PLANTS: Final = (
     Plant(
         "salvage: an older image takes the place of a damaged one",
         "storage/snapshots/salvage.py",
-        "if oldest <= index <= manifest.index:",
-        "if key and oldest <= index <= manifest.index:",
+        "if _belongs(each, manifest))",
+        "if found[each] and _belongs(each, manifest))",
+        ("tests/cli/test_salvage.py",),
+    ),
+    Plant(
+        "salvage: the image before a lost page passes for the newest of its group",
+        "storage/snapshots/salvage.py",
+        "if before < (group, manifest.index) < after:",
+        "if before[0] < group < after[0]:",
         ("tests/cli/test_salvage.py",),
     ),
     Plant(

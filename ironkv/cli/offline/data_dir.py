@@ -70,7 +70,7 @@ class OfflineNode:
             opened.callback(release, _taken(path))
             self.journal = self._open_journal(opened, writable=writable)
             opened.callback(self.journal.close)
-            self.snapshots = self._open_snapshots()
+            self.snapshots = self._open_snapshots(opened)
             if self.snapshots is not None:
                 opened.callback(self.snapshots.close)
             self.loss = self._find_loss()
@@ -94,7 +94,7 @@ class OfflineNode:
         check_files(self.path, ["journal"])
         return Journal(self.path / "journal", readonly=not writable, accept_loss=True)
 
-    def _open_snapshots(self) -> SnapshotStore | None:
+    def _open_snapshots(self, opened: ExitStack) -> SnapshotStore | None:
         if not (self.path / "snapshots" / "data.mdb").exists():
             return None
         check_files(self.path, ["snapshots"])
@@ -168,10 +168,18 @@ class OfflineNode:
             raise Refused(f"--at {at} is out of reach: {self.path} has the states from {first} to {last}")
         return at
 
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the node has lost its data, and has not fetched all of it again."""
+        return self.journal.hard is not None and self.journal.hard.recovering
+
     def must_be_complete(self) -> None:
-        """Raise Refused if the node has lost its data, and has not fetched all of it again."""
-        if self.journal.hard is not None and self.journal.hard.recovering:
-            raise Refused(f"{self.path} is recovering and lacks entries: use another node's directory")
+        """Raise Refused if the node is recovering."""
+        if self.is_recovering:
+            raise Refused(
+                f"{self.path} is recovering and lacks entries: use another node's directory. If none is "
+                "left, see docs/guides/repair.md#the-only-copy-is-damaged"
+            )
 
     def warn_of_doubts(self, shown: StateMachine) -> None:
         """Say on standard error why the cluster may serve something else than this state of the directory."""
@@ -180,7 +188,7 @@ class OfflineNode:
         if unconfirmed > 0 and (self.first.voters or shown.membership[1].voters):
             entries = "entry is" if unconfirmed == 1 else f"{unconfirmed:,} entries are"
             warn(f"the last {entries} unconfirmed, and may never take effect. --certain omits such entries")
-        if self.journal.hard is not None and self.journal.hard.recovering:
+        if self.is_recovering:
             warn(f"{self.path} is recovering, and may lack entries that the other nodes have")
         if (self.path / REFETCH_FILE).exists():
             warn(f"the state of {self.path} has differed from that of the other nodes")

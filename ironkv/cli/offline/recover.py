@@ -92,11 +92,11 @@ def run(options: argparse.Namespace) -> int:
             raise Refused(
                 f"the old data has the name {old!r} too, and could be mistaken for the new: choose another"
             )
-        if not node.last:
-            raise Refused(f"{options.directory} holds no entries that can be used")
         node.must_be_complete()
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
+        if not node.last:
+            raise Refused(f"{options.directory} holds no entries that can be used")
         losses = {}
         if isinstance(node, SalvagedNode):
             node.must_have_tables()

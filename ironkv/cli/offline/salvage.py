@@ -2,7 +2,8 @@
 
 The state is that of the newest snapshot and of the entries behind it, up to the first damaged one. If that
 snapshot is damaged, the journal may still rebuild it without a loss: from an older snapshot, or from entry 1.
-Otherwise its intact chunks are loaded (`storage.snapshots.salvage`).
+Otherwise its intact chunks are loaded (`storage.snapshots.salvage`). If LMDB cannot read a file because of a
+damaged page, it gets a temporary copy of the records in the other pages (`storage.lmdb_pages`).
 
 Such a state may lack acknowledged writes. So it can only begin a new cluster, and never rejoins its own.
 """
@@ -25,10 +26,12 @@ from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slot_ranges import format_slots
 from ironkv.state.tables.feature_level import TooOld
-from ironkv.storage.integrity_check import check_files
-from ironkv.storage.journal import DamagedJournal, Journal
+from ironkv.storage.damaged_journal import DamagedJournal
+from ironkv.storage.integrity_check import DATA, check_files
+from ironkv.storage.journal import JOURNAL_TABLES, Journal
+from ironkv.storage.lmdb_pages import copy_readable
 from ironkv.storage.snapshots.salvage import SnapshotLoss, load_intact_chunks
-from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
+from ironkv.storage.snapshots.store import SNAPSHOT_TABLES, Damaged, Manifest, SnapshotStore
 
 CONSEQUENCES: Final = (
     "Writes that came after the lost data may have other results than their clients were told, also in other "
@@ -47,6 +50,8 @@ class SalvagedNode(OfflineNode):
     def __init__(self, path: Path) -> None:
         self._journal_failure = ""
         """Reason why the journal cannot be read at all; empty if it can."""
+        self._snapshots_failure = ""
+        """The same for the snapshots."""
         self._snapshot_loss = SnapshotLoss()
         super().__init__(path, accept_loss=True)
         self._stored_last = self.journal.last_index
@@ -58,25 +63,38 @@ class SalvagedNode(OfflineNode):
     def _open_journal(self, opened: ExitStack, *, writable: bool) -> Journal:
         """Open the journal, or an empty one in its place, so that the snapshot can still be saved."""
         try:
-            check_files(self.path, ["journal"])
-            return DamagedJournal(self.path / "journal")
+            return DamagedJournal(self.path / "journal", self._readable("journal", JOURNAL_TABLES, opened))
         except TooOld:
             raise
         except (Fault, lmdb.Error) as failure:
-            self._journal_failure = str(failure).partition(". ")[0]  # without the advice
+            self._journal_failure = str(failure)
         return Journal(Path(opened.enter_context(TemporaryDirectory())) / "journal")
 
-    def _open_snapshots(self) -> SnapshotStore | None:
+    def _open_snapshots(self, opened: ExitStack) -> SnapshotStore | None:
+        """Open the snapshots if possible. The journal can be read without them."""
         try:
-            return super()._open_snapshots()
-        except (Fault, lmdb.Error):
-            if self.journal.first_index > 1 or not self.journal.last_index:
-                raise
-            return None  # the journal has all entries
+            return SnapshotStore(self._readable("snapshots", SNAPSHOT_TABLES, opened), readonly=True)
+        except (Fault, lmdb.Error) as failure:
+            self._snapshots_failure = str(failure)
+            return None
+
+    def _readable(self, part: str, tables: tuple[bytes, ...], opened: ExitStack) -> Path:
+        """Return the path of an LMDB environment, or of a temporary copy without its damaged pages."""
+        with suppress(Fault):
+            check_files(self.path, [part])
+            return self.path / part
+        copy = Path(opened.enter_context(TemporaryDirectory()))
+        try:
+            copy_readable(self.path / part / DATA, tables, copy)
+        except lmdb.Error as error:
+            raise Refused(f"{copy} cannot hold a copy of the {part}: {error}. Set TMPDIR") from error
+        return copy
 
     def _find_loss(self) -> str | None:
         if self._journal_failure:
             return self._journal_failure
+        if self.is_recovering:
+            return "the node had lost its journal, and has not caught up since"
         with suppress(DamagedEntry):  # the snapshot covers that entry
             return super()._find_loss()
         return self.journal.loss
@@ -117,6 +135,14 @@ class SalvagedNode(OfflineNode):
 
     def state(self, index: int | None = None, progress: Report = silent) -> StateMachine:
         """Return what is left of the state as of an entry. `losses` then says what it lacks."""
+        if not self.last:
+            reasons = "".join(
+                f"{each}. " for each in (self._snapshots_failure, self._journal_failure) if each
+            )
+            raise Fault(
+                f"{reasons}{self.path} has no usable snapshot, and its journal lacks entry 1: restore a "
+                "backup. `ironkv dump --accept-loss --log` shows the writes that are left"
+            )
         index = min(self.committed if index is None else index, self.last)
         newest = self._snapshot_before(index)
         if newest is None:
@@ -144,9 +170,8 @@ class SalvagedNode(OfflineNode):
             yield None
 
     def _load_intact(self, manifest: Manifest) -> StateMachine:
-        assert self.snapshots is not None
         machine = self._machine_at(manifest)
-        self._snapshot_loss = load_intact_chunks(self.snapshots, manifest, machine.keyspace)
+        self._snapshot_loss = load_intact_chunks(self.path / "snapshots", manifest, machine.keyspace)
         return machine
 
     # -- the loss
@@ -175,6 +200,9 @@ class SalvagedNode(OfflineNode):
             warn(f"{kind}: {what}")
         if losses:
             warn(CONSEQUENCES)
+
+    def must_be_complete(self) -> None:
+        """Accept a recovering node, which may be the last one. `losses` says what it lacks."""
 
     def must_have_tables(self) -> None:
         """Raise Refused if the last result of `state` lacks the users and the other tables."""

@@ -7,7 +7,9 @@ because its values would pass for current. Only offline tools use this. It holds
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
 from typing import TypeAlias
 
@@ -15,13 +17,14 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import DATABASES, Keyspace
 from ironkv.state.slot_ranges import bits_of
 from ironkv.state.tables import feature_level
+from ironkv.storage.integrity_check import DATA
+from ironkv.storage.lmdb_pages import read_table
 from ironkv.storage.snapshots.store import (
     EXTRAS,
     KEY,
     Group,
     Manifest,
     Record,
-    SnapshotStore,
     is_intact,
     is_last,
     open_record,
@@ -29,6 +32,8 @@ from ironkv.storage.snapshots.store import (
 
 Image: TypeAlias = dict[int, Record]
 """Intact records of one group, by the numbers of their chunks."""
+ImageId: TypeAlias = tuple[Group, int]
+"""Group of an image, and the index of the snapshot that wrote it. Images are stored in this order."""
 
 
 @dataclass(slots=True)
@@ -46,19 +51,17 @@ class SnapshotLoss:
         self.slots[database] = self.slots.get(database, 0) | bits_of([(first_slot, last_slot)])
 
 
-def load_intact_chunks(snapshots: SnapshotStore, manifest: Manifest, keyspace: Keyspace) -> SnapshotLoss:
-    """Fill an empty keyspace with what is left of a snapshot. Raises Fault."""
+def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> SnapshotLoss:
+    """Fill an empty keyspace with what is left of a snapshot in the store at `path`. Raises Fault."""
     loss = SnapshotLoss()
-    images = _images_of(snapshots, manifest, loss)
+    images = _images_of(list(read_table(path / DATA, b"images")), manifest)
     extras = images.pop(EXTRAS, {}).get(0)
-    digests = {
-        group: _load_image(snapshots.path, group, image, keyspace, loss) for group, image in images.items()
-    }
+    digests = {group: _load_image(path, group, image, keyspace, loss) for group, image in images.items()}
     if extras is None:
         loss.has_lost_tables = True
         keyspace.tables.feature_level = feature_level.LEVEL  # the initial level would refuse later entries
     else:
-        tables = b"".join(open_record(snapshots.path, *extras)[1::2])
+        tables = b"".join(open_record(path, *extras)[1::2])
         slot_codec.decode_globals(keyspace, tables)
         if not loss.slots:
             held = {group: digest for group, digest in digests.items() if digest}
@@ -69,24 +72,52 @@ def load_intact_chunks(snapshots: SnapshotStore, manifest: Manifest, keyspace: K
     return loss
 
 
-def _images_of(snapshots: SnapshotStore, manifest: Manifest, loss: SnapshotLoss) -> dict[Group, Image]:
-    """Return the image of each group. It is empty if all its chunks are damaged."""
-    found: defaultdict[tuple[Group, int], Image] = defaultdict(dict)
-    records = snapshots.all_records()
+def _images_of(records: list[Record], manifest: Manifest) -> dict[Group, Image]:
+    """Return the image of each group. It is empty if all its chunks are damaged, or may be lost."""
+    found: defaultdict[ImageId, Image] = defaultdict(dict)
     keys = [b"", *(key for key, _ in records), b"\xff\xff"]
+    previous: ImageId = (0, 0), 0
+    follows_gap = False
     for place, (stored_key, record) in enumerate(records):
         key = _verified_key(stored_key, record)
-        if key is None and not (_is_valid(stored_key) and keys[place] < stored_key < keys[place + 2]):
-            loss.has_unknown_slots = True
+        is_in_order = keys[place] < stored_key < keys[place + 2]
+        if key is None and not (is_in_order and _is_plausible(stored_key, manifest)):
+            follows_gap = True
             continue
         database, group, index, chunk = KEY.unpack(key or stored_key)
-        # Older tables would bring back deleted users. Each snapshot writes its own.
-        oldest = manifest.index if (database, group) == EXTRAS else manifest.base
-        if oldest <= index <= manifest.index:
-            image = found[(database, group), index]
-            if key is not None:
-                image[chunk] = key, record
-    return {group: found[group, index] for group, index in sorted(found)}  # the highest index wins
+        current = (database, group), index
+        image = found[current]
+        if key is not None:
+            image[chunk] = key, record
+        if follows_gap:
+            for lost in _images_between(previous, current, manifest):
+                found.setdefault(lost, {})
+        previous = current
+        follows_gap = False
+    if follows_gap:
+        for lost in _images_between(previous, (EXTRAS, 0), manifest):
+            found.setdefault(lost, {})
+    own = sorted(each for each in found if _belongs(each, manifest))
+    return {group: found[group, index] for group, index in own}  # the highest index wins
+
+
+def _images_between(before: ImageId, after: ImageId, manifest: Manifest) -> Iterator[ImageId]:
+    """Yield the images that the snapshot may have lost in a gap between two others.
+
+    These include a newer image of the group before the gap, whose surviving image may thus be outdated.
+    """
+    databases = range(before[0][0], min(after[0][0] + 1, DATABASES))
+    for group in product(databases, range(slot_codec.GROUPS)):
+        if before < (group, manifest.index) < after:
+            yield group, manifest.index
+
+
+def _belongs(image: ImageId, manifest: Manifest) -> bool:
+    """Return whether a snapshot uses an image, unless it has a newer one of that group."""
+    group, index = image
+    # Older tables would bring back deleted users. Each snapshot writes its own.
+    oldest = manifest.index if group == EXTRAS else manifest.base
+    return oldest <= index <= manifest.index
 
 
 def _verified_key(key: bytes, record: bytes) -> bytes | None:
@@ -101,11 +132,13 @@ def _verified_key(key: bytes, record: bytes) -> bytes | None:
     return next((each for each in candidates if is_intact(each, record)), None)
 
 
-def _is_valid(key: bytes) -> bool:
+def _is_plausible(key: bytes, manifest: Manifest) -> bool:
+    """Return whether the key of a damaged record can be one of this snapshot."""
     if len(key) != KEY.size:
         return False
-    database, group = SnapshotStore.group_of(key)
-    return (database, group) == EXTRAS or (database < DATABASES and group < slot_codec.GROUPS)
+    database, group, index, _ = KEY.unpack(key)
+    exists = (database, group) == EXTRAS or (database < DATABASES and group < slot_codec.GROUPS)
+    return exists and _belongs(((database, group), index), manifest)
 
 
 def _load_image(path: Path, group: Group, image: Image, keyspace: Keyspace, loss: SnapshotLoss) -> bytes:

@@ -50,6 +50,7 @@ from ironkv.storage.snapshots.room import GroupBytes, SnapshotRoom
 
 log = logging.getLogger(__name__)
 
+SNAPSHOT_TABLES: Final = (b"manifests", b"images")
 FORMAT: Final = 1
 LEVEL: Final = 1
 EXTRAS: Final = (255, 0)
@@ -179,7 +180,7 @@ class SnapshotStore:
     def __init__(self, path: Path, map_size: int = 1 << 40, *, readonly: bool = False) -> None:
         self.path = path
         try:
-            self._env = open_env(path, map_size, (b"manifests", b"images"), readonly=readonly)
+            self._env = open_env(path, map_size, SNAPSHOT_TABLES, readonly=readonly)
             self._manifests = self._env.open_db(b"manifests", create=False)
             self._images = self._env.open_db(b"images", create=False)
         except lmdb.Error as error:
@@ -365,11 +366,6 @@ class SnapshotStore:
                 raise Damaged(f"{self.path} has an image under {key[:32]!r}, which is not a valid key there")
         for key in keys:
             yield key, KEY.unpack(key)[2]
-
-    def all_records(self) -> list[Record]:
-        """Return the records of all images as they are stored, without any check."""
-        with self._env.begin(db=self._images) as txn:
-            return list(txn.cursor())
 
     def image_indexes(self) -> Iterator[int]:
         """Return the snapshot index of every stored chunk."""

@@ -1,0 +1,142 @@
+"""Pages of an LMDB file: reads the records of a damaged file without LMDB, for a salvage.
+
+A disk mostly loses whole blocks. LMDB cannot get past a lost page, and may end the process there, although
+all other pages are intact. This reader walks the same B-trees with plain reads, and skips such a page.
+
+    page      = number u64 | u16 | flags u16 | end of offsets u16 | u16 | offset of each node u16 …
+    meta page = header | magic u32 | version u32 | 16 bytes | two trees | last page u64 | transaction u64
+    tree      = page size u32 | 28 bytes | number of records u64 | root page u64
+    node      = size of value u32 | flags u16 | size of key u16 | key | value
+
+The second tree of the newer meta page maps the name of each table to its tree. In a branch page, a node has
+the number of a child page in place of the value's size. A large value has pages of its own, and its node has
+the number of the first. Source: mdb.c of LMDB 0.9, for 64-bit little-endian machines.
+
+The caller must verify each record, because pages have no checksums.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+from struct import Struct
+from typing import Final
+
+import lmdb
+
+from ironkv.errors import Fault
+
+GAP: Final = (b"", b"")
+"""Stand-in for an unknown number of lost records. No real key is empty."""
+PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
+
+_HEADER: Final = Struct("<Q2xHH2x")
+_META: Final = Struct("<16xI20xI44x48s8xQ")
+_TREE: Final = Struct("<32xQQ")
+_NODE: Final = Struct("<IHH")
+_MAGIC: Final = 0xBEEFC0DE
+_NO_PAGE: Final = (1 << 64) - 1
+_BRANCH: Final = 1
+_LEAF: Final = 2
+_LARGE: Final = 1
+"""Flag of a node whose value has pages of its own."""
+
+
+def read_table(file: Path, name: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and records of a table in their stored order, and GAP where some are lost.
+
+    Raises Fault if the table cannot be found.
+    """
+    with file.open("rb", buffering=0) as opened:
+        reader = _TreeReader(opened.fileno())
+        tree = dict(reader.records(reader.tables)).get(name, b"") if reader.tables else b""
+        if len(tree) != _TREE.size:
+            raise Fault(f"{file} has lost the list of its tables")
+        yield from reader.records(tree)
+
+
+def copy_readable(file: Path, tables: tuple[bytes, ...], into: Path) -> None:
+    """Put what is left of some tables into a new environment, which is not durable.
+
+    Raises Fault as `read_table` does, and lmdb.Error if the copy cannot be written.
+    """
+    map_size = 4 * file.stat().st_size + (1 << 20)
+    with lmdb.open(str(into), map_size=map_size, max_dbs=len(tables), sync=False, lock=False) as copy:
+        for name in tables:
+            with copy.begin(write=True, db=copy.open_db(name)) as txn:
+                for key, record in read_table(file, name):
+                    if 0 < len(key) <= copy.max_key_size():
+                        txn.put(key, record)
+
+
+class _TreeReader:
+    """Reader of the newest transaction whose meta page is left."""
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._file_size = os.fstat(fd).st_size
+        self._visited: set[int] = set()
+        """Pages that were read. A damaged page number may form a cycle."""
+        self._page_size = 0
+        self.tables = b""
+        """Tree of the tables' names; empty if both meta pages are lost."""
+        newest = -1
+        for at in (0, *PAGE_SIZES):  # the place of the second meta page depends on the page size
+            meta = self._read(at, _META.size) or bytes(_META.size)
+            magic, page_size, tables, transaction = _META.unpack(meta)
+            if magic == _MAGIC and page_size in PAGE_SIZES and at in (0, page_size) and transaction > newest:
+                newest = transaction
+                self._page_size = page_size
+                self.tables = tables
+
+    def records(self, tree: bytes) -> Iterator[tuple[bytes, bytes]]:
+        missing, root = _TREE.unpack(tree)
+        has_gap = False
+        for record in self._below(root) if root != _NO_PAGE else ():
+            missing -= 1
+            has_gap = has_gap or record == GAP
+            yield record
+        if missing > 0 and not has_gap:
+            yield GAP  # a page has too few nodes, and it may be the last one
+
+    def _below(self, number: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records of a page and of its children."""
+        page = self._read(number * self._page_size, self._page_size) or bytes(self._page_size)
+        own_number, kind, end = _HEADER.unpack_from(page)
+        is_valid = own_number == number and kind in (_BRANCH, _LEAF) and _HEADER.size < end <= len(page)
+        if not is_valid or number in self._visited:
+            yield GAP
+            return
+        self._visited.add(number)
+        for at in struct.unpack_from(f"<{(end - _HEADER.size) // 2}H", page, _HEADER.size):
+            if not end <= at <= len(page) - _NODE.size:
+                yield GAP
+            elif kind == _BRANCH:
+                yield from self._below(_NODE.unpack_from(page, at)[0])
+            else:
+                yield self._record(page, at)
+
+    def _record(self, page: bytes, node_at: int) -> tuple[bytes, bytes]:
+        size, flags, key_size = _NODE.unpack_from(page, node_at)
+        key_at = node_at + _NODE.size
+        value_at = key_at + key_size
+        key = page[key_at:value_at]
+        if not flags & _LARGE:
+            return key, page[value_at : value_at + size]
+        first_page = int.from_bytes(page[value_at : value_at + 8], "little")
+        return key, self._read(first_page * self._page_size + _HEADER.size, size)
+
+    def _read(self, at: int, size: int) -> bytes:
+        """Return a range of the file, or nothing if it is beyond the end or the disk cannot read it."""
+        if at + size > self._file_size:
+            return b""
+        try:
+            data = os.pread(self._fd, size, at)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return b""
+        return data if len(data) == size else b""
