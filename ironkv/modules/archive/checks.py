@@ -102,8 +102,9 @@ def _missing_points(name: str, seen: Sequence[_ArchiveView]) -> Iterator[Finding
     gap_s = int(max(each.number("last_gap_time") for each in seen))
     if gap_s and now_s - gap_s < SHOWN_S:
         text = (
-            f"{name} fell too far behind, and began again at {SINCE}. `ironkv archive list` shows the "
-            "gap, which cannot be restored. Raise journal.max_archive_backlog to bridge longer outages"
+            f"{name} has missed entries, and began again at {SINCE}. `ironkv archive list` shows the gap, "
+            "which cannot be restored. Unless a node had found damage in its journal, the uploads fell too "
+            "far behind: raise journal.max_archive_backlog to bridge longer outages"
         )
         yield Finding(Level.WARNING, "archive", text, gap_s)
 

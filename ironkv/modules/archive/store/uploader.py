@@ -402,7 +402,8 @@ class Uploader:
         if before is not None:
             log.error(
                 "the archive has a gap after %s: the nodes have dropped later entries, because these "
-                "exceeded journal.max_archive_backlog or the disk. Beginning again with a snapshot",
+                "exceeded journal.max_archive_backlog or the disk, or because one was damaged. "
+                "Beginning again with a snapshot",
                 before,
             )
         self._update_description()
