@@ -39,6 +39,7 @@ from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
 from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
+from ironkv.storage.page_cache import drop_cached_pages
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.policy import SnapshotPolicy
@@ -309,6 +310,9 @@ class Persistence:
             raise CommandError("ERR Background save already in progress")
         if self._receiving.active:
             raise CommandError(RECEIVING)
+        # An operator may reboot next, so the check must read the disk. Automatic snapshots are too frequent
+        # for that, and leave it to the scrubber.
+        self.in_thread(lambda: drop_cached_pages(self.snapshots.path), lambda error: None)
         future = ReplyFuture()
         if self.begin():
             self._waiting.append(future)

@@ -10,6 +10,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.errors import DamagedEntry
+from ironkv.replication import persistence
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
@@ -112,9 +113,12 @@ def test_idle_node_repairs_its_snapshot(
 
 
 @pytest.mark.parametrize("has_new_entries", [False, True])
-def test_save_relies_on_no_unchecked_chunk(make_cluster: Maker, has_new_entries: bool) -> None:
+def test_save_relies_on_no_unchecked_chunk(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, has_new_entries: bool
+) -> None:
     node = saved(make_cluster(1, snapshot=NO_TAIL))
-    damage_snapshot(node)
+    # Damage on the disk shows only once the page cache has forgotten its copy.
+    monkeypatch.setattr(persistence, "drop_cached_pages", lambda path: damage_snapshot(node))
     if has_new_entries:
         node.client().ask("SET other 1")
     assert save(node) == b"OK"
