@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -109,6 +110,33 @@ def test_long_list_has_no_object_for_each_element() -> None:
     value.replace(10_000, b"changed")
     value.trim(3_000, 15_000)
     assert list(frozen()) == [expected]
+
+
+@pytest.mark.parametrize("write", ["replace", "replace by a long one", "insert", "remove"])
+def test_writes_all_over_a_long_list_leave_it_packed(write: str) -> None:
+    """No write is charged for unpacking a block, and a few thousand of them would exhaust a container."""
+    value = List.of([b"%d" % number for number in range(20_000)])
+    before = value.footprint(0)
+    for number in range(0, 20_000, 500):
+        if write == "insert":
+            value.insert(b"%d" % number, b"new", after=True)
+        elif write == "remove":
+            value.remove(b"%d" % number, 1)
+        else:
+            item = b"new" if write == "replace" else b"new" * 200
+            value.replace(number, item)
+            assert next(value.indexes_of_from_tail(item, len(value))) == number
+    assert value.footprint(0) < 1.2 * before
+
+
+def test_removing_most_elements_does_not_unpack_the_others_at_once() -> None:
+    value = List.of([b"done" if number % 5 else b"open" for number in range(200_000)])
+    tracemalloc.start()
+    value.remove(b"done", 0)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert list(value) == [b"open"] * 40_000
+    assert peak < 3 * value.footprint(0)
 
 
 def _do(value: List, model: list[bytes], what: str, *given: Any) -> None:
