@@ -163,6 +163,42 @@ def test_one_long_element_does_not_stand_for_its_whole_list(
     assert client.ask("RPUSH jobs job", "COPY jobs copy") == [20_002, 1]
 
 
+def test_short_first_fields_do_not_stand_for_a_whole_victim(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(globals(), "KEY_BYTES", 50_000)
+    headers = " ".join(f"header{n} value" for n in range(20))
+    leader.client().ask(*[f"HSET page{n} {headers} body {'b' * 46_000}" for n in range(40)])
+    limit(cluster, "allkeys-lru", keys=36)
+    cluster.advance(1_000)
+    assert 34 <= keys_of(leader) <= 36
+
+
+def test_lower_limit_is_not_compared_with_an_old_measurement(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge
+) -> None:
+    limit(cluster, "allkeys-lru")
+    client = leader.client()
+    fill(client, KEYS - 50)
+    gauge.interval_ms = 10_000.0
+    client.ask(*[f"DEL k{n}" for n in range(50, KEYS)])
+    limit(cluster, "allkeys-lru", keys=KEYS // 2)
+    cluster.advance(1_000)
+    assert keys_of(leader) == 50
+
+
+def test_large_excess_is_measured_again_while_it_is_evicted(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """These keys take twice their estimated size, so one deletion of the whole excess would leave none."""
+    monkeypatch.setitem(globals(), "KEY_BYTES", 1_000)
+    monkeypatch.setattr(eviction, "BYTES_MAX", 10_000)
+    fill(leader.client(), KEYS)
+    limit(cluster, "allkeys-lru", keys=KEYS // 2)
+    cluster.advance(1_000)
+    assert 0.4 * KEYS <= keys_of(leader) <= KEYS // 2
+
+
 @pytest.mark.parametrize("short", ["leader", "follower"])
 def test_cache_shrinks_to_its_floor_while_a_voter_is_nearly_full(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch, short: str

@@ -172,6 +172,7 @@ CONSTANTS: Final[Table] = {
     "state.types.lists.PACKED_BYTES_MAX": (0, 4),
     "state.types.zsets.BLOCK": (4, 8),
     "features.memory.eviction.KEYS_MAX": (1, 2),
+    "features.memory.eviction.BYTES_MAX": (1, 1_000),
     "state.keyspace.victims.CANDIDATES": (1, 4),
     "state.keyspace.victims.EXAMINED_MIN": (1, 4),
     "state.keyspace.victims.NEIGHBOURS": (1, 2),
