@@ -222,3 +222,25 @@ def test_interrupted_move_never_leaves_two_nodes(builder: Builder, tmp_path: Pat
     assert main(["compact", str(old), "--into", str(first)]) != 0
     assert {path for path in (old, first, new) if can_start(path)} == {new}
     assert state(new) == expected
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("at", ["journal", "retire"])
+def test_killed_move_can_be_run_again(builder: Builder, tmp_path: Path, at: str) -> None:
+    fill(builder)
+    old = builder.stop()
+    expected = state(old)
+    new = tmp_path / "new"
+
+    def step(name: str) -> None:
+        if name == at:
+            raise Crash
+
+    with OfflineNode(old) as node, pytest.raises(Crash):
+        compact.compact_into(node, new, silent, step)
+    (new / "notes").touch()
+    assert main(["compact", str(old), "--into", str(new)]) != 0, "it deletes no file of the operator"
+    (new / "notes").unlink()
+    assert main(["compact", str(old), "--into", str(new)]) == 0
+    assert (can_start(old), can_start(new)) == (False, True)
+    assert state(new) == expected

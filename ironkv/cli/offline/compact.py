@@ -8,7 +8,7 @@ necessary. So an interruption at any point loses nothing. The next run removes `
 With `--into`, the new files form another directory, which is the same node. If both directories could start,
 that node could vote twice, or forget acknowledged writes. So the old one loses its identity file before the
 new one gets it. Both steps are renames, which work on a full disk. After an interruption between them neither
-directory starts, and the next run does the second rename.
+directory starts, and the next run does the second rename. After an earlier interruption, it begins again.
 """
 
 from __future__ import annotations
@@ -124,7 +124,18 @@ def _check_target(old: Path, new: Path) -> None:
     """Raise WrongUsage or FileExistsError if the node cannot move to `new`."""
     if new.resolve().is_relative_to(old.resolve()):
         raise WrongUsage(f"--into must name a directory outside of {old}")
-    must_be_empty({"": new})
+    if not _is_unfinished_copy(old, new):
+        must_be_empty({"": new})
+
+
+def _is_unfinished_copy(old: Path, new: Path) -> bool:
+    """Return whether `new` holds nothing but the files of an interrupted move of this node."""
+    arriving = next(new.glob(f"{ARRIVING}*"), None)
+    identity = old / "identity"
+    if arriving is None or not identity.exists() or (new / "identity").exists():
+        return False
+    own = {arriving.name, "LOCK", "snapshots", "snapshots.new", "journal.new", *NOT_DATA, *os.listdir(old)}
+    return own.issuperset(os.listdir(new)) and identity.read_bytes().startswith(arriving.read_bytes())
 
 
 def _sizes(path: Path) -> dict[str, int]:
@@ -189,15 +200,16 @@ def compact_into(
     new.mkdir(parents=True, exist_ok=True)
     locks = locked(new, make=False)
     try:
-        _check_target(node.path, new)  # again under the lock, because a failure empties the directory
+        _check_target(node.path, new)  # again under the lock, because the directory is emptied
+        _empty(new)
         number = secrets.token_hex(8)
         try:
+            _copy(node.path / "identity", new / f"{ARRIVING}{number}")  # first, to mark the files as ours
             digest = _build(node, new, report, step) if node.committed else ""
             step("copy")
             for file in node.path.iterdir():
                 if file.name not in ("identity", "LOCK", TEMPORARY, *NOT_DATA, *os.listdir(new)):
                     _copy(file, new / file.name)
-            _copy(node.path / "identity", new / f"{ARRIVING}{number}")
             sync_directory(new)
             sync_own_name(new)
         except (IronKVError, OSError, lmdb.Error, KeyboardInterrupt):
@@ -241,7 +253,7 @@ def _copy(source: Path, target: Path) -> None:
 
 def _empty(path: Path) -> None:
     """Remove what a failed run has written. The directory itself may be a mount point."""
-    for file in path.iterdir():
+    for file in sorted(path.iterdir(), key=lambda file: file.name.startswith(ARRIVING)):
         if file.name not in NOT_DATA:
             shutil.rmtree(file, ignore_errors=True)
             with suppress(OSError):
