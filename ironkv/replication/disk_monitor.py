@@ -35,7 +35,9 @@ class DiskMonitor:
         self.lacking: str | None = None
         """Reason why the disk is too full for commands that add data, or None."""
         self.keeps_for_followers = True
-        """Whether the disk has space to keep the journal entries that followers still lack."""
+        """Whether the disk has space to keep the journal entries that followers and archives still lack."""
+        self.is_journal_too_long = False
+        """Whether the journal has outgrown its share of the disk, the quota or its map."""
         self._due_ms = 0.0
         """Time at which an idle node checks again."""
         self._index = 0
@@ -103,4 +105,9 @@ class DiskMonitor:
             else:
                 log.error("%s: commands that add data are refused", lacking)
         self.lacking = lacking
-        self.keeps_for_followers = self.space.for_followers(usage)
+        self.is_journal_too_long = not self.space.for_followers(usage)
+        # Trimming makes no room for snapshots, because the journal's file keeps its pages. If only that room
+        # is lacking, it would give a working archive a gap for nothing.
+        without_snapshots = usage._replace(saved=0, unsaved=0)
+        must_trim = lacking is not None and self.space.shortage(without_snapshots, refusing=True) is not None
+        self.keeps_for_followers = not (self.is_journal_too_long or must_trim)

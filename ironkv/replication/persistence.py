@@ -212,12 +212,15 @@ class Persistence:
         # While this node fetches the state itself, its own snapshots are of no use to others.
         needs_snapshot = core.needs_snapshot() if not self.refetching.active else ()
         self.requests.expire(now)
+        if self.disk.is_journal_too_long:
+            self._sending.withdraw_old_offers()
         self._sending.offer((*needs_snapshot, *self.requests.satisfiable))
         self._scrub(now)
         needs_newer = bool(self.requests.waiting) or self.scrubber.needs_snapshot
         if needs_newer and self.compaction.entries_since <= 0:
             self._env.append_tick()  # a new snapshot needs an entry after the newest one
         self._request_snapshot(now)
+        self._receiving.caught_up_to(self._held_index)
         self._receiving.run_periodic()
         self._snapshotting.pinned = self._sending.pinned
         is_wanted = needs_newer or bool(needs_snapshot and self.snapshots.newest is None)
@@ -446,8 +449,7 @@ class Persistence:
         match content:
             case [transfer.OFFER, int(index), bytes(manifest)] if peer == self._env.leader():
                 log.debug("%s offers snapshot %d", peer, index)
-                held = self.refetching.wanted - 1 if self.refetching.wanted else self._machine.applied
-                self._receiving.offered(peer, index, manifest, held, self._env.driver.core.term)
+                self._receiving.offered(peer, index, manifest, self._held_index, self._env.driver.core.term)
             case [transfer.WANT, int(index)] if peer in self._env.driver.core.configuration.everybody:
                 if index <= self._machine.applied + 1 and not self.refetching.active:
                     self.requests.add(peer, index, self._env.steady_ms())
@@ -456,6 +458,11 @@ class Persistence:
                 self._sending.fetched(peer, index, after)
             case [transfer.RECORDS, int(index), bytes(after), list(pairs), int(more)]:
                 self._receiving.received(peer, index, after, pairs, more)
+
+    @property
+    def _held_index(self) -> int:
+        """Entry up to which the snapshot of another node is of no use to this one."""
+        return self.refetching.wanted - 1 if self.refetching.wanted else self._machine.applied
 
     def refetch(self, index: int) -> None:
         """Fetch the state again, because it differed from that of the other replicas at entry `index`."""
@@ -488,6 +495,7 @@ class Persistence:
         self._saved_changes = self._machine.keyspace.counters.changes
 
     def _install(self, manifest: Manifest, keyspace: Keyspace) -> None:
+        self._snapshotting.error = None  # the received snapshot makes up for a failed one
         if self._env.install(manifest, keyspace):
             self.continue_from(manifest)
             log.info("continuing from snapshot %d of the leader", manifest.index)
@@ -498,7 +506,7 @@ class Persistence:
             self.refetching.received(manifest, keyspace)
         else:
             keyspace.close()
-        self.in_thread(lambda: self.snapshots.prune(self._snapshotting.keep, transfer.LATEST), _ignore)
+        self.in_thread(lambda: self.snapshots.prune(self._snapshotting.keep), _ignore)
 
     def discard_keys(self, index: int) -> bool:
         return self._env.discard_keys(index)

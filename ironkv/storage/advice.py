@@ -12,6 +12,7 @@ import shlex
 from pathlib import Path
 from typing import Final
 
+FULL_DISK_GUIDE: Final = "docs/guides/repair.md#a-full-disk"
 GUIDE: Final = "docs/guides/repair.md#a-node-whose-disk-is-lost-or-damaged"
 KEEP_DIRECTORY: Final = f"Nothing was changed. Keep the data directory, and see {GUIDE}"
 """Advice that is right for every node, for code that does not know the directory."""

@@ -324,8 +324,10 @@ def test_full_disk_is_reported_once_and_only_while_it_is_full() -> None:
         "ironkv_disk_bytes_spare": "0",
         "rdb_last_bgsave_status": "err",
     }
-    (finding,) = wrong([nodes[0], replace(nodes[1], info={**nodes[1].info, **facts}), nodes[2]])
+    with_full_disk = [nodes[0], replace(nodes[1], info={**nodes[1].info, **facts}), nodes[2]]
+    (finding,) = wrong(with_full_disk)
     assert "9 MiB missing" in finding.text
+    assert "disk space" not in [each.subject for each in judged(with_full_disk)], "it is not called fine"
     # Deletes free pages inside the files, and nothing on the file system.
     nodes[1] = replace(nodes[1], info={**nodes[1].info, "ironkv_disk_bytes_spare": str(40 * GIB)})
     assert wrong(nodes) == []

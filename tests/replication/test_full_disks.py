@@ -14,7 +14,8 @@ from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import CANDIDATE, Entry, EntryKind, Persist, WriteId
 from ironkv.storage import disk_space
 from ironkv.storage.journal import Journal
-from tests.node.virtual import Cluster, Maker
+from ironkv.storage.snapshots import transfer
+from tests.node.virtual import Cluster, Maker, VirtualNode
 
 
 def fill_disks(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, restart: bool) -> None:
@@ -124,3 +125,76 @@ def test_only_voter_of_an_uncommitted_configuration_does_not_read(tmp_path: Path
         assert core.role is CANDIDATE
         core.commit_alone()
         assert (core.commit, core.reads_alone) == (0, False)
+
+
+# -- snapshot transfers
+
+
+def write_and_save(cluster: Cluster, node: VirtualNode) -> None:
+    for _ in range(3):
+        cluster.leader().client().ask("INCR count")
+    cluster.advance(200)
+    node.persistence.begin()
+    cluster.advance(1_500)
+
+
+@pytest.fixture
+def lagging(make_cluster: Maker) -> Cluster:
+    """Return a cluster whose node3 is cut off, and lacks entries that only the leader node1 has trimmed."""
+    cluster = make_cluster(3, snapshot={"trailing_log_entries": 0, "trailing_log_bytes": 0}).boot()
+    leader = cluster.elect("node1")
+    cluster.advance(200).isolate("node3")
+    write_and_save(cluster, leader)
+    cluster.advance(2_000)
+    assert leader.journal.first_index > cluster.nodes["node3"].journal.last_index + 1
+    return cluster
+
+
+def stall_transfer(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    follower = cluster.nodes["node3"].persistence
+    monkeypatch.setattr(follower, "send_snapshot_part", lambda peer, part: None)
+    cluster.heal(lose=True)
+    cluster.advance(1_500)
+    assert follower._receiving.active
+
+
+def test_follower_with_a_full_disk_does_not_fill_that_of_the_leader(
+    lagging: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, _, follower = lagging.nodes.values()
+    monkeypatch.setattr(transfer, "FETCH_BYTES", 0)  # the snapshot needs many fetches
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0 if path.name == "node3" else 1 << 40)
+    lagging.advance(3_000).heal(lose=True)
+    lagging.advance(1_500)
+    assert follower.persistence.status().error
+    write_and_save(lagging, leader)
+    assert leader.journal.first_index > leader.persistence.compaction.snapshot_index
+    monkeypatch.setattr(follower.persistence, "begin", lambda: False)
+    free_disks(lagging, monkeypatch)
+    assert follower.state_machine.applied == leader.state_machine.applied
+    assert follower.persistence.status().error is None
+
+
+def test_slow_transfer_gives_way_before_the_journal_fills_the_disk(
+    lagging: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = lagging.leader()
+    stall_transfer(lagging, monkeypatch)
+    first = leader.journal.first_index
+    write_and_save(lagging, leader)
+    assert leader.journal.first_index == first
+    monkeypatch.setattr(leader.persistence.disk.space, "for_followers", lambda usage: False)
+    lagging.advance(1_500)
+    assert leader.journal.first_index > first
+
+
+def test_follower_takes_snapshots_again_after_the_log_has_overtaken_a_transfer(
+    lagging: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stall_transfer(lagging, monkeypatch)
+    lagging.crash("node1")
+    leader = lagging.elect("node2")
+    follower = lagging.nodes["node3"]
+    write_and_save(lagging, follower)
+    assert follower.state_machine.applied == leader.state_machine.applied
+    assert follower.persistence.snapshots.newest is not None

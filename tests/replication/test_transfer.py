@@ -236,11 +236,11 @@ def test_offer_of_a_newer_snapshot_restarts_the_transfer(pair: Pair) -> None:
 
 
 def test_a_snapshot_being_sent_is_pinned_until_it_has_arrived(pair: Pair) -> None:
-    lost = iter([False] * 8 + [True] * 10_000)
+    lost = iter([False] * 12 + [True] * 10_000)
     pair.turn(lambda: next(lost))
     manifest = pair.leader.snapshots.newest
     assert manifest is not None
-    assert pair.sending.pinned == manifest.index
+    assert pair.sending.pinned == {manifest.index}
     pair.leader.snapshotting.pinned = pair.sending.pinned
     for turn in range(3):
         pair.leader.write(*(f"SET key{n} {turn}" for n in range(500)))
@@ -251,7 +251,7 @@ def test_a_snapshot_being_sent_is_pinned_until_it_has_arrived(pair: Pair) -> Non
     assert installed.index == manifest.index
     assert slot_codec.digest_of_keyspace(keyspace) == manifest.digest
     pair.sending.offer(())
-    assert pair.sending.pinned == transfer.LATEST
+    assert not pair.sending.pinned
 
 
 def test_short_disconnection_does_not_restart_the_transfer(pair: Pair) -> None:
@@ -259,14 +259,14 @@ def test_short_disconnection_does_not_restart_the_transfer(pair: Pair) -> None:
 
     Afterwards it continues with the same snapshot.
     """
-    lost = iter([False] * 8 + [True] * 10_000)
+    lost = iter([False] * 12 + [True] * 10_000)
     pair.turn(lambda: next(lost))
     manifest = pair.leader.snapshots.newest
     assert manifest is not None
     for turn in range(3):
         pair.sending.offer(())
         pair.up.now += 1_000
-        assert pair.sending.pinned == manifest.index
+        assert pair.sending.pinned == {manifest.index}
         pair.leader.snapshotting.pinned = pair.sending.pinned
         pair.leader.write(f"SET key1 {turn}")
         pair.leader.snapshot()
@@ -376,7 +376,7 @@ def test_snapshot_stays_pinned_while_the_follower_loads_it(pair: Pair) -> None:
     pair.down.run_later = lambda ms, work: slices.append(work)  # type: ignore[method-assign]
     for turn in range(300):
         pair.turn()
-        assert pair.sending.pinned == manifest.index
+        assert pair.sending.pinned == {manifest.index}
         if turn % 50 == 20:
             pair.leader.snapshotting.pinned = pair.sending.pinned
             pair.leader.write(f"SET key1 {turn}")
@@ -392,10 +392,10 @@ def test_snapshot_stays_pinned_while_the_follower_loads_it(pair: Pair) -> None:
 
 def test_snapshot_is_unpinned_if_the_follower_does_not_answer(pair: Pair) -> None:
     pair.sending.offer(pair.needs_snapshot)
-    assert pair.sending.pinned < transfer.LATEST
+    assert pair.sending.pinned
     pair.up.now += transfer.TIMEOUT_MS + 1
     pair.sending.offer(())
-    assert pair.sending.pinned == transfer.LATEST
+    assert not pair.sending.pinned
 
 
 def test_damaged_offers_and_records_are_rejected(pair: Pair) -> None:

@@ -121,7 +121,7 @@ def test_repeated_failures_of_a_snapshot_leave_the_reserve(
                 store.clear_leftovers()
                 store.put(index, images(200, 10_000, step=index))
                 store.finish(Manifest(index, 1, 1, 0, b""))
-            store.prune(1, 3)
+            store.prune(1)
             assert 200 * 10_000 < store.room.newest_bytes <= 200 * 16_384
         for index in range(3, 9):
             store.clear_leftovers()

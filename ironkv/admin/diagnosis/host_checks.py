@@ -39,7 +39,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     for subject, check in CHECKS.items():
         found = [finding.about(node.id) for node in reporting for finding in check(node)]
         yield from found
-        if reporting and not found:
+        is_reported_elsewhere = check is _room and any(node.lacks_disk_space for node in reporting)
+        if reporting and not found and not is_reported_elsewhere:
             yield fine(subject, _all_clear(subject, reporting))
 
 

@@ -170,15 +170,15 @@ class SnapshotPolicy:
 
         `pinned` is the index of the oldest snapshot that is being sent: its receiver needs all later entries.
         `matched` is the highest index that all reachable followers have. Without `keep_tail`, free space is
-        more important than a short catch-up.
+        more important than a short catch-up of the others.
         """
+        spared = max(matched, self._back(SPARED * self._enough))
         if not keep_tail:
-            return min(self.snapshot_index, pinned)
+            return min(self.snapshot_index, pinned, spared)
         tail = max(
             self.applied.index - self._settings.trailing_log_entries,
             self._back(self._tail_bytes),
         )
-        spared = max(matched, self._back(SPARED * self._enough))
         return min(self.snapshot_index, pinned, tail, spared)
 
     def _back(self, size: int) -> int:

@@ -26,8 +26,9 @@ from __future__ import annotations
 
 import logging
 import struct
+from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, fields
 from itertools import chain, islice, pairwise
@@ -44,6 +45,7 @@ from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.storage.advice import FULL_DISK_GUIDE
 from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.lmdb_env import open_env
 from ironkv.storage.snapshots.room import GroupBytes, SnapshotRoom
@@ -267,9 +269,7 @@ class SnapshotStore:
             images[self.group_of(key)] += self.room.on_disk(record)
         before = self.view()
         if not self.room.take(images, before["bytes_free"], is_last=EXTRAS in images):
-            raise Fault(
-                f"no room for a snapshot in {self.path}: the rest of the disk is the journal's reserve"
-            )
+            raise Fault(f"no room for a snapshot in {self.path}: the disk is too full. See {FULL_DISK_GUIDE}")
         try:
             with self._env.begin(write=True, db=self._images) as txn:
                 txn.cursor().putmulti(records)
@@ -326,36 +326,31 @@ class SnapshotStore:
                 txn.delete(_INDEX.pack(manifest.index))
         self.manifests = [manifest for manifest in self.manifests if manifest.index <= index]
 
-    def prune(self, keep: int, pinned: int) -> None:
-        """Remove all snapshots except the `keep` newest and those from index `pinned` on (S2).
+    def prune(self, keep: int, pinned: Collection[int] = ()) -> None:
+        """Remove all snapshots except the `keep` newest and those with the `pinned` indexes (S2).
 
         Images are removed in small transactions.
         """
-        old = [manifest for manifest in self.manifests[:-keep] if manifest.index < pinned]
-        kept = self.manifests[len(old) :]
+        old = [manifest for manifest in self.manifests[:-keep] if manifest.index not in pinned]
         if old:
             with self._env.begin(write=True, db=self._manifests) as txn:
                 for manifest in old:
                     txn.delete(_INDEX.pack(manifest.index))
-            self.manifests = kept
-        if kept:
-            self._remove(self._superseded(kept[0]))
+            self.manifests = [manifest for manifest in self.manifests if manifest not in old]
+        if self.manifests:
+            self._remove(self._superseded())
 
-    def _superseded(self, oldest: Manifest) -> Iterator[bytes]:
-        """Yield the keys of images that neither `oldest` nor a later snapshot needs."""
-        held: list[bytes] = []
-        of: tuple[int, int, int] | None = None
-        for key, index in self._all_keys():
-            database, group, _, _ = KEY.unpack(key)
-            if of != (database, group, index):
-                replaced = of is not None and of[:2] == (database, group) and index <= oldest.index
-                if replaced or (of is not None and of[2] < oldest.base):
-                    yield from held
-                of = (database, group, index)
-                held = []
-            held.append(key)
-        if of is not None and of[2] < oldest.base:
-            yield from held
+    def _superseded(self) -> Iterator[bytes]:
+        """Yield the keys of images that no snapshot needs, apart from those of an incomplete one (S3)."""
+        indexes = [manifest.index for manifest in self.manifests]
+        # An image is needed if the first snapshot from its index on uses it: no later one would otherwise.
+        used: dict[tuple[Group, int], int] = {}
+        for key, index in sorted(self._all_keys(), reverse=True):
+            place = bisect_left(indexes, index)
+            if place < len(indexes):
+                highest = used.setdefault((self.group_of(key), place), index)
+                if index < max(highest, self.manifests[place].base):
+                    yield key
 
     def _all_keys(self) -> Iterator[tuple[bytes, int]]:
         """Yield each image's key and its snapshot's index. Raises Damaged if a key cannot be right."""

@@ -120,9 +120,9 @@ class SnapshotSender:
         """Snapshots that are being backed up, by index, with the time of the last read in ms."""
 
     @property
-    def pinned(self) -> int:
-        """Index of the oldest snapshot that is still needed, by a follower or for a backup."""
-        return min([self.offered, *self._pinned])
+    def pinned(self) -> frozenset[int]:
+        """Indexes of the snapshots that are still needed, by a follower or for a backup."""
+        return frozenset(self._pinned).union(offer.manifest.index for offer in self._offered.values())
 
     @property
     def offered(self) -> int:
@@ -163,6 +163,13 @@ class SnapshotSender:
                 offer.offered_at = now
                 self._env.send_snapshot_part(peer, [OFFER, offer.manifest.index, offer.manifest.packed()])
 
+    def withdraw_old_offers(self) -> None:
+        """End the transfers of all snapshots but the newest, so that the log after them can be trimmed."""
+        for peer, offer in list(self._offered.items()):
+            if offer.manifest != self._snapshots.newest:
+                log.warning("the journal has no room to wait for %s, which gets a newer snapshot", peer)
+                del self._offered[peer]
+
     def _holds(self, manifest: Manifest) -> bool:
         """Return whether the snapshot can be sent. It may have been pruned, or found damaged."""
         return manifest in self._snapshots.manifests and self._snapshots.is_usable(manifest)
@@ -173,8 +180,10 @@ class SnapshotSender:
         if offer is None or offer.manifest.index != index:
             return  # the follower gets an offer if it still needs a snapshot
         manifest = offer.manifest
-        if offer.sent and not after and manifest != self._snapshots.newest:
-            del self._offered[peer]  # the follower could not load this one; offer it the newest
+        if not after and manifest != self._snapshots.newest:
+            # The follower has nothing of this snapshot, so it gets the newest. If its disk is full, it begins
+            # again and again, and would otherwise keep this node from trimming its journal for ever.
+            del self._offered[peer]
             return
         offer.at = self._env.steady_ms()
         found: list[Record] = []
@@ -302,6 +311,14 @@ class SnapshotReceiver:
         """
         if self._manifest is not None and self._env.steady_ms() - self._asked_at > RETRY_MS:
             self._ask()
+
+    def caught_up_to(self, applied: int) -> None:
+        """End a transfer that the log has overtaken, as under a new leader with a longer journal.
+
+        Nobody would send the rest, and a node takes no snapshots while it receives one.
+        """
+        if self._manifest is not None and self._manifest.index <= applied and not self._loading:
+            self.abandon()
 
     def _ask(self) -> None:
         assert self._manifest is not None

@@ -155,8 +155,8 @@ class SnapshotWriter:
         self.keep = 1
         self.has_room: Callable[[int], bool] = lambda size: True
         """Function that tells whether the machine can spare some bytes for a copy."""
-        self.pinned = 1 << 63
-        """Index from which on all snapshots are kept, because one of them is being sent."""
+        self.pinned: frozenset[int] = frozenset()
+        """Indexes of the snapshots that are kept because they are being sent."""
         self.error: str | None = None
         """Error of the newest attempt, if it failed."""
         self.has_met_damage = False

@@ -131,6 +131,16 @@ def test_backlog_is_dropped_at_its_limit_and_the_lag_goes_on(cluster: Cluster, l
     assert min(lag for (lag,) in lags(cluster)) >= 1
 
 
+def test_lack_of_room_for_snapshots_gives_the_archive_no_gap(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    uploaded = report(leader)
+    write_and_trim(cluster)
+    leader.persistence.snapshots.room.newest_bytes = 1 << 50
+    cluster.advance(1_500)
+    assert leader.persistence.lacking
+    assert leader.journal.first_index == uploaded
+
+
 def test_only_committed_entries_are_returned_and_a_node_says_when_it_is_cut_off(cluster: Cluster) -> None:
     leader = cluster.leader()
     applied = leader.state_machine.applied

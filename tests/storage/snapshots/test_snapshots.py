@@ -318,13 +318,16 @@ def test_a_snapshot_being_sent_is_not_pruned(disk: Disk) -> None:
     disk.snapshot()
     first = disk.snapshots.newest
     assert first is not None
-    disk.snapshotting.pinned = first.index
+    disk.snapshotting.pinned = frozenset([first.index])
     plan = disk.snapshots.plan(first)
     for turn in range(3):
         fill(disk, 300, f"v{turn}")
         disk.snapshot()
     assert all(disk.snapshots.records(group, index) for group, index in plan)
-    disk.snapshotting.pinned = 1 << 63
+    assert len(set(disk.snapshots.image_indexes())) == 2, "the snapshots in between would fill the disk"
+    for manifest in disk.snapshots.manifests:
+        assert list(disk.snapshots.verify(manifest))
+    disk.snapshotting.pinned = frozenset()
     disk.write("SET a 1")
     disk.snapshot()
     assert len(disk.snapshots.manifests) == 1

@@ -196,7 +196,7 @@ class ArchiveMarks:
         journal = self._group.persistence.journal
         disk = self._group.persistence.disk
         needed = needed_entries(self.marks, journal.first_index)
-        kept = needed if disk.lacking is None and disk.keeps_for_followers else []
+        kept = needed if disk.keeps_for_followers else []
         # The journal's size is now exactly the archive's backlog.
         if kept and kept[0] <= journal.first_index and not journal.trimming:
             sizes = journal.view()
