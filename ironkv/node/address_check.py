@@ -49,8 +49,7 @@ class AddressCheck:
         if self._previous in ("", self._address) or self._group.relocation.is_active:
             return False
         group = self._group
-        _, members = group.persistence.members[-1]
-        logged = dict(members.addresses or group.persistence.directory.first.addresses)
+        logged = self._logged()
         own = logged.get(group.settings.node.id)
         if own is not None and _text(own) == self._address:
             return False
@@ -59,12 +58,29 @@ class AddressCheck:
         # Any other node dials only the addresses in its settings, which the operator has chosen.
         return bool(logged) or is_shard
 
+    def _logged(self) -> dict[str, Address]:
+        persistence = self._group.persistence
+        _, members = persistence.members[-1]
+        return dict(members.addresses or persistence.directory.first.addresses)
+
+    @property
+    def is_called(self) -> bool:
+        """Whether a member has called with which this node can continue."""
+        group = self._group
+        _, members = group.persistence.members[-1]
+        configured = group.address_book.configured
+        moved = {node for node, where in self._logged().items() if configured.get(node, where) != where}
+        if 2 * len(moved & members.voters) > len(members.voters):
+            # The first relocated node calls as a candidate, and this node would answer at its old address.
+            return group.peer_events.leader_has_called
+        # An empty node calls too, if its settings name this one. But it names no cluster.
+        return group.peer_events.cluster_exists
+
     async def wait(self, is_stopping: Callable[[], bool]) -> bool:
         """Wait until the node may dial and serve. Return False if it is stopped meanwhile."""
         if self.may_be_copy:
             self._warn()
-            # An empty node calls too, if its settings name this one. But it names no cluster.
-            while not self._group.peer_events.cluster_exists:
+            while not self.is_called:
                 if is_stopping():
                     return False
                 await asyncio.sleep(POLL_S)
@@ -82,6 +98,8 @@ class AddressCheck:
             f"{own.host} {own.port} {own.cluster_port}` there instead. If this is a copy, do neither, "
             "because it would disturb the original (docs/guides/members.md#copy-a-cluster)"
         )
+        if self._group.keyspace.slot_ownership is not None:
+            self._group.waits_for_operator += ". If other shards have moved too, read that guide first"
         log.warning("%s", self._group.waits_for_operator)
 
     def record(self) -> None:

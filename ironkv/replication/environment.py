@@ -174,7 +174,6 @@ class Environment:
         group.membership.poll()
         group.membership_record.update(core.configuration, recovering=core.recovering)
         group.links.cluster_id = applied.cluster_id
-        group.links.replies_to_callers = core.recovering
         group.links.set_peers(book.peers, book.founders)
         if book.is_removed and not was_removed:
             if index:

@@ -120,9 +120,7 @@ class Group:
             self.environment, settings.node.id, self.address_book, self.persistence.directory.path
         )
         self.membership_record = MembershipRecord(settings)
-        self.redirects = Redirects(
-            settings, self.address_book, self.leader, lambda: self.full_disks.refusal()
-        )
+        self.redirects = Redirects(settings, self.address_book, self.leader, self._why_no_leader)
         self.reads = ReadIndexQueue()
         self.proposals = Proposals(
             self.machine,
@@ -140,6 +138,7 @@ class Group:
             FRAME_MAX,
             self.peer_events,
             leads=lambda: self.driver.core.term if self.leading else 0,
+            replies_to_caller=lambda peer: not self.loading and self.relocation.may_have_moved(peer),
             incarnation=self.persistence.directory.incarnation,
             secret=secret,
             previous_secret=settings.cluster.previous_secret.strip().encode("utf-8", "surrogateescape"),
@@ -336,6 +335,12 @@ class Group:
     def leader(self) -> str | None:
         """Return the leader as far as this node knows."""
         return self.driver.core.leader
+
+    def _why_no_leader(self) -> NotAvailable | None:
+        """Return the error for clients if no leader can be reached until an operator acts; otherwise None."""
+        if not self.loading and (advice := self.relocation.advice()):
+            return NotAvailable(f"CLUSTERDOWN no leader is known: {advice}")
+        return self.full_disks.refusal()
 
     def leader_to_ask(self) -> str | None:
         """Return the leader, or None if there is none or this node is not a member of the cluster."""

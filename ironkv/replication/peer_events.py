@@ -6,6 +6,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.errors import Fault
+from ironkv.raft.messages import Append
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.storage.skips import SkipRecord
@@ -34,6 +35,8 @@ class PeerEvents(LinkEvents):
         """Incarnation of each peer's data directory, kept because the Raft core is built later."""
         self.cluster_exists = False
         """Whether a peer has named its cluster while this node was loading."""
+        self.leader_has_called = False
+        """Whether a leader was among these peers."""
         self.lost_at: dict[str, int] = {}
         """Unix time in seconds at which the connection with a peer was lost, until there is a new one."""
 
@@ -50,7 +53,9 @@ class PeerEvents(LinkEvents):
     def on_raft_messages(self, peer: str, content: wire.RaftMessages) -> None:
         group = self._group
         if group.loading:
-            self.cluster_exists |= content.cluster_id != 0
+            if content.cluster_id:
+                self.cluster_exists = True
+                self.leader_has_called |= any(isinstance(each, Append) for each in content.messages)
             return
         now = clock.boot_s() * 1000.0
         core = group.driver.core

@@ -32,10 +32,10 @@ class Redirects:
         settings: Settings,
         address_book: AddressBook,
         leader: Callable[[], str | None],
-        full_disks: Callable[[], NotAvailable | None] = lambda: None,
+        why_no_leader: Callable[[], NotAvailable | None] = lambda: None,
     ) -> None:
-        """`full_disks` is `FullDisks.refusal`."""
-        self._full_disks = full_disks
+        """`why_no_leader` returns a more exact error than the usual CLUSTERDOWN, if there is one."""
+        self._why_no_leader = why_no_leader
         self._settings = settings
         self._address_book = address_book
         self._leader = leader
@@ -99,6 +99,6 @@ class Redirects:
     def no_quorum(self) -> NotAvailable:
         if self._address_book.is_removed:
             return NotAvailable("CLUSTERDOWN this node is not a member of the cluster")
-        return self._full_disks() or NotAvailable(
+        return self._why_no_leader() or NotAvailable(
             "CLUSTERDOWN no leader is known: an election is under way or too few nodes are up"
         )

@@ -80,6 +80,16 @@ class Relocation:
             return AddressSource.SETTINGS
         return AddressSource.LOG
 
+    def may_have_moved(self, peer: str) -> bool:
+        """Return whether this node may have an old address of a peer, and must reply where that peer calls.
+
+        A node that began empty, or was down during a move, learns the new address only from entries, which
+        the leader sends only after a reply. But a leader that this node has dialled before gets no such
+        replies: if nobody can dial it any more, it must step down, because no request can be forwarded to it.
+        """
+        core = self._env.driver.core
+        return core.recovering or (peer == core.leader and peer not in self._env.links.ever_dialled)
+
     def poll(self) -> None:
         """Log the new addresses if this node leads, and return to those of the log when it has them."""
         env = self._env

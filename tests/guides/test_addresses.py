@@ -13,6 +13,7 @@ from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.cluster import node_file
 from ironkv.admin.local.nodes import NodeFileSettings
 from ironkv.testing import Cluster, Node, free_ports, wait_for
+from tests.guides.by_hand import move_away, name_all_nodes
 from tests.guides.history import SETTINGS, assert_has_all_data
 from tests.guides.sections import Section, shell
 
@@ -42,12 +43,12 @@ def assert_names_the_step(node: Node, options: str = "") -> None:
     assert "100 %" not in found
 
 
+def relocate(node: Node, status: int = 0) -> str:
+    section = Section("members.md", "Change all addresses", node.directory)
+    return section.run("ironkv relocate", {"/etc/ironkv/node1.toml": node.settings.config}, status=status)
+
+
 def test_change_all_addresses(cluster: Cluster) -> None:
-    section = Section("members.md", "Change all addresses", cluster.directory)
-
-    def relocate(node: Node, status: int = 0) -> str:
-        return section.run("ironkv relocate", {"/etc/ironkv/node1.toml": node.settings.config}, status=status)
-
     cluster.kill_all()
     assert "lacks node1, node2" in relocate(cluster["node3"], status=1)
     members = new_addresses(cluster)
@@ -89,6 +90,8 @@ def test_step_is_named_behind_a_password_and_by_a_node_that_has_stayed(cluster: 
     configure(stayed, members)
     stayed.start()
     assert_names_the_step(stayed)
+    with stayed.connect(60) as client, pytest.raises(ErrorReply, match=r"^CLUSTERDOWN .* relocate"):
+        client.call("GET", "founded")
     stayed.stop()
     configure(moved, members, password="secret")
     moved.start()
@@ -104,5 +107,68 @@ def test_change_the_address_of_a_node(cluster: Cluster) -> None:
     values = {"10.0.0.12": "127.0.0.1", "6379": port, "6380": cluster_port}
     section.run("ironkv members add", values, options=f"-p {cluster['node1'].port}")
     configure(node, [("node2", port, cluster_port)])
+    cluster.start()
+    assert_has_all_data(cluster)
+
+
+@pytest.mark.slow
+def test_nodes_are_relocated_and_started_one_after_the_other(cluster: Cluster) -> None:
+    first, second, forgotten = cluster.nodes
+    forgotten.kill()
+    cluster.write("SET", "missed", "by one node")
+    cluster.kill_all()
+    members = new_addresses(cluster)
+    with socket.create_server(("127.0.0.1", first.settings.cluster_port)) as old_port:
+        for node in cluster.nodes:
+            configure(node, members)
+        relocate(first)
+        for node in cluster.nodes:
+            node.start()
+        wait_for(lambda: "ironkv relocate" in second.log_tail(3), "the second node waits")
+        wait_for(lambda: "no leader for" in first.log_tail(3), "the first node has asked for votes")
+        assert not select.select([old_port], [], [], 3)[0], "an old address was dialled"
+    second.stop()
+    relocate(second)
+    cluster.start()
+    assert_has_all_data(cluster)
+
+
+@pytest.mark.slow
+def test_dead_member_gets_an_unused_address_and_is_removed(cluster: Cluster) -> None:
+    cluster.kill_all()
+    members = new_addresses(cluster)
+    dead = cluster.nodes.pop(1)
+    move_away(dead.data_dir)
+    assert "needs no relocation" in relocate(dead, status=1)
+    for node in cluster.nodes:
+        configure(node, members)
+        relocate(node)
+    cluster.start()
+    removal = Section("members.md", "Remove a node", cluster.directory)
+    removal.run("ironkv members remove", options=f"--yes -p {cluster['node1'].port}")
+    assert_has_all_data(cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_node_was_down_while_another_got_a_new_address(cluster: Cluster, has_leader: bool) -> None:
+    stayed, moved, late = cluster.nodes
+    late.kill()
+    cluster.write("SET", "missed", "by one node")
+    shell(f"ironkv members transfer node1 -p {stayed.port}", cluster.directory)
+    port, cluster_port = free_ports(2)
+    with stayed.connect(60) as client:  # the reply may be UNKNOWN, because the leader loses its majority
+        client.pipeline([("RAFT", "ADD", "node2", "127.0.0.1", port, cluster_port)])
+    moved.kill()
+    configure(moved, [("node2", port, cluster_port)])
+    moved.start()
+    cluster.write("SET", "moved", "yes")
+    if has_leader:
+        shell(f"ironkv members transfer node2 -p {stayed.port}", cluster.directory)
+    else:
+        name_all_nodes(cluster)
+        cluster.nodes.pop(0).kill()
+        wait_for(lambda: cluster.leader() is None, "no node leads")
+        relocate(late)
     cluster.start()
     assert_has_all_data(cluster)

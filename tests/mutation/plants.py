@@ -3479,6 +3479,13 @@ PLANTS: Final = (
         ("tests/replication/test_relocation.py",),
     ),
     Plant(
+        "the first relocated node makes the others dial old addresses",
+        "node/address_check.py",
+        "return group.peer_events.leader_has_called",
+        "return group.peer_events.cluster_exists",
+        ("tests/replication/test_relocation.py",),
+    ),
+    Plant(
         "a relocation ends before the node has caught up",
         "replication/relocation.py",
         "has_caught_up and applied",

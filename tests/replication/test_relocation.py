@@ -108,6 +108,17 @@ def test_declaration_does_not_hold_for_a_copy(moving: Moving) -> None:
     assert AddressCheck(moving.cluster.boot("node1").nodes["node1"].group).may_be_copy
 
 
+def test_node_without_the_declaration_waits_for_a_leader(moving: Moving) -> None:
+    moving.move("new")
+    (moving.cluster.path / "node3" / "relocation").unlink()
+    group = moving.cluster.boot("node3").nodes["node3"].group
+    assert "ironkv relocate" in str(group.redirects.no_quorum())
+    group.peer_events.cluster_exists = True
+    assert not AddressCheck(group).is_called
+    group.peer_events.leader_has_called = True
+    assert AddressCheck(group).is_called
+
+
 def test_settings_must_name_every_member(moving: Moving) -> None:
     moving.order(f"RAFT ADD far {OLD} 1 2 STANDBY")
     with pytest.raises(Refused, match="lacks far"):

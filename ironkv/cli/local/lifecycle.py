@@ -237,7 +237,7 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
     print(f"· waiting for a leader{shard and f' of {shard}'}", end="", flush=True)
     deadline = time.monotonic() + START_TIMEOUT
     let_in = reported = time.monotonic()
-    loading = ""
+    loading = shown = ""
     try:
         while time.monotonic() < deadline:
             for node in expected:
@@ -260,8 +260,9 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
                     return True  # without a majority there cannot be a leader
             if loading and loading != before:
                 deadline = now + START_TIMEOUT
-            if loading and now - reported > REPORT_INTERVAL:
+            if loading not in ("", shown) and now - reported > REPORT_INTERVAL:
                 reported = now
+                shown = loading
                 print(f"\n· {loading} ", end="", flush=True)
             elif not loading:
                 print(".", end="", flush=True)

@@ -49,7 +49,13 @@ def run(options: argparse.Namespace) -> int:
         return error.report(options.program)
     if not settings.cluster.enabled:
         raise Refused("these are the settings of a single server, which can start at any address")
-    with OfflineNode(Path(settings.node.data_dir)) as node:
+    directory = Path(settings.node.data_dir)
+    if not directory.exists():
+        raise Refused(
+            f"{directory.absolute()} does not exist. Run this in the working directory of the node, or add "
+            "--dir. A node that has lost its data needs no relocation"
+        )
+    with OfflineNode(directory) as node:
         node.must_be_owner()
         _must_belong_to(node, settings)
         addresses = declare(settings, _newest_members(node))
@@ -58,7 +64,9 @@ def run(options: argparse.Namespace) -> int:
         return 0
     for name, where in addresses.items():
         output.line(f"{name}  {where.host}:{where.port}, cluster port {where.cluster_port}")
-    output.line(f"{settings.node.id} will use these addresses. Start the nodes once each one is relocated.")
+    output.line(
+        f"{settings.node.id} will use these addresses. Start it, and do the same for each other node."
+    )
     return 0
 
 

@@ -115,6 +115,7 @@ class Links:
         events: LinkEvents,
         *,
         leads: Callable[[], int] = lambda: 0,
+        replies_to_caller: Callable[[str], bool] = lambda peer: False,
         incarnation: int = 0,
         secret: bytes = b"",
         previous_secret: bytes = b"",
@@ -124,19 +125,17 @@ class Links:
         """Prepare the links.
 
         `leads` returns the term that this node leads, or 0, for probes and their answers. `feature_level` is
-        the highest that this node supports.
+        the highest that this node supports. `replies_to_caller` returns whether a peer that cannot be dialled
+        gets its messages on the connection that it has made.
         """
         self.events = events
         self.cluster = cluster
         self.node_id = node_id
         self.peers = dict(peers)
         """Addresses of the peers to dial."""
-        self.replies_to_callers = False
-        """Whether a peer that cannot be dialled gets its messages on the connection that it has made.
-
-        A node that began empty needs this. Its settings may have an old address of the leader, and it learns
-        the new one only from entries, which the leader sends only after a reply.
-        """
+        self._replies_to_caller = replies_to_caller
+        self.ever_dialled: set[str] = set()
+        """Peers that have answered a call of this node since its start."""
         self.founders: Mapping[str, Address] = {}
         """Addresses of former founders, which must learn that the cluster exists."""
         self.hosts = {peer: host for peer, (host, _) in peers.items()}
@@ -301,8 +300,8 @@ class Links:
         return True
 
     def _caller(self, peer: str) -> _AcceptedLink | None:
-        """Return the connection on which the peer sends, if `replies_to_callers` allows replies there."""
-        if not self.replies_to_callers:
+        """Return the connection on which the peer sends, if `replies_to_caller` allows replies there."""
+        if not self._replies_to_caller(peer):
             return None
         number = self._newest_accepted.get(peer)
         return next((link for link in self._accepted if link.number == number), None)
@@ -404,6 +403,7 @@ class Links:
 
     def up(self, peer: str, link: _Dialled) -> None:
         self._dialled[peer] = link
+        self.ever_dialled.add(peer)
         log.info("connected to %s", peer)
         self.events.on_connect(peer)
 
