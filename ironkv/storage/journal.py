@@ -818,6 +818,8 @@ class Journal:
     def _explain(self, error: Exception) -> str:
         if isinstance(error, lmdb.MapFullError):
             return f"journal {self.path} has reached its map size: raise journal.map_size and start again"
+        if isinstance(error, lmdb.CorruptedError):  # the next start may succeed, and would end here again
+            return f"journal {self.path} is damaged: {error}. {after_damage(self.path.parent)}"
         return f"journal {self.path} could not be written: {error}. Check the disk before starting again"
 
     def close(self) -> None:

@@ -140,6 +140,7 @@ def test_damaged_chunk_is_left_out_and_no_older_image_replaces_it(copy: OnlyCopy
     assert copy.recover("--accept-loss") == "loss"
     assert {*copy.states[copy.last]} - {*copy.values} == {b"key15"}
     assert copy.run("dump", "--keys", "*") != 0
+    assert "--accept-loss" in copy.err
     assert copy.run("dump", "--keys", "*", "--accept-loss") == 0
     assert f"lost slots: {copy.facts['lost slots']}" in copy.err
     assert files_of(copy.path) == before

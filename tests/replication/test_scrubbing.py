@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import random
 from pathlib import Path
@@ -221,6 +222,23 @@ def test_write_ahead_log_is_written_again(make_cluster: Maker, at: int) -> None:
     for copy in (0, PAGE):
         flip(node.journal.path / "wal", at + copy)
     scrub(node)
+    assert_repaired(node)
+
+
+def test_record_that_lmdb_cannot_delete_does_not_keep_old_snapshots(make_cluster: Maker) -> None:
+    """LMDB reads the header of a large record's first page to free its pages."""
+    node = saved(make_cluster(1))
+    value = random.Random(0).randbytes(3 * mmap.PAGESIZE)
+    node.client().raw(encode([b"SET", b"large", value])).ask("PING")
+    assert save(node) == b"OK"
+    file, records = records_of(node, "images")
+    page = file.read_bytes().index(value[:32]) // mmap.PAGESIZE
+    with file.open("r+b") as opened:
+        os.pwrite(opened.fileno(), bytes(mmap.PAGESIZE), page * mmap.PAGESIZE)
+    scrub(node)
+    fill(node.cluster)
+    assert save(node) == b"OK"
+    assert len(records_of(node, "images")[1]) <= len(records) + 1
     assert_repaired(node)
 
 

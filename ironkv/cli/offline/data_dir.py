@@ -31,7 +31,7 @@ from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id
 from ironkv.storage.snapshots.journal_check import find_mismatch
-from ironkv.storage.snapshots.store import Manifest, SnapshotStore
+from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
 
 
 def silent(doing: str, done: float | None) -> None:
@@ -237,8 +237,12 @@ class OfflineNode:
         machine = self._machine_at(begin)
         if begin is not None:
             assert self.snapshots is not None
-            for done in self.snapshots.load(begin, machine.keyspace):
-                progress("loading the snapshot", done)
+            try:
+                for done in self.snapshots.load(begin, machine.keyspace):
+                    progress("loading the snapshot", done)
+            except Damaged as damage:
+                machine.keyspace.close()
+                raise Damaged(f"{damage}. {after_damage(self.path)}") from damage
         return machine
 
     def _replay(self, machine: StateMachine, index: int, progress: Report) -> StateMachine:

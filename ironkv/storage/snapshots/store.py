@@ -369,16 +369,33 @@ class SnapshotStore:
     def _remove(self, keys: Iterator[bytes]) -> None:
         last = None
         while batch := list(islice(keys, PRUNE_KEYS)):
-            with self._env.begin(write=True, db=self._images) as txn:
-                for key in batch:
-                    txn.delete(key)
-            last = batch[-1]
+            if deleted := self._delete(batch):
+                last = deleted[-1]
         if last is not None:
             # LMDB reuses freed pages only after one further commit. Without this one, which changes nothing,
             # the next images would enlarge the file.
             with self._env.begin(write=True, db=self._images) as txn:
                 txn.put(last, b"")
                 txn.delete(last)
+
+    def _delete(self, keys: list[bytes]) -> list[bytes]:
+        """Delete records in one transaction, and return their keys.
+
+        LMDB cannot delete a large record whose first page is lost. That one is left behind. Otherwise no
+        image could ever be removed again, and the disk would fill up.
+        """
+        while keys:
+            key = keys[0]
+            try:
+                with self._env.begin(write=True, db=self._images) as txn:
+                    for key in keys:
+                        txn.delete(key)
+            except lmdb.CorruptedError:
+                log.warning("%s is damaged, and stays until `ironkv compact`", _named(self.path, key))
+                keys = [each for each in keys if each != key]
+            else:
+                break
+        return keys
 
     # -- reading
 
