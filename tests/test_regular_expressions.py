@@ -43,8 +43,9 @@ def test_each_form_is_found(pattern: str) -> None:
 
 @pytest.mark.speed
 def test_long_number_with_a_wrong_end_is_refused_quickly() -> None:
-    """A score may come from a stranger. A pattern that backtracks would need seconds for this one."""
+    """A score may come from a stranger. A pattern that backtracks would need seconds for these."""
     local = Local()
     began_s = time.thread_time()
-    assert isinstance(local.do(f"ZADD z {'1' * 20_000}x member"), CommandError)
+    for _ in range(10):
+        assert isinstance(local.do(f"ZADD z {'1' * 5_000}x member"), CommandError)
     assert time.thread_time() - began_s < 0.2
