@@ -201,6 +201,11 @@ class Recovery:
             remedy = (
                 "Give a single server a directory of its own with --dir, or start this member with its file"
             )
+        elif not held:
+            remedy = (
+                "It is that of a single server, so turn off cluster.enabled. To make a cluster of it, "
+                "restore its backup with --joinable (docs/guides/backup.md#restore-a-backup)"
+            )
         raise Fault(
             f"data directory {self._directory.path} belongs to members {held}, but the settings name "
             f"{given}. {remedy}"

@@ -536,6 +536,18 @@ class Loading:
         return {"node1": Facts.of(fields)}
 
 
+def test_start_does_not_repeat_a_report(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    pauses: list[float] = []
+    monkeypatch.setattr(
+        lifecycle, "time", SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses))
+    )
+    stuck: Any = Loading(*[10] * 1000)
+    assert not lifecycle.wait_for_leader(stuck, [stuck])
+    assert capsys.readouterr().out.count("node1 is") == 1
+
+
 def test_start_waits_while_a_node_loads_and_reports_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

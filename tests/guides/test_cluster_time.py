@@ -12,7 +12,7 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, wait_for
 from tests.guides import shifted_node
-from tests.guides.by_hand import start_as_printed
+from tests.guides.by_hand import move_away, name_all_nodes, set_cluster, start_as_printed
 from tests.guides.history import assert_has_all_data, cluster_with_history, wait_for_vote
 from tests.guides.sections import Section
 from tests.health.observers import Problem, texts_of, tool
@@ -67,3 +67,22 @@ def test_the_cluster_time_is_ahead(tmp_path: Path) -> None:
         assert cluster.write("MGET", "token", "expired") == [b"1", None]
         assert cluster.write("TTL", "session") in range(3400, 3603)
         assert not doctor_on_clocks(cluster)
+
+
+@pytest.mark.slow
+def test_a_backup_from_the_time_of_the_lead_is_set_back(cluster: Cluster) -> None:
+    run_ahead(cluster)
+    cluster.write("SET", "session", 1, "EX", 3600)
+    backup = Section("backup.md", "Take a backup", cluster.directory)
+    backup.run("ironkv backup monday", {"7000": cluster["node1"].port})
+    cluster.kill_all()
+    move_away(cluster.directory / "data")
+    option = Section("repair.md", "The cluster time is ahead", cluster.directory).command("--reset")
+    restore = Section("backup.md", "Restore a backup", cluster.directory)
+    restore.run("ironkv restore monday", {"new": "data"}, options=option)
+    name_all_nodes(cluster)
+    for node in cluster.nodes:
+        set_cluster(node, name="shop2")
+    cluster.start()
+    assert_has_all_data(cluster)
+    assert cluster.write("EXPIRETIME", "session") == pytest.approx(time.time() + 3600, abs=200)

@@ -151,3 +151,18 @@ def test_a_full_disk(cluster: Cluster, tmp_path: Path) -> None:
         wait_for_writes(cluster)
         assert_has_all_data(cluster)
         assert "missing" not in diagnosis(cluster, section)
+
+
+@pytest.mark.slow
+def test_a_full_leader_hands_over(cluster: Cluster, tmp_path: Path) -> None:
+    section = Section("repair.md", "A full disk", cluster.directory)
+    with on_small_disks(cluster, tmp_path, 64) as disks:
+        cluster.start()
+        full = cluster.wait_for_leader()
+        filler = fill_completely(disks[cluster.nodes.index(full)])
+        wait_for(lambda: "MiB missing" in reply_of(full, "INFO"), "it notices")
+        reply_of(full, *section.command("RAFT").split())
+        wait_for(lambda: cluster.leader() not in (None, full), "another node leads")
+        cluster.write("SET", "meanwhile", "yes")
+        filler.unlink()
+        assert_has_all_data(cluster)

@@ -114,3 +114,26 @@ def test_two_clusters_of_one_name(cluster: Cluster) -> None:
     set_cluster(stray, join=others[0].address)
     cluster.start()
     assert_has_all_data(cluster)
+
+
+def test_founders_wait_until_their_records_are_moved_away(cluster: Cluster) -> None:
+    founders = [*cluster.nodes]
+    name_all_nodes(cluster)
+    set_cluster(cluster["node3"], join="")
+    cluster.nodes.append(cluster.newcomer("node4", founders[0]))
+    cluster.start()
+    cluster.wait_until_level()
+    cluster.kill_all()
+    cluster.nodes.pop()
+    for node in founders:
+        move_away(node.data_dir)
+        node.start()
+    wait_for(lambda: all("founds no other" in node.log_tail() for node in founders), "the founders wait")
+
+    cluster.kill_all()
+    for node in founders:
+        record = section(cluster, "Two clusters of one name").command("DIR.members", {"DIR": node.data_dir})
+        shell(f"mv {record} {node.id}.record", cluster.directory)
+        move_away(node.data_dir)
+    cluster.start()
+    assert cluster.write("DBSIZE") == 0

@@ -1,4 +1,4 @@
-"""The sections of docs/guides/repair.md on a mistaken flush, a forgotten skip, slowness and memory."""
+"""The sections of docs/guides/repair.md on a mistaken flush, replicas that differ, slowness and memory."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 from ironkv import exit_status
-from ironkv.testing import Cluster, Server
+from ironkv.storage import skips
+from ironkv.testing import Cluster, Server, wait_for
+from tests.guides.by_hand import move_away
 from tests.guides.history import assert_has_all_data
 from tests.guides.sections import Section, commands_in, shell
 from tests.programs import ANY_REDIS
@@ -36,6 +38,8 @@ def test_undo_a_flush(cluster: Cluster) -> None:
     cluster.start()
     assert_has_all_data(cluster)
     assert cluster.write("GET", "rewritten") == b"new"
+    section.run("ironkv import", options=f"--port {leader.port} {section.command('--replace')}")
+    assert cluster.write("GET", "rewritten") == b"old"
 
 
 def test_a_node_that_was_left_out_of_a_skip_stops_until_it_is_replaced(cluster: Cluster) -> None:
@@ -58,6 +62,65 @@ def test_a_node_that_was_left_out_of_a_skip_stops_until_it_is_replaced(cluster: 
     assert_has_all_data(cluster)
     with left_out.connect() as client:
         assert client.call("GET", "skipped") is None
+
+
+@pytest.mark.slow
+def test_a_skip_without_a_majority_is_completed_and_then_undone(cluster: Cluster) -> None:
+    section = Section("repair.md", "When one entry stops every node", cluster.directory)
+    folder = cluster.directory
+    cluster.write("SET", "skipped", "1")
+    cluster.wait_until_level()
+    cluster.kill_all()
+    cluster.nodes.pop()
+    copies = shutil.copytree(folder / "data", folder / "copies")
+    index = shell("ironkv dump data/node1 --log | grep skipped", folder).split()[0].rstrip("?")
+    command = shell(f"ironkv skip data/node1 --index {index} --item 1", folder).splitlines()[-1]
+    shell(command, folder)
+    for node in cluster.nodes:
+        node.start()
+    wait_for(lambda: section.command("it gets") in cluster["node1"].log_tail(), "a vote is refused")
+    cluster.kill_all()
+    for node in cluster.nodes:
+        shell(command.replace("node1", node.id), folder)
+    cluster.start()
+    assert cluster.write("GET", "skipped") is None
+
+    cluster.kill_all()
+    move_away(folder / "data")
+    Path(copies).rename(folder / "data")
+    cluster.start()
+    assert_has_all_data(cluster)
+    assert cluster.write("GET", "skipped") == b"1"
+
+
+@pytest.mark.slow
+def test_third_node_decides_between_replicas_that_differ(cluster: Cluster) -> None:
+    section = Section("repair.md", "Replicas that differ", cluster.directory)
+    right, wrong, third = cluster.nodes
+    cluster.write("SET", "list", "not yet")
+    cluster.write("UNLINK", "list")
+    cluster.wait_until_level()
+    shell(f"ironkv members transfer node1 -p {right.port}", cluster.directory)
+    # A skip without its record stands for damaged memory: this replica keeps the string.
+    wrong.kill()
+    index = shell("ironkv dump data/node2 --log | grep UNLINK", cluster.directory).split()[0].rstrip("?")
+    command = shell(f"ironkv skip data/node2 --index {index}", cluster.directory).splitlines()[-1]
+    shell(command, cluster.directory)
+    (wrong.data_dir / skips.FILE).unlink()
+    cluster.start()
+
+    third.kill()
+    cluster.write("EVAL", "return redis.call('LPUSH', 'list', 'x')", 0)
+    failure = section.command("the effect").replace("…", ".*")
+    wait_for(lambda: re.search(failure, wrong.log_tail()), "the effect has failed")
+    cluster.start()
+
+    def is_repaired() -> bool:
+        with wrong.connect() as client:
+            return client.pipeline([("READONLY",), ("LLEN", "list")]) == ["OK", 1]
+
+    wait_for(is_repaired, "the replica has the data of the majority")
+    assert_has_all_data(cluster)
 
 
 @pytest.mark.parametrize("heading", ["It is slow", "What takes the memory"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import socket
 from pathlib import Path
 
@@ -12,10 +13,11 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.state.machine import entry_codec
 from ironkv.testing import Cluster, Node, wait_for
-from tests.guides.by_hand import move_away, start_as_printed
+from tests.guides.by_hand import move_away, set_cluster, start_as_printed
 from tests.guides.history import assert_has_all_data, cluster_with_history, wait_for_vote
 from tests.guides.sections import Section, shell
 from tests.programs import ANY_REDIS
+from tests.replication.test_scrubbing import flip_in
 
 pytestmark = pytest.mark.system
 
@@ -75,6 +77,59 @@ def test_older_snapshot_replaces_a_damaged_one(tmp_path: Path) -> None:
         node.command += tuple(section.command("--recover-snapshot", {"INDEX": index}).split())
         cluster.start()
         assert_has_all_data(cluster)
+
+
+@pytest.mark.slow
+def test_missing_file_is_put_back(cluster: Cluster) -> None:
+    cluster.kill_all()
+    node = cluster["node3"]
+    snapshots = node.data_dir / "snapshots"
+    kept = (snapshots / "data.mdb").rename(cluster.directory / "kept")
+    assert "Nothing was changed" in refusal_of(node)
+    kept.rename(snapshots / "data.mdb")
+    cluster.nodes.pop(0)  # so that the election needs the vote of the repaired node
+    cluster.start()
+    assert_has_all_data(cluster)
+
+
+def diagnosis(node: Node) -> str:
+    return " ".join(shell(f"ironkv doctor -p {node.port} || true", node.directory).split())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_files_of_a_running_node_were_deleted(cluster: Cluster, is_alone: bool) -> None:
+    node = cluster["node1"]
+    while is_alone and len(cluster.nodes) > 1:
+        shell(f"ironkv members remove {cluster.nodes[-1].id} --yes -p {node.port}", cluster.directory)
+        cluster.nodes.pop().kill()
+    shutil.rmtree(node.data_dir / "journal")
+    wait_for(lambda: "run `ironkv backup` now" in diagnosis(node), "the doctor notices", pause=1)
+    Section("backup.md", "Take a backup", cluster.directory).run("ironkv backup monday", {"7000": node.port})
+    node.stop()
+    move_away(node.data_dir)
+    if is_alone:
+        values = {"new/node1 --into node2=new/node2 --into node3=new/node3": node.data_dir}
+        option = Section("repair.md", DAMAGED, cluster.directory).command("--join")
+        restore = Section("backup.md", "Restore a backup", cluster.directory)
+        restore.run("ironkv restore monday", values, options=option)
+        set_cluster(node, name="shop2")
+    cluster.start()
+    assert_has_all_data(cluster)
+
+
+@pytest.mark.slow
+def test_damage_that_a_running_node_finds(cluster: Cluster) -> None:
+    section = Section("repair.md", "Damage that a running node finds", cluster.directory)
+    node = cluster["node3"]
+    flip_in(node.data_dir / "snapshots" / "data.mdb", b"founded")
+    with node.connect(60) as client:
+        client.call(section.command("SAVE"))
+    wait_for(lambda: section.command("the damage") in node.log_tail(), "the node repairs the damage")
+    assert "damage:" in diagnosis(node)
+    node.kill()
+    cluster.start()
+    assert_has_all_data(cluster)
 
 
 def test_single_server_follows_its_own_advice(tmp_path: Path) -> None:
@@ -169,6 +224,12 @@ def test_scripts_that_hang(cluster: Cluster) -> None:
         client.sendall(endless)
         wait_for(lambda: is_busy(leader), "the script runs")
         operator.call(*section.command("SCRIPT").split())
+        assert b"killed" in client.recv(1000)
+        library = "#!lua name=hangs\nredis.register_function('endless', function() while true do end end)"
+        operator.call("FUNCTION", "LOAD", library)
+        client.sendall(b"FCALL endless 0\r\n")
+        wait_for(lambda: is_busy(leader), "the function runs")
+        operator.call(*section.command("FUNCTION").split())
         assert b"killed" in client.recv(1000)
         client.sendall(endless)
         wait_for(lambda: is_busy(leader), "the script runs again")

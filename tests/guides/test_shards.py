@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -99,18 +100,10 @@ def test_a_shard_has_lost_its_majority(sharded: ShardedCluster) -> None:
     assert_whole(sharded)
 
 
-def test_the_first_shard_is_lost(sharded: ShardedCluster, tmp_path: Path) -> None:
-    """The newest state of the second shard is that of a standby, as after the loss of a region."""
+def restore_together(sharded: ShardedCluster, tmp_path: Path) -> None:
+    """Make a new cluster from the folder `newest`, and start it."""
     section = Section("repair.md", "The first shard is lost", tmp_path)
     first, second = sharded.shards.values()
-    second.write("SET", "{a}newer", "than the backup")
-    second.nodes.append(second.newcomer("node4", second["node1"], {"standby": True}))
-    second.start()
-    first.kill_all()
-    second.kill_all()
-    section.run("mkdir")
-    section.run("cp")
-    section.run("ln", {"$PWD/data/node4": second.nodes.pop().data_dir})
     values = {
         "--into shard1/node1=new/1": " ".join(f"--into shard1/{n.id}=new/shard1/{n.id}" for n in first.nodes),
         "--into shard2/node4=new/4": " ".join(
@@ -128,21 +121,87 @@ def test_the_first_shard_is_lost(sharded: ShardedCluster, tmp_path: Path) -> Non
         name_all_nodes(shard)
         shard.start()
     assert_whole(sharded)
+
+
+def test_the_first_shard_is_lost(sharded: ShardedCluster, tmp_path: Path) -> None:
+    """The newest state of the second shard is that of a standby, as after the loss of a region."""
+    section = Section("repair.md", "The first shard is lost", tmp_path)
+    first, second = sharded.shards.values()
+    second.write("SET", "{a}newer", "than the backup")
+    second.nodes.append(second.newcomer("node4", second["node1"], {"standby": True}))
+    second.start()
+    first.kill_all()
+    second.kill_all()
+    section.run("mkdir")
+    section.run("cp")
+    section.run("ln", {"$PWD/data/node4": second.nodes.pop().data_dir})
+    restore_together(sharded, tmp_path)
     assert second.write("GET", "{a}newer") == b"than the backup"
 
 
-def test_shards_change_their_addresses_one_at_a_time(sharded: ShardedCluster) -> None:
+def relocate(shard: Cluster) -> None:
+    """Stop a shard, and give each node another cluster port."""
+    section = Section("members.md", "Change all addresses", shard.directory)
+    shard.kill_all()
+    for node in shard.nodes:
+        (port,) = free_ports(1)
+        set_cluster(node, port=port)
+        node.settings = NodeFileSettings.read(node.settings.config)
+    name_all_nodes(shard)
+    for node in shard.nodes:
+        section.run("ironkv relocate", {"/etc/ironkv/node1.toml": node.settings.config})
+
+
+def test_shards_change_their_addresses_one_at_a_time(sharded: ShardedCluster, tmp_path: Path) -> None:
+    section = Section("members.md", "Change all addresses", tmp_path)
     for shard in sharded.shards.values():
-        section = Section("members.md", "Change all addresses", shard.directory)
-        shard.kill_all()
-        for node in shard.nodes:
-            (port,) = free_ports(1)
-            set_cluster(node, port=port)
-            node.settings = NodeFileSettings.read(node.settings.config)
-        name_all_nodes(shard)
-        for node in shard.nodes:
-            section.run("ironkv relocate", {"/etc/ironkv/node1.toml": node.settings.config})
+        relocate(shard)
         shard.start()
         assert_whole(sharded)
         section.run("ironkv shards", options=f"-p {sharded.nodes[0].port}")
     sharded.move("0", "shard2")
+
+
+def test_all_shards_change_their_addresses_at_once(sharded: ShardedCluster, tmp_path: Path) -> None:
+    """The operator has tried `ironkv relocate` first, after which the shards cannot find each other."""
+    for shard in sharded.shards.values():
+        relocate(shard)
+    (tmp_path / "newest").mkdir()
+    for name, shard in sharded.shards.items():
+        shard.start()
+        assert_has_all_data(shard, TAGS[name])
+        shard.kill_all()
+        (tmp_path / "newest" / name).symlink_to(shard["node3"].data_dir)
+    restore_together(sharded, tmp_path)
+    sharded.move("0", "shard2")
+
+
+@pytest.mark.parametrize(
+    ("name", "slot", "to", "reason"),
+    [("shard1", "0", "shard2", "never had"), ("shard2", "16383", "shard1", "to another owner")],
+    ids=["first", "second"],
+)
+def test_a_shard_that_was_set_back_gets_its_newest_volumes(
+    sharded: ShardedCluster, name: str, slot: str, to: str, reason: str
+) -> None:
+    shard = sharded.shards[name]
+    assert reason in Section("repair.md", "A shard has stopped", shard.directory).text
+    data = shard.directory / "data"
+    old = shard.directory / "old"
+    shard.kill_all()
+    shutil.copytree(data, old)
+    shard.start()
+    sharded.wait_until_settled()
+    sharded.move(slot, to)
+    shard.kill_all()
+    newest = move_away(data)
+    old.rename(data)
+    for node in shard.nodes:
+        node.start()
+    wait_for(lambda: any(reason in node.log_tail() for node in shard.nodes), "the shard has stopped", 60)
+
+    shard.kill_all()
+    move_away(data)
+    newest.rename(data)
+    shard.start()
+    assert_whole(sharded)

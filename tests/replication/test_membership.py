@@ -262,7 +262,7 @@ def test_standalone_node_cannot_bring_its_data_into_a_cluster(make_cluster: Make
         cluster.advance(500)
         cluster.crash("node1")
     cluster.names += ["node2", "node3"]
-    with pytest.raises(Fault, match=r"belongs to members \[\], but the settings name"):
+    with pytest.raises(Fault, match=r"belongs to members \[\], but the settings name .* --joinable"):
         cluster.boot("node1")
 
 
