@@ -29,7 +29,7 @@ class DiskMonitor:
         self._journal = journal
         self._snapshots = snapshots
         self._policy = policy
-        snapshots.room.allows = space.for_snapshot
+        snapshots.room.allows = self._allows_snapshot
         self.usage = self._measure()
         """Result of the last check."""
         self.lacking: str | None = None
@@ -76,6 +76,13 @@ class DiskMonitor:
         self._check()
         return True
 
+    def _allows_snapshot(self, size: int, reusable: int, is_last: bool) -> bool:
+        """Ask `DiskSpace.for_snapshot`, in the disk thread. A repair matters more than later writes."""
+        is_repair = self._snapshots.is_damaged or self._journal.is_damaged
+        return self.space.for_snapshot(
+            size, reusable, is_last, 0 if is_repair else self.usage.owed_to_journal
+        )
+
     def _measure(self) -> DiskUsage:
         journal = self._journal.view()
         snapshots = self._snapshots.view()
@@ -97,7 +104,7 @@ class DiskMonitor:
     def _check(self) -> None:
         self._logged_bytes = self._policy.applied.bytes
         usage = self.usage = self._measure()
-        self._policy.fit(growth_max=usage.growth_max, tail_max=usage.journal_share // 4)
+        self._policy.fit(growth_max=usage.growth_max, tail_max=usage.journal_room // 4)
         lacking = self.space.shortage(usage, refusing=self.lacking is not None)
         if (lacking is None) != (self.lacking is None):
             if lacking is None:

@@ -156,6 +156,17 @@ class DiskUsage(NamedTuple):
         return max(0, int(self.space * JOURNAL_SHARE))
 
     @property
+    def journal_room(self) -> int:
+        """Part of the journal's share that the snapshots' file has not taken."""
+        reachable = self.journal_used + self.journal_free + self.free - self.reserve
+        return max(0, min(self.journal_share, reachable))
+
+    @property
+    def owed_to_journal(self) -> int:
+        """Amount by which the journal's file must still grow for steady writes: up to half of its share."""
+        return max(0, self.journal_share // 2 - self.journal_used - self.journal_free)
+
+    @property
     def per_snapshot(self) -> int:
         return int((self.saved + self.unsaved) * FRAGMENTATION)
 
@@ -180,10 +191,10 @@ class DiskUsage(NamedTuple):
         """Size of the new entries at which a snapshot must begin.
 
         Only a snapshot shows how much of them has replaced other data, or compresses. It begins when they
-        have taken about a third of the spare bytes or of the journal's share. The rest is for the writes that
+        have taken about a third of the spare bytes or of the journal's room. The rest is for the writes that
         arrive meanwhile.
         """
-        return max(GROWTH_MIN, min(self.journal_share // 3, self.spare_at_best // 8))
+        return max(GROWTH_MIN, min(self.journal_room // 3, self.spare_at_best // 8))
 
     @property
     def snapshots_max(self) -> int:
@@ -222,18 +233,19 @@ class DiskSpace:
         """Bytes that the file system has left. Raises Fault if the directory is gone."""
         return free_bytes(self._path)
 
-    def for_snapshot(self, size: int, reusable: int, is_last: bool) -> bool:
+    def for_snapshot(self, size: int, reusable: int, is_last: bool, for_journal: int = 0) -> bool:
         """Return whether `size` bytes of a snapshot may be written to a file with `reusable` free bytes.
 
-        The file keeps what a failed snapshot has taken, so it must not grow into the reserve. The last write
-        of a snapshot is the exception, because it lets the journal be trimmed. That needs a few free pages.
+        The file keeps what a failed snapshot has taken, so it must leave the reserve, and `for_journal` more
+        bytes. The last write of a snapshot is the exception, because it lets the journal be trimmed. That
+        needs a few free pages.
         """
         left = self.free - size
         if (size <= reusable or is_last) and left >= FULL_BYTES:
             return True
         # Stop a little early: the file may yet grow for a write that does not find adjacent free pages.
         reserve = self.reserve
-        return left >= reserve + min(3 * size, reserve // 4)
+        return left >= reserve + for_journal + min(3 * size, reserve // 4)
 
     def for_entry(self, size: int, usage: DiskUsage, *, refusing: bool) -> str | None:
         """Return why a large entry cannot be written, or None.
@@ -278,6 +290,8 @@ class DiskSpace:
         text = f"the disk is {state}: {_missing(missing + margin)} for the next snapshot and the reserve"
         if usage.journal_free > 2 * usage.journal_share + missing:  # deleting keys may not be enough
             text += f", while the journal has {_mib(usage.journal_free)} that only `ironkv compact` returns"
+        elif usage.snapshots_free > 2 * usage.per_snapshot + missing + margin:
+            text += f", while snapshots have {_mib(usage.snapshots_free)} that only `ironkv compact` returns"
         return text
 
 

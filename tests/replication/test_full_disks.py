@@ -113,6 +113,21 @@ def test_leader_refuses_data_only_if_no_majority_has_space(
     assert client.ask("SET a 3") == [b"OK"]
 
 
+def test_only_a_repair_may_take_the_space_that_the_journal_will_need(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The file of a failed snapshot never shrinks, so writes would be refused even after FLUSHALL."""
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 1_000 << 20)
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    write_and_save(cluster, node)
+    snapshots = node.persistence.snapshots
+    assert snapshots.room.allows(800 << 20, 0, False)
+    assert not snapshots.room.allows(900 << 20, 0, False)
+    snapshots.damaged_index = node.state_machine.applied
+    assert snapshots.room.allows(900 << 20, 0, False)
+
+
 def test_only_voter_of_an_uncommitted_configuration_does_not_read(tmp_path: Path) -> None:
     three = Configuration(frozenset("abc"))
     one = Configuration(frozenset("a"))

@@ -87,9 +87,14 @@ def test_the_amount_that_is_called_missing_ends_the_refusal(disk: DiskSpace, usa
     assert disk.shortage(usage._replace(free=enough - MB), refusing=True) is not None
 
 
-def test_compaction_is_advised_only_if_the_journal_has_the_missing_space(disk: DiskSpace) -> None:
+def test_compaction_is_advised_only_if_a_file_has_the_missing_space(disk: DiskSpace) -> None:
     assert "compact" in str(disk.shortage(holding(10, journal_mb=990), refusing=True))
+    assert "compact" in str(disk.shortage(DiskUsage(MB, RESERVE, snapshots_free=500 * MB), refusing=True))
     assert "compact" not in str(disk.shortage(holding(450), refusing=True))
+
+
+def test_snapshots_begin_earlier_if_their_file_has_taken_the_space_of_the_journal() -> None:
+    assert DiskUsage(RESERVE + 30 * MB, RESERVE, snapshots_free=970 * MB).growth_max == 10 * MB
 
 
 def test_older_snapshots_give_way_to_the_next_one() -> None:
