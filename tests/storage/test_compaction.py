@@ -68,3 +68,13 @@ def test_work_of_applying_makes_a_snapshot_due_unless_the_snapshot_is_more_work(
     assert not policy.due(3.0)
     policy.advanced(4, 40, 2_000.0)
     assert policy.due(3.0)
+
+
+def test_a_successful_snapshot_ends_the_pause_after_a_failed_one() -> None:
+    policy = SnapshotPolicy(SnapshotSection(after_entries=1), 0.0)
+    policy.advanced(1, 100)
+    for manifest in (None, Manifest(1, 1, 1, 0, b"")):
+        policy.begun(0.0)
+        policy.finished(manifest, 100, 0.0)
+    policy.advanced(2, 100)
+    assert policy.due(1.0)

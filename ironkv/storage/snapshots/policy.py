@@ -161,6 +161,7 @@ class SnapshotPolicy:
         if manifest is None:
             self._failed_at = now
             return
+        self._failed_at = -inf
         self._last = self._begun
         self.snapshot_index = manifest.index
         self._size = size
