@@ -1629,8 +1629,8 @@ PLANTS: Final = (
     Plant(
         "U6: a long read of a forwarded transaction stays in the script thread",
         "features/scripts/runner.py",
-        "return self._run_read(read, is_long)",
-        "return read()",
+        "return self._run_read(timed, is_long)",
+        "return timed()",
         LONG_READS[:1],
     ),
     # -- time
