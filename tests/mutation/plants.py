@@ -2343,6 +2343,13 @@ PLANTS: Final = (
         ("tests/features/memory/test_eviction.py",),
     ),
     Plant(
+        "the first elements of a victim stand for all",
+        "features/memory/eviction.py",
+        "footprint(value, SAMPLES)",
+        "footprint(value, 5)",
+        ("tests/features/memory/test_eviction.py",),
+    ),
+    Plant(
         "a cache ignores the free memory of its followers",
         "features/memory/free_memory.py",
         "min(machine_memory.until_full(process_memory.unused), self._of_followers())",
