@@ -172,7 +172,6 @@ def _fit_maxclients(settings: Settings) -> None:
 
 
 def _serve(settings: Settings) -> int:
-
     faulthandler.enable()  # a crash in C, for example in Lua, would otherwise leave no trace
     # A full collection visits every container of the state and would stop the event loop for hundreds of
     # milliseconds. Young garbage is still collected (`features.memory.cycles`).

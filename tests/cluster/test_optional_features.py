@@ -24,12 +24,12 @@ from tests.profiles import chosen
 CONDA_FORGE = "os.RWF_DSYNC,os.pidfd_open,signal.pidfd_send_signal"
 MACOS = (
     f"{CONDA_FORGE},/proc,/sys,os.eventfd,os.O_DIRECT,os.fdatasync,os.sched_getaffinity,os.pwritev,"
-    "fcntl.F_SETPIPE_SZ,resource.prlimit,time.CLOCK_BOOTTIME,socket.TCP_KEEPIDLE,socket.TCP_USER_TIMEOUT,linux"
+    "resource.prlimit,time.CLOCK_BOOTTIME,socket.TCP_KEEPIDLE,socket.TCP_USER_TIMEOUT,linux"
 )
 # Each case has one reason to write without the kernel's help, because the first would hide the others.
 LACKING = {
     "conda-forge": CONDA_FORGE,
-    "eventfd, huge pages": "os.eventfd,/sys/kernel/mm,fcntl.F_SETPIPE_SZ",
+    "eventfd, huge pages": "os.eventfd,/sys/kernel/mm",
     "O_DIRECT, /proc": "direct-io,/proc",
     "asynchronous I/O": "asynchronous-io",
     "macOS": MACOS,
