@@ -67,3 +67,16 @@ def test_padding_of_short_strings_needs_room(client: Client, monkeypatch: pytest
     client.send("MULTI", *(f"SETBIT {number} 800000 1" for number in range(10)), "EXEC")
     client.node.cluster.advance(50)
     assert "OOM" in client.take()[-1]
+
+
+@pytest.mark.parametrize(("sparse_max", "fits"), [(3_000, True), (0, False)])
+def test_hyperloglogs_that_become_dense_need_room(
+    client: Client, monkeypatch: pytest.MonkeyPatch, sparse_max: int, fits: bool
+) -> None:
+    client.ask(f"CONFIG SET hll-sparse-max-bytes {sparse_max}", "CONFIG SET maxmemory 100gb")
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 500_000)
+    client.node.server.admission.forget()
+    client.send("MULTI", *(f"PFADD {number} a" for number in range(100)), "EXEC")
+    client.node.cluster.advance(50)
+    reply = client.take()[-1]
+    assert reply == [1] * 100 if fits else "OOM" in reply

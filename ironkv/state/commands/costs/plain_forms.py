@@ -13,12 +13,13 @@ from functools import partial
 from typing import Final
 
 from ironkv.state.commands.costs.allocations import end_of_bit, end_of_fields, end_of_range
-from ironkv.state.commands.costs.model import stored
+from ironkv.state.commands.costs.model import WORD_BYTES, stored
 from ironkv.state.commands.costs.stream_estimates import REPLY_WORD_BYTES
 from ironkv.state.commands.streams.stream_claims import parse_xautoclaim
 from ironkv.state.commands.streams.stream_reads import parse_read
-from ironkv.state.commands.table import LONG_REQUEST, Args, cost_of_arguments, small_form_of, tried_when
+from ironkv.state.commands.table import Args, cost_of_arguments, small_form_of, tried_when
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.hyperloglog import DENSE_SIZE
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
 from ironkv.state.types.stream_groups import PENDING_BYTES
 from ironkv.state.types.streams import Stream
@@ -29,6 +30,11 @@ SHORT_LIST: Final = 1_024
 """Elements of a list up to which a write may search it without a trial."""
 FEW_ENTRIES: Final = 100
 """Entries of a stream that a write may deliver without a trial."""
+NEARLY_DENSE: Final = 3 * DENSE_SIZE // WORD_BYTES
+"""Bytes below `hll-sparse-max-bytes` from which PFADD is charged for the dense format.
+
+An element adds at most 3 bytes. So a shorter HyperLogLog needs so many that their own charge covers it.
+"""
 SLOTS_NS: Final = 1_000_000
 """Work for a pass over all slots of a database."""
 
@@ -62,9 +68,6 @@ def _pops_many(args: Args) -> bool:
     return args[-2].upper() == b"COUNT" and len(args[-1]) > 1
 
 
-# Each element is hashed in Python, and may rewrite a sparse HyperLogLog.
-tried_when("PFADD", minimum=LONG_REQUEST)(lambda args: True)
-
 cost_of_arguments(4_000, "GEOADD")
 cost_of_arguments(5_000, "XACK", "XDEL")
 cost_of_arguments(3 * SLOTS_NS, "FLUSHDB")
@@ -87,6 +90,16 @@ small_form_of("APPEND")(partial(_short_string, lambda args: 0))
 small_form_of("SETRANGE")(partial(_short_string, end_of_range))
 small_form_of("SETBIT")(partial(_short_string, end_of_bit))
 small_form_of("BITFIELD")(partial(_short_string, end_of_fields))
+
+
+@small_form_of("PFADD")
+def _dense_registers(db: Database, args: Args) -> int:
+    """Return the bytes of the dense format if the HyperLogLog is about to get it."""
+    value = stored(db, args[1])
+    length = len(value) if type(value) is bytes else 0
+    if length + NEARLY_DENSE < db.keyspace.tables.encoding_limits.hyperloglog_bytes:
+        return 0
+    return max(DENSE_SIZE - length, 0)
 
 
 @small_form_of("LREM", "LINSERT")

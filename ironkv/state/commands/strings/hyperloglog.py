@@ -23,9 +23,7 @@ def _find(db: Database, key: bytes) -> bytes | None:
     raise CommandError("WRONGTYPE Key is not a valid HyperLogLog string value.")
 
 
-@command(
-    "PFADD", -2, Route.WRITE, "write denyoom fast @hyperloglog +plain", keys=ONE_KEY, key_flags="RW insert"
-)
+@command("PFADD", -2, Route.WRITE, "write denyoom fast @hyperloglog", keys=ONE_KEY, key_flags="RW insert")
 def pfadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements: PFADD key [element [element ...]].
 
