@@ -26,7 +26,12 @@ NOT_MEASURED = {"FLUSHALL", "FLUSHDB", "PFDEBUG", "SCRIPT|SHOW", "OBJECT|FREQ", 
 
 def test_every_data_command_is_measured() -> None:
     measured = {
-        find([str(word).encode() for word in commands._request(case.request, 0, "small", b"")]).name
+        find(
+            [
+                str(word).encode()
+                for word in commands.request_of(case.request, 0, commands.SIZES["small"], b"")
+            ]
+        ).name
         for case in commands.cases()
     }
     wanted = {each.name for each in every() if each.acl_categories & DATA and each.route is not LOCAL}
