@@ -50,8 +50,13 @@ def _read(file: Path) -> int | None:
 
 def process_limit() -> int | None:
     """Return the bytes that the container and `ulimit -d` allow this process, or None without a limit."""
-    limits = (memory_limit(), resource.getrlimit(resource.RLIMIT_DATA)[0])
-    return min((each for each in limits if each and each != resource.RLIM_INFINITY), default=None)
+    return min(filter(None, (memory_limit(), ulimit_on_data())), default=None)
+
+
+def ulimit_on_data() -> int | None:
+    """Return the bytes that `ulimit -d` allows this process, or None without a limit."""
+    limit = resource.getrlimit(resource.RLIMIT_DATA)[0]
+    return None if limit in (0, resource.RLIM_INFINITY) else limit
 
 
 def default_maxmemory() -> int:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory import machine_memory
 from ironkv.system import units
-from ironkv.system.cgroups import DATA_SHARE
+from ironkv.system.cgroups import DATA_SHARE, ulimit_on_data
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -64,16 +64,18 @@ class ReachableLimit:
         if container is not None:
             highest = machine_memory.usable_in_container() * (CACHE_SHARE if is_cache else 1)
             limit = min(limit, int(max(highest, container * DATA_SHARE)))
+        # Fragmentation counts in full against `ulimit -d`, so a cache gets no more there than by default.
+        if is_cache and (ulimit := ulimit_on_data()) is not None:
+            limit = min(limit, int(ulimit * DATA_SHARE))
         if limit == self._settings.limits.maxmemory:
             return
         self._settings.change({"limits.maxmemory": limit})
-        if container is None or limit == self._configured:
+        if limit == self._configured:
             log.info("maxmemory is %s again, as configured", units.size(limit))
         else:
             log.warning(
-                "maxmemory is lowered from %s to %s, because a container of %s cannot hold more: "
+                "maxmemory is lowered from %s to %s, because the node's memory limit allows no more: "
                 "lower the setting, or give the node more memory",
                 units.size(self._configured),
                 units.size(limit),
-                units.size(container),
             )

@@ -252,6 +252,9 @@ def test_maxmemory_follows_the_limit_of_the_container(
     cluster.advance(5_500)
     assert leader.settings.limits.maxmemory == 435 << 20
     assert machine_memory.usable_in_container() > 900 << 20
+    monkeypatch.setattr("ironkv.features.memory.limit.ulimit_on_data", lambda: 512 << 20)
+    assert megabytes_after("maxmemory 600mb") == 256
+    assert megabytes_after("maxmemory-policy noeviction") == 600
 
 
 @pytest.mark.slow
