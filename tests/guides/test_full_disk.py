@@ -117,6 +117,12 @@ def test_single_server_reads_after_a_restart_on_a_full_disk(tmp_path: Path) -> N
             wait_for_writes(cluster)
 
 
+def has_tried_to_elect(cluster: Cluster) -> bool:
+    """Return whether a node leads, or cannot store its vote. Free pages in the journals decide which."""
+    waits = any("aof_last_write_status:err" in reply_of(node, "INFO") for node in cluster.nodes)
+    return waits or cluster.leader() is not None
+
+
 @pytest.mark.slow
 def test_a_full_disk(cluster: Cluster, tmp_path: Path) -> None:
     section = Section("repair.md", "A full disk", cluster.directory)
@@ -132,6 +138,7 @@ def test_a_full_disk(cluster: Cluster, tmp_path: Path) -> None:
         wait_for(
             lambda: all("MiB missing" in reply_of(node, "INFO") for node in cluster.nodes), "they notice"
         )
+        wait_for(lambda: has_tried_to_elect(cluster), "the first election timeout is over")
         found = diagnosis(cluster, section)
         assert found.count("MiB missing") == 3, found
         assert "Are enough nodes up" not in found
