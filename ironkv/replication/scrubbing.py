@@ -66,6 +66,8 @@ class Scrubber:
     def _on_damage(self, what: str) -> None:
         """Log and count damage. The thread that has found it calls this."""
         self.damage_count += 1
+        if self.is_damaged:  # the repair may end before `watch_repair` looks again
+            self._was_damaged = True
         self._damage_ms = self._env.steady_ms()
         log.error("%s. The node tries to repair this from memory. Check its disk", what)
 
@@ -108,7 +110,7 @@ class Scrubber:
             raise damage
         if self._was_damaged and not self.is_damaged:
             log.warning("the damage is repaired")
-        self._was_damaged = self.is_damaged
+            self._was_damaged = False
 
     # -- the search
 

@@ -448,9 +448,10 @@ class Journal:
         """Remember a damaged entry, unless it is trimmed. Report it unless a repair is under way."""
         if damage.index < self.first_index or damage.index <= self.damaged_index:
             return
-        if not self.is_damaged:
-            self.on_damage(f"{self.path}: entry {damage.index} is damaged")
+        is_new = not self.is_damaged
         self.damage = DamagedEntry(damage.index, str(damage))  # the traceback would keep a transaction
+        if is_new:
+            self.on_damage(f"{self.path}: entry {damage.index} is damaged")
 
     def check_entries(self) -> Iterator[None]:
         """Verify the entries that LMDB has now, and note damaged ones. Yield after each step.

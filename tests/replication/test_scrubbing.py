@@ -6,6 +6,7 @@ import mmap
 import os
 import random
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -124,6 +125,18 @@ def test_save_relies_on_no_unchecked_chunk(
         node.client().ask("SET other 1")
     assert save(node) == b"OK"
     assert_repaired(node)
+
+
+def test_a_repair_between_two_periodic_checks_is_logged(
+    make_cluster: Maker, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = saved(make_cluster(1, snapshot=NO_TAIL))
+    damage_snapshot(node)
+    node.client().ask("SET other 1")
+    with mock.patch.object(node.persistence.scrubber, "watch_repair"):
+        assert save(node) == b"OK"
+    node.cluster.advance(1_000)
+    assert caplog.messages.count("the damage is repaired") == 1
 
 
 def test_save_fails_if_no_leader_can_log_the_entry_for_a_repair(make_cluster: Maker) -> None:

@@ -506,8 +506,8 @@ class SnapshotStore:
             manifest = manifest or self.newest
             # A snapshot that was pruned meanwhile only seems damaged.
             if manifest is not None and manifest in self.manifests and self.is_usable(manifest):
-                self.on_damage(str(damage))
                 self.damaged_index = manifest.index
+                self.on_damage(str(damage))
             raise
 
     def check(self, manifest: Manifest, expected: dict[Group, int]) -> Iterator[None]:
