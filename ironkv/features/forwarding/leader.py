@@ -368,9 +368,12 @@ class RemoteConnections(Feature):
             self._run(peer, number, remote, *rest)
         elif kind == OPEN and self.group.is_member(peer):
             self._sessions.open(partial(self._opened, peer), user=None)
-        elif kind == RESUME and self.group.is_member(peer):
+        elif kind == RESUME:
             serial, ticket, user = rest
-            self._sessions.resume(_ticket(*ticket), user, partial(self._resumed, peer, number, serial))
+            if self.group.is_member(peer):
+                self._sessions.resume(_ticket(*ticket), user, partial(self._resumed, peer, number, serial))
+            else:  # the node may never learn of its removal, and its client would wait for ever
+                self.group.channel.send(peer, [REFUSED, number, serial])
         elif kind == LEFT:
             self._notified.discard(peer)
             self.group.wake()

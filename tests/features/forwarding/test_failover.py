@@ -482,3 +482,18 @@ def test_change_of_users_that_was_handed_over_delays_no_later_one(make_cluster: 
     cluster.advance(1_000)
     assert node.leading
     assert first.ask("ACL DELUSER ada", "CONFIG SET notify-keyspace-events Kg") == [1, b"OK"]
+
+
+def test_a_node_that_has_missed_its_removal_does_not_wait_for_ever(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.nodes["node1"]
+    removed = cluster.nodes["node2"]
+    client = removed.confirmed_client().send("INCR n")
+    cluster.turn()
+    cluster.wires["node2", "node1"].clear()
+    monkeypatch.setattr(leader.group, "is_member", lambda node: node != "node2")
+    removed.peer_events.on_disconnect("node1")
+    removed.peer_events.on_connect("node1")
+    cluster.advance(removed.group.patience_ms + 1_000)
+    assert client.take() == [f"-{UNKNOWN}"]
