@@ -51,7 +51,7 @@ class SalvagedNode(OfflineNode):
         self._journal_failure = ""
         """Reason why the journal cannot be read at all; empty if it can."""
         self._snapshots_failure = ""
-        """The same for the snapshots."""
+        """Reason why the snapshots cannot be read at all; empty if they can."""
         self._snapshot_loss = SnapshotLoss()
         super().__init__(path, accept_loss=True)
         self._stored_last = self.journal.last_index

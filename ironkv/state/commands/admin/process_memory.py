@@ -40,7 +40,7 @@ URGENT: Final = 0.2
 WORTH_RETURNING: Final = 64 << 20
 """Minimum number of unused bytes that are returned to the system."""
 WORTH_RETURNING_IF_SHORT: Final = 8 << 20
-"""The same for a process that is near its limit."""
+"""Minimum number of unused bytes that a process returns when it is near its limit."""
 PROBE_BYTES: Final = 256 << 10
 """Bytes that are allocated to check that the allocators report them."""
 
