@@ -149,8 +149,12 @@ def test_charges_bound_the_memory_that_a_write_keeps(db: Database) -> None:
             cost = cost_of_request(find(args), args) + Cost(0, measured_bytes(db, args))
             tracemalloc.start()
             try:
+                if args[1] == b"list":
+                    # A write replaces packed blocks. The old ones count as freed only if they were traced.
+                    run(db, [b"RESTORE", b"list", b"0", payload.dump(db.find(b"list")), b"REPLACE"])
+                before = tracemalloc.get_traced_memory()[0]
                 run(db, args)
-                kept = tracemalloc.get_traced_memory()[0]
+                kept = tracemalloc.get_traced_memory()[0] - before
             finally:
                 tracemalloc.stop()
             replaced = 10 << 20 if args[1] == b"str" else 0  # the old value was not traced
