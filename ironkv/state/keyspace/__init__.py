@@ -10,6 +10,7 @@ Reading order
     observers           how the parts of a node learn of changes
     draft               a private view on which a script runs
     slot_codec          the image of a slot in a snapshot, and digests
+    slot_counts         cached numbers of keys and deadlines
     garbage             frees large values in slices; this is not replicated
     counters            statistics; these are not replicated
     accesses, victims   which keys are evicted first; this is not replicated

@@ -301,7 +301,7 @@ class Keyspace:
         found = [(database, database.changed) for database in self.used()]
         for database, _ in found:
             database.changed = bytearray(SLOTS)
-            database.write_seen = bytearray(SLOTS)
+            database.write_seen[:] = bytes(SLOTS)
         return found
 
     # -- memory

@@ -257,6 +257,7 @@ def _load_whole(
         if ExpiringHash in set(map(type, values)):
             for key, value in zip(keys, values, strict=True):
                 database.list_fields(key, value)
+    database.counts.forget(slot)
     database.values[slot].update(zip(keys, values, strict=True))
     if placed:
         for place, deadline_ms in zip(placed[::2], placed[1::2], strict=True):

@@ -10,6 +10,9 @@ When a key is removed, the keys after it move one place towards the start. So SC
 but it skips none. A new key takes its place at the end, which the walk has already passed. So SCAN returns
 every key that exists from the first call to the last, and the server remembers nothing between calls.
 
+Each call must count through the slot up to its cursor. With a million keys under one hash tag, that would
+make a scan quadratic. So a call that has counted far returns more keys than COUNT, which is only a hint.
+
 In front of shards, the proxy sends a cursor to the owner of its slot. That node answers with `ROUTED_SCAN`,
 which stops at the first slot that the shard does not serve. A move changes the order within a slot, because
 keys that change meanwhile are stored again at its end. So such a cursor also has a mark of the map's version,
@@ -33,7 +36,7 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import cursor, integer
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.table import TABLE, Args, Route, command
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.database import Database, keys_between
 from ironkv.state.slots import SLOTS
 from ironkv.state.types.values import type_name
 
@@ -42,6 +45,12 @@ MARK_SHIFT: Final = 40
 MARKS: Final = 8_191
 """Number of different marks. They have 13 bits, and none is 0."""
 COUNT_DEFAULT: Final = 10
+SKIPPED_FREE: Final = 2_048
+"""Keys that a call can skip in about the time that any request takes."""
+SKIPPED_PER_KEY: Final = 48
+"""Further skipped keys for each of which a call returns at least one."""
+ENLARGED_MAX: Final = 5_000
+"""Most keys that a call returns for that reason. Scripts pass them to `unpack`, which takes 8,000."""
 
 
 @command("KEYS", 2, Route.READ, "readonly @keyspace @dangerous +on_every_shard +joins_lists")
@@ -153,7 +162,7 @@ def _scan_reply(db: Database, options: ScanOptions, following: int, found: list[
 
 
 def walk(db: Database, start: int, maximum: int, end: int = SLOTS) -> tuple[int, list[bytes]]:
-    """Return the next cursor and up to `maximum` keys of the slots before `end`, expired ones among them."""
+    """Return the next cursor and about `maximum` keys of the slots before `end`, expired ones among them."""
     slot = start & (SLOTS - 1)
     remaining = start >> SLOT_BITS
     found: list[bytes] = []
@@ -163,8 +172,11 @@ def walk(db: Database, start: int, maximum: int, end: int = SLOTS) -> tuple[int,
         size = len(values)
         if size and owned[slot]:
             left = min(remaining or size, size)
+            if remaining:
+                skipped = min(left, size - left)
+                maximum = max(maximum, min((skipped - SKIPPED_FREE) // SKIPPED_PER_KEY, ENLARGED_MAX))
             take = min(left, maximum - len(found))
-            found += islice(reversed(values), size - left, size - left + take)
+            found += keys_between(values, left - take, left)
             if left > take:
                 return (left - take) << SLOT_BITS | slot, found
         slot = slot + 1

@@ -1,0 +1,69 @@
+"""Slot counts: the numbers of keys and deadlines of a database, for INFO, DBSIZE, RANDOMKEY and SWAPDB.
+
+Adding up 16,384 slots takes about a millisecond, and a counter would slow down every write. So the sums are
+cached for *blocks* of 128 slots, and only blocks that have changed are counted again.
+
+Every write already tests the flag `Database.write_seen` of its slot. Counting a block clears its flags, so
+the next write there calls `Database.touch`, which drops the cached sums. Therefore nothing may count between
+that test and the change itself, as an observer could. `len(database)` uses no cache, and is always allowed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence, Sized
+from typing import Final, TypeVar, cast
+
+from ironkv.state.slots import SLOTS
+
+BLOCK_SLOTS: Final = 128
+BLOCKS: Final = [slice(first, first + BLOCK_SLOTS) for first in range(0, SLOTS, BLOCK_SLOTS)]
+"""The slots of each block."""
+
+BySlot = Sequence[Sized | None]
+T = TypeVar("T")
+
+
+def in_block(by_slot: Sequence[T], block: int) -> Iterator[T]:
+    """Return the items for the slots of a block. Unlike a slice, this works on the lists of a draft."""
+    return map(by_slot.__getitem__, range(SLOTS)[BLOCKS[block]])
+
+
+def total_size(slots: Iterable[Sized | None]) -> int:
+    """Return the number of keys in some dicts of `Database.values` or `Database.deadlines`."""
+    return sum(map(len, filter(None, slots)))
+
+
+class SlotCounts:
+    """Cached sums over the lists of a database. They move with these lists when databases are swapped."""
+
+    __slots__ = ("_deadline_sums", "_deadlines", "_key_sums", "_values", "_write_seen")
+
+    def __init__(self, values: BySlot, deadlines: BySlot, write_seen: bytearray) -> None:
+        self._values = values
+        self._deadlines = deadlines
+        self._write_seen = write_seen
+        self._key_sums: list[int | None] = [None] * len(BLOCKS)
+        self._deadline_sums: list[int | None] = [None] * len(BLOCKS)
+
+    def forget(self, slot: int) -> None:
+        """Drop the sums that include a slot."""
+        block = slot // BLOCK_SLOTS
+        self._key_sums[block] = None
+        self._deadline_sums[block] = None
+
+    def keys(self) -> list[int]:
+        """Return a new list with the number of keys in each block."""
+        return self._completed(self._key_sums, self._values)
+
+    def deadlines(self) -> list[int]:
+        """Return a new list with the number of deadlines in each block."""
+        return self._completed(self._deadline_sums, self._deadlines)
+
+    def _completed(self, sums: list[int | None], by_slot: BySlot) -> list[int]:
+        for block, known in enumerate(sums):
+            if known is None:
+                slots = BLOCKS[block]
+                # The flags come first, because a trial may be ended between any two steps.
+                self._write_seen[slots] = bytes(BLOCK_SLOTS)
+                sums[block] = total_size(by_slot[slots])
+        return cast("list[int]", sums[:])
