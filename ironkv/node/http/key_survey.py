@@ -8,6 +8,7 @@ is complete.
 from __future__ import annotations
 
 import heapq
+import re
 from collections.abc import Iterable
 from sys import getsizeof
 from typing import Any, Final
@@ -29,6 +30,21 @@ PREFIXES_MAX: Final = 5_000
 
 Big = tuple[int, int, bytes]
 """(bytes, database, key)."""
+
+_LEADING_WORDS: Final = re.compile(rb"_?(?:(?![a-f]{8}-)[a-z]+[-_./])+", re.IGNORECASE)
+"""Words with their separators. The first part of a UUID is no word, even if it has only letters."""
+
+
+def prefix_of(key: bytes) -> bytes:
+    """Return a key up to its first colon, or else its leading words, as in `celery-task-meta-`.
+
+    The prefix includes its separator, and is empty if the key has none.
+    """
+    name, colon, _ = key.partition(b":")
+    if colon:
+        return name + colon
+    words = _LEADING_WORDS.match(key)
+    return words[0] if words else b""
 
 
 class KeySurvey:
@@ -79,8 +95,8 @@ class KeySurvey:
             size += KEY_BYTES + getsizeof(key)
             if size > size_min:
                 self._big[index, key] = size
-            name, colon, _ = key.partition(b":")
-            if not colon or (name not in prefixes and len(prefixes) >= PREFIXES_MAX):
+            name = prefix_of(key)
+            if name not in prefixes and len(prefixes) >= PREFIXES_MAX:
                 name = b""
             if (sums := prefixes.get(name)) is None:
                 sums = prefixes[name] = [0, 0]
@@ -96,7 +112,7 @@ class KeySurvey:
         return heapq.nlargest(KEPT, ((size, index, key) for (index, key), size in known.items()))
 
     def prefixes(self) -> list[tuple[bytes, int, int]]:
-        """Return (prefix, keys, bytes), most memory first. The prefix is empty for keys without a colon."""
+        """Return (prefix, keys, bytes), most memory first. Keys without a prefix have an empty one."""
         found = self._complete
         part = 1.0
         if found is None:

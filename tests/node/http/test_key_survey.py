@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ironkv.node.http.key_survey import KeySurvey
+from ironkv.node.http.key_survey import KeySurvey, prefix_of
 from ironkv.state.keyspace.keyspace import Keyspace
 
 
@@ -15,6 +15,19 @@ def filled() -> Keyspace:
     return keyspace
 
 
+def test_key_without_a_colon_has_its_leading_words_as_prefix() -> None:
+    prefixes = {
+        b"celery-task-meta-3f2a9c1e-0b7d-4e55-9a10-6c1f0d2e8b44": b"celery-task-meta-",
+        b"celery-task-meta-abcdefab-beef-4e55-9a10-6c1f0d2e8b44": b"celery-task-meta-",
+        b"_kombu.binding.celery": b"_kombu.binding.",
+        b"user_17_cart": b"user_",
+        b"rate-limit:user-a": b"rate-limit:",
+        b"3f2a9c1e-0b7d": b"",
+        b"celery": b"",
+    }
+    assert {key: prefix_of(key) for key in prefixes} == prefixes
+
+
 def test_hot_keys_come_first_and_a_part_is_projected_to_all() -> None:
     survey = KeySurvey()
     keyspace = filled()
@@ -22,7 +35,7 @@ def test_hot_keys_come_first_and_a_part_is_projected_to_all() -> None:
     assert survey.biggest()[0][1:] == (0, b"big:1")
     while survey.progress < 0.2:
         survey.scan_some(keyspace, [])
-    (_, sessions, size), *_ = [each for each in survey.prefixes() if each[0] == b"session"]
+    (_, sessions, size), *_ = [each for each in survey.prefixes() if each[0] == b"session:"]
     assert 10_000 < sessions < 20_000
     assert 200 * sessions < size < 400 * sessions
 
@@ -33,7 +46,7 @@ def test_complete_pass_is_exact_and_the_next_one_keeps_its_result() -> None:
     while survey.progress < 1:
         survey.scan_some(keyspace, [])
     counts = {name: keys for name, keys, _ in survey.prefixes()}
-    assert counts == {b"session": 15_000, b"user": 5_000, b"big": 1, b"": 1}
+    assert counts == {b"session:": 15_000, b"user:": 5_000, b"big:": 1, b"": 1}
     assert [each[1:] for each in survey.biggest()[:2]] == [(0, b"big:1"), (3, b"alone")]
     survey.scan_some(keyspace, [])
     assert {name: keys for name, keys, _ in survey.prefixes()} == counts

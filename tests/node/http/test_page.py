@@ -449,3 +449,18 @@ def test_closed_browser_leaves_no_connection_to_the_garbage_collector() -> None:
     with Page() as closed:
         pass
     assert closed._socket.closed
+
+
+def test_percentiles_cover_the_calls_of_all_nodes(page: Page, cluster: Cluster) -> None:
+    """One slow call on a follower is not the median of a thousand fast ones on the leader."""
+    leader = cluster.wait_for_leader()
+    with leader.connect() as client:
+        client.call("MSET", "{lcs}long", "ab" * 2_000, "{lcs}other", "ba" * 2_000)
+        client.pipeline([("LCS", "{lcs}none", "{lcs}none", "LEN")] * 1_000)
+    with cluster.followers(leader)[0].connect() as client:
+        assert client.call("LCS", "{lcs}long", "{lcs}other")
+    page.log_in(url(leader, "/commands"), TOKEN)
+    page.find("#calls td")
+    page.look("document.getElementById('all-calls').click()")
+    page.find("#calls tr", "LCS1,001", "window.median = it.cells[4].textContent")
+    assert page.look("median").endswith("µs")

@@ -9,19 +9,25 @@ const FEW = 10;
 const SLOW_SHOWN = 20;
 let showAll = false;
 
-// Return [name, sums] for all nodes, the most time first. Percentiles are those of the slowest node.
+// Return [name, sums] for all nodes, the most time first.
 function summed(nodes) {
   const all = new Map();
   for (const { told } of nodes) {
     for (const [name, each] of Object.entries(told?.calls ?? {})) {
-      const sum = all.get(name) ?? { calls: 0, seconds: 0, failed: 0, rejected: 0, shared: 0, p99: 0, p50: 0 };
+      const sum = all.get(name) ?? { calls: 0, seconds: 0, failed: 0, rejected: 0, shared: 0, histograms: [] };
       for (const field of ["calls", "seconds", "failed", "rejected", "shared"]) sum[field] += each[field] ?? 0;
-      sum.p99 = Math.max(sum.p99, percentile(each.buckets, 99));
-      sum.p50 = Math.max(sum.p50, percentile(each.buckets, 50));
+      sum.histograms.push(each.buckets);
       all.set(name, sum);
     }
   }
   return [...all].sort(([, a], [, b]) => b.seconds - a.seconds);
+}
+
+// Return one cumulative histogram for the calls of all nodes, which the mean covers, too. Each has only the bounds that it needs.
+function merged(histograms) {
+  const bounds = [...new Set(histograms.flat().map(([bound]) => bound))].sort((a, b) => a - b);
+  const callsUpTo = (limit, buckets) => buckets.findLast(([bound]) => bound <= limit)?.[1] ?? 0;
+  return bounds.map((limit) => [limit, histograms.reduce((sum, buckets) => sum + callsUpTo(limit, buckets), 0)]);
 }
 
 // Light commands of a batch are not timed one by one: each gets an equal share of the time of the batch.
@@ -37,7 +43,8 @@ function drawCalls(state) {
     [hint("p99", "Upper bound of the 99th percentile"), "number"], ["Failed", "number"], ["Rejected", "number"],
     [hint("Batched", "Calls that were not timed alone, but got an equal share of the time of their batch"), "number"], ["Share of time", "rest"],
   ], all.slice(0, showAll ? Infinity : FEW).map(([name, each]) => [
-    name.replace("|", " ").toUpperCase(), count(each.calls), micro(1e6 * each.seconds), micro((1e6 * each.seconds) / (each.calls || 1)), micro(each.p50), micro(each.p99),
+    name.replace("|", " ").toUpperCase(), count(each.calls), micro(1e6 * each.seconds), micro((1e6 * each.seconds) / (each.calls || 1)),
+    ...[50, 99].map((rank) => micro(percentile(merged(each.histograms), rank))),
     problems(each.failed), problems(each.rejected), timedInBatches(each), [bar(each.seconds / total, "long"), percent(each.seconds / total)],
   ]), "No commands yet");
   const more = byId("all-calls");

@@ -61,7 +61,7 @@ function drawAnalysis({ nodes, mine }) {
   const { hottest, biggest, prefixes, surveyed } = nodes.find((node) => node.role === "leader")?.told ?? mine;
   const link = ({ db, key }) => [db > 0 && make("span", { class: "soft" }, `db${db} `),
     make("a", { href: keysAddress({ ...(db === view.db && view), db, key: atob(key) }) }, shown(atob(key), { limit: 80 }))];
-  const filter = (prefix) => (prefix ? make("a", { href: keysAddress({ db: view.db, filter: prefixFilter(`${prefix}:`) }) }, shown(`${prefix}:`, { limit: 80 }))
+  const filter = (prefix) => (prefix ? make("a", { href: keysAddress({ db: view.db, filter: prefixFilter(prefix) }) }, shown(prefix, { limit: 80 }))
     : make("span", { class: "soft" }, "(no prefix)"));
   update(byId("surveyed"), surveyed < 1 ? `all databases, projected from ${percent(surveyed)} of the keys` : "all databases");
   fill(byId("prefixes"), [["Prefix", "code"], ["Keys", "number"], ["Mean size", "number"], ["Memory", "number"], ["", "rest"]],
