@@ -1,6 +1,7 @@
 """Summary: writes measured figures into the README and the documentation (`tools/bench docs`).
 
-Each block stands between the comments `<!-- measured: NAME -->` and `<!-- end -->`.
+Each block stands between the comments `<!-- measured: NAME -->` and `<!-- end -->`. The one table of the
+README has rows from several sections, so each row is found by its label.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from bench import data_sets, pauses, plot, ways
+from bench.faults.outcomes import IRONKV, REDIS, Fault
 from bench.machine import ROOT
 from bench.report import Report
 from bench.servers import redis_version
@@ -18,7 +20,8 @@ from bench.workloads import STYLES
 
 SECTIONS: Final = ("workloads", "ways", "durable", "memory", "pauses")
 """Sections whose results the documentation shows."""
-PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/get-started/comparison.md")
+README: Final = "README.md"
+PAGES: Final = (README, "docs/reference/performance.md", "docs/get-started/comparison.md")
 PLOT: Final = "docs/images/workloads.svg"
 LATENCY_PLOT: Final = "docs/images/latency.svg"
 RECOMMENDED: Final = {
@@ -44,6 +47,7 @@ def renew(report: Report) -> Sequence[str]:
         return f"{old[1]}\n{texts[old[2]]}\n\n{old[3]}" if old[2] in texts else old[0]
 
     files = {page: BLOCK.sub(renewed, (ROOT / page).read_text()) for page in PAGES}
+    files[README] = _renewed_readme(report)
     if report.workloads:
         files[PLOT] = _speed_plot(report)
     if report.pauses is not None:
@@ -94,7 +98,6 @@ def blocks(report: Report) -> dict[str, str]:
             texts[name] = "\n\n".join(
                 [*tables, f"Here, plain clients are {ways.CLIENTS} connections. {with_ranges}"]
             )
-        texts["proxy"] = _through_proxy(report)
         texts["recommended_rates"] = _recommended(
             "rate", lambda name, style: report.ways[name][style].to_redis(ways.PROXY)
         )
@@ -106,11 +109,6 @@ def blocks(report: Report) -> dict[str, str]:
         texts["pauses"] = f"{_table(*pauses.answers(report.pauses))}\n\n{once}"
     if report.faults is not None:
         texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}"
-        texts["faults_overview"] = _table(*report.faults.short_table(_range))
-    if report.workloads and report.durable and report.memory:
-        texts["overview"] = _table(
-            ["clients of the leader", f"IronKV beside Redis {redis_version()}"], _overview(report)
-        )
     if report.load > report.machine.cores:
         for name in texts.keys() - {"machine", "memory"}:
             texts[name] += f"\n\n{OVERLOADED}"
@@ -143,34 +141,32 @@ def _recommended(what: str, ratios: Callable[[str, str], Sequence[float]]) -> st
     return _table(["use", *(f"{what}, {style} clients" for style in STYLES)], rows)
 
 
-def _through_proxy(report: Report) -> str:
-    """Return the first table of the README: the recommended way, beside a Redis with the same promise."""
-    rows = [
-        [clients, f"{_range(ways.mean_rate(report.ways, style))} times the rate"]
-        for clients, style in (("1 client", "one client"), (f"{ways.CLIENTS} clients", "plain"))
-    ]
-    redis = f"beside Redis {redis_version()} with two replicas and `WAITAOF`"
-    table = _table(["eight applications through the proxy", redis], rows)
-    return f"{table}\n\nEach client sends one operation at a time. Both have each write on two disks."
+def readme_rows(report: Report) -> dict[str, list[str]]:
+    """Return the cells for IronKV and Redis by label, for each row whose figures the report has."""
+    rows = {}
+    if report.faults is not None:
+        for fault in (Fault.CUT, Fault.KILL, Fault.KILL_ALL):
+            rows[fault.value] = [report.faults.summary(fault, setup, _range) for setup in (IRONKV, REDIS)]
+    if report.ways:
+        rates = ways.mean_rate(report.ways, "plain")
+        rows["rate of applications, each write on two disks"] = [_range(rates), "1"]
+    if report.workloads:
+        for name in ("cache", "queue"):
+            speeds = (each for times in report.workloads[name].values() for each in times.speeds)
+            rows[f"speed of a {name}"] = [_range(speeds), "1"]
+    if report.memory:
+        ratios = (each.ratio for each in report.memory.values())
+        rows["memory of each node, by data type"] = [_range(ratios, 1), "1"]
+    return rows
 
 
-def _overview(report: Report) -> list[list[str]]:
-    def speed(name: str) -> str:
-        speeds = (each for times in report.workloads[name].values() for each in times.speeds)
-        return f"{_range(speeds)} times the speed"
-
-    ratios = (each for rates in report.durable.values() for each in rates.ratios)
-    return [
-        ["GET", speed("GET")],
-        ["SET", speed("SET")],
-        ["a cache: GET, MGET, SET EX", speed("cache")],
-        ["a queue: LPUSH in MULTI, RPOP", speed("queue")],
-        ["SET, beside a Redis with two replicas and `WAITAOF`", f"{_range(ratios)} times the rate"],
-        [
-            "memory of each node",
-            f"{_range((each.ratio for each in report.memory.values()), 1)} times as much",
-        ],
-    ]
+def _renewed_readme(report: Report) -> str:
+    text = (ROOT / README).read_text()
+    if report.load > report.machine.cores:
+        return text  # the table has no room for the warning that the other pages get
+    for label, cells in readme_rows(report).items():
+        text = re.sub(rf"(?m)^\| {re.escape(label)} \|.*", f"| {' | '.join([label, *cells])} |", text)
+    return text
 
 
 def _conditions(report: Report, *, has_ranges: bool) -> str:

@@ -53,6 +53,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(summary, "ROOT", tmp_path)
     monkeypatch.setattr(summary, "redis_version", lambda: "8.8.0")
     report = Report(Machine("a processor", 2, 8, "Linux", "3.11", "ext4", 0.2, 0.4), 2, quick=False)
+    report.load = 0
     times = workloads.Times([10, 40], [20, 80], [5, 5])
     report.workloads = {name: dict.fromkeys(workloads.STYLES, times) for name in workloads.WORKLOADS}
     report.durable = {50: durable.Rates([900, 1_200], [1_000, 1_000])}
@@ -73,15 +74,14 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert "| follower, multiplexed queue: operations in an entry " in report.text()
     report.write_json(tmp_path / "bench.json")
     pages = [(tmp_path / name).read_text() for name in summary.PAGES]
-    assert "| GET | 0.12 to 0.50 times the speed |" in pages[0]
-    assert (
-        "| primary cut off | **800 to 1,500 lost**, 0 to 1 doubled, 0.1 to 0.2 s | 0.3 s | 0.3 s |"
-        in pages[0]
-    )
+    assert "| speed of a cache | 0.12 to 0.50 | 1 |" in pages[0]
+    assert "| 0.3 s pause | **800 to 1,500 writes lost**, 0 to 1 doubled, 0.1 to 0.2 s pause |" in pages[0]
+    labels = [line.split(" | ")[0][2:] for line in pages[0].splitlines() if line.startswith("|")]
+    assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
     assert "| job queues | 0.90 to 1.20 | 0.90 to 1.20 |" in pages[2]
     assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
-    for name, page in zip(summary.PAGES, pages, strict=True):
+    for name, page in zip(summary.PAGES[1:], pages[1:], strict=True):
         assert summary.BLOCK.sub("", page) == summary.BLOCK.sub("", (ROOT / name).read_text())
     ElementTree.parse(tmp_path / summary.PLOT)
     ElementTree.parse(tmp_path / summary.LATENCY_PLOT)

@@ -98,19 +98,13 @@ class Results:
         ]
         return ["fault", "setup", "lost", "doubled", "errors", "longest pause"], rows
 
-    def short_table(self, describe: Describe) -> Table:
-        """Return a row for each fault, with a column for each of the three main setups."""
-
-        def cell(fault: Fault, setup: Setup) -> str:
-            lost, doubled, _, pause = self._figures(fault, setup, describe)
-            harm = [f"**{lost} lost**"] if lost != "0" else []
-            if doubled != "0":
-                harm.append(f"{doubled} doubled")
-            return ", ".join([*harm, pause])
-
-        setups = (REDIS, REDIS_WITH_WAIT, IRONKV)
-        rows = [[fault.value, *(cell(fault, setup) for setup in setups)] for fault in Fault]
-        return ["", *(setup.name for setup in setups)], rows
+    def summary(self, fault: Fault, setup: Setup, describe: Describe) -> str:
+        """Return the lost and the doubled writes, if any, and the longest pause."""
+        lost, doubled, _, pause = self._figures(fault, setup, describe)
+        harm = [f"**{lost} writes lost**"] if lost != "0" else []
+        if doubled != "0":
+            harm.append(f"{doubled} doubled")
+        return ", ".join([*harm, f"{pause} pause"])
 
     def plain(self) -> dict[str, object]:
         """Return all outcomes in a form for JSON."""
