@@ -18,3 +18,21 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       python: ${{ matrix.python }}
+
+  macos: # what a developer does on a Mac; most of the suite needs Linux
+    runs-on: macos-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: brew install redis
+      - run: |
+          /bin/bash start_cluster.sh start
+          /bin/bash start_cluster.sh test
+          /bin/bash start_cluster.sh stop
+          .venv/bin/python -m tests.platform_check
+          /bin/bash tools/test tests/cluster/test_macos.py

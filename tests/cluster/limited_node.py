@@ -14,11 +14,21 @@ import importlib
 import os
 import resource
 import sys
+import sysconfig
 import time
 from collections.abc import Awaitable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+CONDA_FORGE = "os.RWF_DSYNC,os.pidfd_open,signal.pidfd_send_signal"
+"""Features that the Python of conda-forge lacks."""
+MACOS = (
+    f"{CONDA_FORGE},/proc,/sys,os.eventfd,os.O_DIRECT,os.fdatasync,os.sched_getaffinity,os.pwritev,"
+    "os.posix_fadvise,os.posix_fallocate,resource.prlimit,resource.RUSAGE_THREAD,time.CLOCK_BOOTTIME,"
+    "time.pthread_getcpuclockid,socket.SO_PEERCRED,socket.TCP_KEEPIDLE,socket.TCP_USER_TIMEOUT,linux"
+)
+"""Features that macOS lacks."""
 F_FULLFSYNC = 51
 FULL_FLUSHES = "full-flushes"
 """File that gets the inode of each file whose flush would have emptied the drive's cache on macOS."""
@@ -34,7 +44,13 @@ def hide(*prefixes: str) -> None:
         if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(prefixes):
             raise FileNotFoundError(errno.ENOENT, "No such file or directory", arguments[0])
 
+    real_exists = Path.exists
+
+    def exists(path: Path) -> bool:  # stat(2) has no audit event
+        return not str(path).startswith(prefixes) and real_exists(path)
+
     sys.addaudithook(audit)
+    Path.exists = exists  # type: ignore[method-assign, assignment]
 
 
 def refuse_direct_io() -> None:
@@ -59,8 +75,16 @@ def refuse_system_calls() -> None:
 
 def imitate_macos() -> None:
     """Add what macOS has instead of Linux's features, and count memory in its unit."""
-    import uvloop  # noqa: F401  (it and the standard library must see the true system)
+    # These must see the true system, because they would load parts of macOS.
+    for name in ("uvloop", "urllib.request", "ctypes.util"):
+        importlib.import_module(name)
+    sysconfig.get_config_vars()
 
+    def audit(event: str, arguments: tuple[object, ...]) -> None:
+        if event == "ctypes.dlsym" and arguments[1] in ("malloc_trim", "mallinfo2", "mallopt", "prctl"):
+            raise AttributeError(f"{arguments[1]}: symbol not found")
+
+    sys.addaudithook(audit)
     real_fcntl = fcntl.fcntl
     real_usage = resource.getrusage
 

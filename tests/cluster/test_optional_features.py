@@ -18,14 +18,9 @@ from ironkv.cli.online import disk
 from ironkv.features.memory import huge_pages
 from ironkv.state.commands.admin import process_memory
 from ironkv.testing import Cluster
-from tests.cluster.limited_node import FULL_FLUSHES
+from tests.cluster.limited_node import CONDA_FORGE, FULL_FLUSHES, MACOS
 from tests.profiles import chosen
 
-CONDA_FORGE = "os.RWF_DSYNC,os.pidfd_open,signal.pidfd_send_signal"
-MACOS = (
-    f"{CONDA_FORGE},/proc,/sys,os.eventfd,os.O_DIRECT,os.fdatasync,os.sched_getaffinity,os.pwritev,"
-    "resource.prlimit,time.CLOCK_BOOTTIME,socket.TCP_KEEPIDLE,socket.TCP_USER_TIMEOUT,linux"
-)
 # Each case has one reason to write without the kernel's help, because the first would hide the others.
 LACKING = {
     "conda-forge": CONDA_FORGE,
