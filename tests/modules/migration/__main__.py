@@ -18,6 +18,7 @@ from pathlib import Path
 
 from ironkv.admin.client.connection import info
 from ironkv.cli.__main__ import main as ctl
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, Sections, wait_for
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.modules.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
@@ -68,7 +69,7 @@ class Run:
 
     def _migrate(self, *words: str) -> int:
         port = str(self._cluster.wait_for_leader().port)
-        return ctl(["-p", port, "migrate", *words])
+        return ctl(["-p", port, "migrate", ACCEPT, *words])
 
     def go(self) -> int:
         """Migrate, and return the exit status."""

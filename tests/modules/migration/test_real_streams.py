@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 from ironkv.admin.client.connection import Argument, Client, info
 from ironkv.cli.__main__ import main
 from ironkv.cli.__main__ import main as ctl
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.modules.migration.cli.source_fence import SourceFence
 from ironkv.testing import Cluster, wait_for
 from tests.modules.migration.random_writes import KINDS, writes
@@ -172,7 +173,7 @@ def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: Cluster, wanted
         assert isinstance(payloads[1], bytes)
         migration.run([["RESTORE", "h", 999_000, payloads[0]], ["FUNCTION", "RESTORE", payloads[1], "FLUSH"]])
         source.pipeline(_commands("SET last 1; PFADD count a; PFCOUNT count"))
-        assert ctl(["-p", str(cluster.nodes[0].port), "migrate", "--finish"]) == 0
+        assert ctl(["-p", str(cluster.nodes[0].port), "migrate", "--finish", ACCEPT]) == 0
         assert not differences(migration.node, source, migration.replica)
         assert "NOREPLICAS" in str(source.pipeline([["SET", "a", 1]]))
         _check_files(migration)

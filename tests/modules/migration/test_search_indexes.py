@@ -14,6 +14,7 @@ from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client, encode, info
 from ironkv.cli.__main__ import main
 from ironkv.modules.migration.cli import index_copy, scan_source
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.modules.migration.cli.import_target import client_for_import
 from ironkv.modules.migration.client.source_indexes import IndexesRefused, definition_from
 from ironkv.modules.migration.commands.follow import EffectKind
@@ -389,7 +390,7 @@ def test_scan_compares_the_indexes_again_during_the_switch(
 
         monkeypatch.setattr(index_copy, "catalog_at", scripted_catalog)
         monkeypatch.setattr(scan_source, "_enter_pressed", change_and_press_enter)
-        assert tool(client, "migrate", "--mode", "scan", f"redis://127.0.0.1:{source.port}") == 0
+        assert tool(client, "migrate", ACCEPT, "--mode", "scan", f"redis://127.0.0.1:{source.port}") == 0
     assert client.call("FT._LIST") == [b"users"]
 
 

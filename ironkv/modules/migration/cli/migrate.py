@@ -25,6 +25,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection_options
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.modules.migration.cli import (
+    comparison,
     migration_steps,
     redis_cluster,
     scan_source,
@@ -81,6 +82,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "source, and do not wait for Sentinels or search indexes. With --release-source: go back although "
         "the switch has happened, or the cluster does not answer",
     )  # fmt: skip
+    parser.add_argument(
+        comparison.ACCEPT, action="store_true", dest="accepts_access",
+        help="switch although the cluster differs from the source in its users, passwords or permissions",
+    )  # fmt: skip
     arguments.add_json(parser)
     add_options(parser)
 
@@ -132,7 +137,12 @@ def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
         _scan(target, options)
         return "finished"
     if options.finish:
-        migration_steps.finish(target, lambda status: _followed_source(options, status), force=options.force)
+        migration_steps.finish(
+            target,
+            lambda status: _followed_source(options, status),
+            force=options.force,
+            accepts_access=options.accepts_access,
+        )
         return "finished"
     migration_steps.begin(target, _named_source(options))
     _explain_finish(options)
@@ -216,7 +226,13 @@ def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
         raise Refused("the cluster follows a server already: see --abort")
     migration_steps.check_single_primary(source)
     with client_for_import(target.find_leader()) as cluster:
-        fence = scan_source.take_over(source, cluster, at_once=options.finish, force=options.force)
+        fence = scan_source.take_over(
+            source,
+            cluster,
+            at_once=options.finish,
+            force=options.force,
+            accepts_access=options.accepts_access,
+        )
     address = f"{source.host}:{source.port}"
     migration_steps.explain_addresses(address, maps(target.call("RAFT", "MEMBERS")))
     fence.explain()

@@ -32,7 +32,14 @@ from ironkv.admin.client.connection import Argument, Client, ErrorReply, Protoco
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.checks import describe_progress
-from ironkv.modules.migration.cli import index_copy, redis_cluster, relays, source_replicas, switch_log
+from ironkv.modules.migration.cli import (
+    comparison,
+    index_copy,
+    redis_cluster,
+    relays,
+    source_replicas,
+    switch_log,
+)
 from ironkv.modules.migration.cli.migration_lock import MigrationLocked, lock, locked_nodes
 from ironkv.modules.migration.cli.redis_cluster import SlotMoves, SourceNode
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource, SentinelSet
@@ -151,6 +158,7 @@ def begin(cluster: ClusterClient, named: MigrationSource) -> None:
     with _targets(cluster) as found:
         pairs = _pairs(found, primaries)
         _check_functions(pairs)
+        comparison.report([each.access for each in primaries], found[0].leader.find_leader())
         pairs = [(target, primary) for target, primary in pairs if target.name not in switched]
         for target, primary in pairs:
             _follow(target, named._replace(server=primary.access), product)
@@ -387,8 +395,17 @@ def _show_progress(pairs: Sequence[tuple[TargetShard, SourceNode]]) -> int:
 # -- finish
 
 
-def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource], *, force: bool) -> None:
-    """Make the switch. `source_of` returns the source that a shard follows."""
+def finish(
+    cluster: ClusterClient,
+    source_of: Callable[[Fields], MigrationSource],
+    *,
+    force: bool,
+    accepts_access: bool,
+) -> None:
+    """Make the switch. `source_of` returns the source that a shard follows.
+
+    `accepts_access` allows the switch although the cluster has other users or passwords than the source.
+    """
     with _targets(cluster) as found, contextlib.ExitStack() as stack:
         is_sharded = len(found) > 1
         if not is_sharded and not force:
@@ -425,6 +442,8 @@ def finish(cluster: ClusterClient, source_of: Callable[[Fields], MigrationSource
                 followers.append(_FollowingShard(target, primary, client, tag, force=force))
             elif not _was_switched(target, client):
                 raise Refused(f"{target.name} does not follow {primary.address}: run `ironkv migrate SOURCE`")
+        servers = [primary.access for _, primary in pairs]
+        comparison.check(servers, found[0].leader.find_leader(), is_accepted=accepts_access)
         members = maps(cluster.call("RAFT", "MEMBERS"))
         replicas = source_replicas.replicas_of(sources, members)
         sentinels = None if force else sources[0].sentinels

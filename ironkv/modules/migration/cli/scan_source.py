@@ -33,7 +33,7 @@ from ironkv.cli import output
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.json_type import encoded_size
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
-from ironkv.modules.migration.cli import index_copy, relays, source_replicas, switch_log
+from ironkv.modules.migration.cli import comparison, index_copy, relays, source_replicas, switch_log
 from ironkv.modules.migration.cli.evictions import EvictionWatch
 from ironkv.modules.migration.cli.import_target import run_batch
 from ironkv.modules.migration.cli.migration_lock import lock, locked_nodes
@@ -318,7 +318,9 @@ def _has_groups(dumped: bytes) -> bool:
     return False
 
 
-def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: bool) -> SourceFence:
+def take_over(
+    source: Access, cluster: ClusterClient, *, at_once: bool, force: bool, accepts_access: bool
+) -> SourceFence:
     """Take over the data, and make the switch at once, or when the user presses Enter. Raises OSError."""
     output.line("--mode scan is weaker than replication. Until the switch, the keys here are of different")
     output.line("moments, and nothing keeps other clients from writing to this cluster")
@@ -327,7 +329,9 @@ def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: b
     while True:
         try:
             with locked_nodes(cluster, owner):
-                return _attempt(source, cluster, owner, at_once=at_once, force=force)
+                return _attempt(
+                    source, cluster, owner, at_once=at_once, force=force, accepts_access=accepts_access
+                )
         except Unreachable:
             if time.monotonic() > give_up:
                 raise
@@ -338,7 +342,7 @@ def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: b
 
 
 def _attempt(
-    access: Access, cluster: ClusterClient, owner: str, *, at_once: bool, force: bool
+    access: Access, cluster: ClusterClient, owner: str, *, at_once: bool, force: bool, accepts_access: bool
 ) -> SourceFence:
     with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
         _check_dump(source)
@@ -348,6 +352,8 @@ def _attempt(
         relays.refuse(cluster, "--mode scan")
         earlier = switch_log.settle(cluster)  # the switch of an earlier run must not happen amid this copy
         switch_log.check_no_switch([earlier])
+        # A refusal at the switch would waste the whole copy.
+        comparison.check([access], cluster.find_leader(), is_accepted=accepts_access)
         _claim(cluster, f"{access.host}:{access.port}".encode())
         tag = tag_of(cluster)
         fence = SourceFence(source, access, tag)
@@ -374,6 +380,8 @@ def _attempt(
                 index_copy.wait_until_indexed(cluster, copy.catch_up)
             if not is_certain:
                 _probe(source, changes)
+            # Quietly, because the source's keyspace events are now those that this tool has set.
+            comparison.check([access], cluster.find_leader(), is_accepted=accepts_access, is_quiet=True)
             copy.copy_functions()
             replicas = source_replicas.replicas_of([MigrationSource(access)])
 

@@ -13,6 +13,7 @@ import pytest
 from ironkv import exit_status
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.__main__ import main
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.modules.migration.cli.migrate import LEADER_S
 from ironkv.modules.migration.state.migration import READ_ONLY
 from ironkv.testing import Cluster, free_ports, wait_for
@@ -60,7 +61,7 @@ def follows(cluster: Cluster) -> Callable[[], bool]:
 
 
 def ctl(cluster: Cluster, *words: str) -> int:
-    return main(["--port", str(cluster.wait_for_leader().settings.port), "migrate", *words])
+    return main(["--port", str(cluster.wait_for_leader().settings.port), "migrate", ACCEPT, *words])
 
 
 @pytest.mark.nightly

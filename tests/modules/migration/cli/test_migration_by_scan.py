@@ -13,6 +13,7 @@ import pytest
 from ironkv import exit_status
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.modules.migration.cli import source_fence
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.modules.migration.cli.test_migration import SOON_S, check_equality, ctl
 from tests.modules.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
@@ -40,7 +41,7 @@ class Tool:
 
     def __init__(self, cluster: Cluster, source: SourceServer, *words: str) -> None:
         port = str(cluster.wait_for_leader().settings.port)
-        command = [sys.executable, "-m", "ironkv.cli", "--port", port, "migrate", "--mode", "scan"]
+        command = [sys.executable, "-m", "ironkv.cli", "--port", port, "migrate", "--mode", "scan", ACCEPT]
         self.process = subprocess.Popen(
             [*command, f"redis://127.0.0.1:{source.port}", *words],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,

@@ -21,6 +21,7 @@ from redis.retry import Retry
 
 from ironkv.admin.client.connection import ErrorReply, info, maps
 from ironkv.modules.migration.cli import migration_steps, switch_log
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.modules.migration.cli.source_fence import FENCE
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM
@@ -387,7 +388,7 @@ def test_new_address_must_be_of_the_same_source(tmp_path: Path) -> None:
             replica.call("SET", "kept", 1)
         assert "the source has failed over" in migrate(cluster, f"{login}:{other.port}", "--finish").err
         succeeded(migrate(cluster, f"{login}:{other.port}"))
-        succeeded(migrate(cluster, f"{login}:{other.port}", "--finish"))
+        succeeded(migrate(cluster, f"{login}:{other.port}", "--finish", ACCEPT))
         assert cluster.write("KEYS", "*") == [b"kept"]
 
 
@@ -395,5 +396,7 @@ def test_new_address_must_be_of_the_same_source(tmp_path: Path) -> None:
 def test_scan_fences_the_replicas_too(source: WatchedSource, tmp_path: Path) -> None:
     with Cluster(1, parent=tmp_path) as cluster:
         assert "name the primary" in migrate(cluster, source.url, "--mode", "scan").err
-        succeeded(migrate(cluster, f"redis://{source.servers[0].address}", "--mode", "scan", "--finish"))
+        succeeded(
+            migrate(cluster, f"redis://{source.servers[0].address}", "--mode", "scan", "--finish", ACCEPT)
+        )
     assert all(map(is_fenced, source.servers))

@@ -12,6 +12,7 @@ import pytest
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.state.slots import slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
 from tests.modules.archive.helpers import Ran, at_owner, ironkv
@@ -91,7 +92,7 @@ def test_each_primary_gets_a_shard(
     with ShardedCluster(2, 1, parent=tmp_path) as cluster:
 
         def migrate(*words: str) -> Ran:
-            return ironkv("migrate", "-p", cluster.nodes[1].port, *words)
+            return ironkv("migrate", "-p", cluster.nodes[1].port, ACCEPT, *words)
 
         call(two, "FUNCTION", "LOAD", LIBRARY)
         assert "load the same libraries into all primaries" in migrate(address).err

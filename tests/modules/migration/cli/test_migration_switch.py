@@ -16,6 +16,7 @@ from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.failure import Refused
 from ironkv.modules.migration.cli import index_copy, migration_steps, scan_source, source_fence
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Server, wait_for
 from tests.modules.archive.helpers import Ran, ironkv
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
@@ -40,7 +41,7 @@ def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
 
     def with_second_switch(followers: Any) -> None:
         monkeypatch.setattr(migration_steps, "_wait_until_equal", wait_until_equal)
-        second.append(ironkv("migrate", "-p", node.port, "--finish"))
+        second.append(ironkv("migrate", "-p", node.port, "--finish", ACCEPT))
         wait_until_equal(followers)
 
     with Server(parent=tmp_path) as node, source.connect() as client:
@@ -49,7 +50,7 @@ def test_second_switch_is_refused_and_a_restore_does_not_follow_the_source(
         assert ironkv("backup", "-p", node.port, tmp_path / "backup").status == 0
 
         monkeypatch.setattr(migration_steps, "_wait_until_equal", with_second_switch)
-        first = ironkv("migrate", "-p", node.port, "--finish")
+        first = ironkv("migrate", "-p", node.port, "--finish", ACCEPT)
         with pytest.raises(ErrorReply, match="NOREPLICAS"):
             client.call("SET", "lost", 1)
         assert (first.status, second[0].status) == (0, 1)
@@ -76,7 +77,7 @@ def test_abort_is_refused_during_a_switch_and_reports_a_fence(
         client.call("SET", "a", "x")
         assert ironkv("migrate", "-p", node.port, f"127.0.0.1:{source.port}").status == 0
         monkeypatch.setattr(migration_steps, "_wait_until_equal", with_abort)
-        assert ironkv("migrate", "-p", node.port, "--finish").status == 0
+        assert ironkv("migrate", "-p", node.port, "--finish", ACCEPT).status == 0
         assert ours.call("GET", "a") == b"x"
         assert "another `ironkv migrate`" in aborts[0].err
 
@@ -101,7 +102,7 @@ def test_writes_after_an_early_end_of_the_pause_arrive(
     with Server(parent=tmp_path) as node, source.connect() as client, node.connect() as ours:
         assert ironkv("migrate", "-p", node.port, address).status == 0
         monkeypatch.setattr(migration_steps, "_check_unchanged", with_unpause)
-        assert ironkv("migrate", "-p", node.port, "--finish").status == 0
+        assert ironkv("migrate", "-p", node.port, "--finish", ACCEPT).status == 0
         assert ours.call("DBSIZE") == 20_000
         assert "another `ironkv migrate`" in releases[0].err
 
@@ -153,7 +154,7 @@ def theirs(source: SourceServer) -> Iterator[Client]:
 
 
 def migrate(ours: Client, *words: str) -> Ran:
-    return ironkv("migrate", "-p", ours.socket.getpeername()[1], *words)
+    return ironkv("migrate", "-p", ours.socket.getpeername()[1], ACCEPT, *words)
 
 
 def switch(ours: Client, theirs: Client, mode: str) -> Ran:

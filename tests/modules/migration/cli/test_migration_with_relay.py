@@ -17,6 +17,7 @@ import pytest
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, ShardedCluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.archive.helpers import ironkv
@@ -143,7 +144,7 @@ def test_a_replaced_proxy_and_a_source_that_can_only_be_paused(
         with proxy(*words) as (old, _), writing("numbers", port) as writer, proxy(*words, "--replace"):
             assert old.wait(30) == 0
             writer.wait_for_progress()
-            assert "it delays writes" in succeeded(migrate(cluster, "--finish"))
+            assert "it delays writes" in succeeded(migrate(cluster, "--finish", ACCEPT))
             writer.wait_for_progress()
             writer.stopping.set()
             writer.join()
