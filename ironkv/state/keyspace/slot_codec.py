@@ -25,13 +25,13 @@ from sys import getsizeof
 from typing import Any, Final
 
 from ironkv.errors import Fault
-from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
+from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, pack_fast, unpack, unpacker_of
 from ironkv.modules.registry import UnknownData
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slots import SLOTS
 from ironkv.state.tables.table import T, Table
 from ironkv.state.types.field_expiry import ExpiringHash
-from ironkv.state.types.packing import IMMUTABLE, PackedValue, from_encoded
+from ironkv.state.types.packing import IMMUTABLE, PackedValue, from_encoded, to_encoded
 from ironkv.state.types.value_types import TYPES_BY_STORED_NAME, VALUE_TYPES, stored_name, type_of
 from ironkv.state.types.values import Structure, Value
 
@@ -132,7 +132,7 @@ def _long_image(values: Values, deadlines: dict[bytes, int]) -> Iterator[bytes]:
     for key, value in values.items():
         plain, weight = _plain(value)
         if keys and (weight is None or size + weight > PART_BYTES):
-            yield _pack((_WHOLE, keys, held, _placed(keys, deadlines)))
+            yield pack_fast((_WHOLE, keys, held, _placed(keys, deadlines)))
             keys = []
             held = []
             size = 0
@@ -144,13 +144,18 @@ def _long_image(values: Values, deadlines: dict[bytes, int]) -> Iterator[bytes]:
             held.append(plain)
             size += len(key) + weight
     if keys:
-        yield _pack((_WHOLE, keys, held, _placed(keys, deadlines)))
+        yield pack_fast((_WHOLE, keys, held, _placed(keys, deadlines)))
 
 
 def _plain(value: Value) -> tuple[Any, int | None]:
     """Return a value as a part holds it, and its approximate bytes; None for both if it is too large."""
     if type(value) is bytes:
         return (value, len(value) + ITEM_BYTES) if len(value) <= PART_BYTES else (None, None)
+    if type(value) is PackedValue and (found := to_encoded(value)) is not None:
+        encoded, count, size = found
+        size += ITEM_BYTES * count
+        if count <= PIECE_ITEMS and size <= PART_BYTES:
+            return encoded, size
     if len(value) > PIECE_ITEMS:
         return None, None
     items: list[Any] = []

@@ -70,6 +70,14 @@ _BY_NAMES: Final = {(form.structure.type_name, form.encoding): form for form in 
 _PACKABLE: Final = frozenset(form.structure for form in _FORMS)
 _HEADS: Final = [pack_fast((form.number, None))[:-1] for form in _FORMS]
 """Bytes in front of the array of items, by number of the form."""
+_IMAGE_HEADS: Final = {
+    form.number: pack_fast((form.structure.type_name, form.encoding, None))[:-1]
+    for form in _FORMS
+    if form.encoding is not INTSET and form.structure is not SortedSet
+}
+"""The same in the image of a slot, for the forms whose items are all strings."""
+_SHORT_STRING: Final = 255
+"""Maximum bytes of a MessagePack string whose header has two bytes."""
 _ARRAY_16: Final = 0xDC
 """First byte of a MessagePack array of 16 to 65,535 items. A shorter array has its length in that byte."""
 
@@ -147,6 +155,22 @@ def packed(value: Value) -> Value:
     if form.encoding is INTSET:
         items = [*map(int, items)]
     return PackedValue(pack_fast((form.number, items)))
+
+
+def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:
+    """Return a value as a snapshot holds it, the number of its items, and the sum of their lengths.
+
+    This is the reverse of `from_encoded`: it only replaces the header. Return None if some items are numbers.
+    """
+    head = _IMAGE_HEADS.get(value[1])
+    if head is None:
+        return None
+    array = value[2:]
+    if array[0] != _ARRAY_16 and len(array) <= _SHORT_STRING:
+        count = array[0] & 0x0F
+        return Packed(head + array), count, len(array) - 1 - 2 * count
+    items = unpack_trusted(array)
+    return Packed(head + array), len(items), sum(map(len, items))
 
 
 def from_encoded(
