@@ -28,9 +28,12 @@ from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load_here
 from ironkv.errors import Fault
 from ironkv.storage.integrity_check import check_unlocked
-from ironkv.system import log_format
+from ironkv.system import clock, log_format, units
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit
+from ironkv.system.progress import CHECKING
 from ironkv.version import full_version
+
+REPORT_EVERY_S = 2.0
 
 
 def main() -> None:
@@ -171,6 +174,19 @@ def _fit_maxclients(settings: Settings) -> None:
         )
 
 
+def _check_files(directory: Path) -> None:
+    """Check the files before LMDB opens them, and log the progress on a slow disk. Raises Fault."""
+    reported_s = clock.boot_s()
+
+    def report(file: Path, size: int) -> None:
+        nonlocal reported_s
+        if clock.boot_s() - reported_s >= REPORT_EVERY_S:
+            reported_s = clock.boot_s()
+            logging.info("%s: %s of %s", CHECKING, units.size(size), file)
+
+    check_unlocked(directory, report)
+
+
 def _serve(settings: Settings) -> int:
     faulthandler.enable()  # a crash in C, for example in Lua, would otherwise leave no trace
     # A full collection visits every container of the state and would stop the event loop for hundreds of
@@ -181,8 +197,7 @@ def _serve(settings: Settings) -> int:
     sys.setswitchinterval(0.0002)
     gc.set_threshold(50_000, 50, 1_000_000)
     try:
-        data_dir = Path(settings.node.data_dir)
-        check_unlocked(data_dir)
+        _check_files(Path(settings.node.data_dir))
         # Imported late, so that `--help` and an error in the settings need not wait for these.
         from ironkv.features.memory.allocator import configure_allocator
         from ironkv.node.http.node_adapter import open_http
@@ -201,6 +216,9 @@ def _serve(settings: Settings) -> int:
     except OSError as error:
         logging.critical("%s", error)
         return exit_status.UNAVAILABLE
+    finally:
+        # The interpreter's last collection would free the state key by key, a second for each million.
+        gc.freeze()
     return 0
 
 

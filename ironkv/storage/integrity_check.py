@@ -11,7 +11,7 @@ import faulthandler
 import os
 import resource
 import signal
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final
@@ -29,20 +29,27 @@ HEADER: Final = 16
 _META: Final = Struct("=IIQQI44s48sQQ")
 """Magic, version, address, map size, page size, two table descriptions, last page, transaction number."""
 TABLES_MAX: Final = 16
+STEP_BYTES: Final = 4 << 20
+"""Bytes of records after which the child reports its progress."""
+
+Report = Callable[[Path, int], None]
+"""Receiver of a file's path, and of the bytes of it that have been checked."""
 
 
-def check_files(directory: Path, parts: Iterable[str] = PARTS) -> None:
+def check_files(
+    directory: Path, parts: Iterable[str] = PARTS, report: Report = lambda file, size: None
+) -> None:
     """Read all keys, and the end of each value, in a data directory that this process has locked.
 
     Raises Fault if a file is damaged.
     """
     for part in parts:
         file = directory / part / DATA
-        if file.exists() and (why := _damage(file)):
+        if file.exists() and (why := _damage(file, report)):
             raise Fault(f"{file} is damaged: {why}. {after_damage(directory)}")
 
 
-def check_unlocked(directory: Path) -> None:
+def check_unlocked(directory: Path, report: Report = lambda file, size: None) -> None:
     """Check a data directory that is not locked yet. Raises Fault if a file is damaged.
 
     A directory that is in use or missing is skipped: the process that locks it reports that.
@@ -52,18 +59,26 @@ def check_unlocked(directory: Path) -> None:
     except OSError:
         return
     try:
-        check_files(directory)
+        check_files(directory, report=report)
     finally:
         release(held)
 
 
-def _damage(file: Path) -> str:
+def _damage(file: Path, report: Report) -> str:
     """Return what is wrong with a file, or an empty string."""
     if why := damage_of_metas(file):
         return why
+    receiver, sender = os.pipe()
     child = os.fork()
     if not child:
-        _go_first(file)
+        os.close(receiver)
+        _go_first(file, sender)
+    os.close(sender)
+    checked = 0
+    with open(receiver, "rb", buffering=0) as steps:
+        while steps.read(1):
+            checked += STEP_BYTES
+            report(file, checked)
     status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     if status == -signal.SIGBUS:
         return "it is cut short, or the disk cannot be read"
@@ -91,20 +106,21 @@ def damage_of_metas(file: Path) -> str:
     return ""
 
 
-def _go_first(file: Path) -> None:
-    """Read the file in the child process, which ends here."""
+def _go_first(file: Path, pipe: int) -> None:
+    """Read the file in the child process, which ends here. Write a byte to `pipe` for each step."""
     status = 1
     try:
         faulthandler.disable()
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # hide the messages of LMDB's assertions
-        _walk(file.parent)
+        _walk(file.parent, pipe)
         status = 0
     finally:
         os._exit(status)
 
 
-def _walk(path: Path) -> None:
+def _walk(path: Path, pipe: int) -> None:
+    unreported = 0
     with lmdb.open(str(path), max_dbs=TABLES_MAX, readonly=True, lock=False, create=False) as environment:
         with environment.begin() as txn:
             names = list(txn.cursor().iternext(values=False))
@@ -118,5 +134,9 @@ def _walk(path: Path) -> None:
                     if left < 0:  # the pages form a cycle
                         break
                     value[-1:].tobytes()
+                    unreported += len(value)
+                    while unreported >= STEP_BYTES:
+                        unreported -= STEP_BYTES
+                        os.write(pipe, b".")
                 if left:
                     raise Fault(f"{path} has {left} keys less in table {name!r} than it says")

@@ -189,3 +189,9 @@ def test_node_notifies_the_service_manager_when_it_is_ready(tmp_path: Path) -> N
                 assert client.call("PING") == "PONG"
             cluster.nodes[0].terminate()
             assert manager.recv(100) == b"STOPPING=1"
+
+
+def test_no_supervisor_ends_a_long_start() -> None:
+    deploy = Path(__file__).parents[2] / "deploy"
+    assert "startupProbe:" in (deploy / "kubernetes/ironkv.yaml").read_text()
+    assert "TimeoutStartSec=infinity" in (deploy / "systemd/ironkv@.service").read_text()

@@ -118,3 +118,12 @@ def test_an_environment_opens_if_only_its_lock_file_exists(tmp_path: Path) -> No
     environment = open_env(path, 1 << 20, (b"entries",), readonly=False)
     environment.open_db(b"entries", create=False)
     environment.close()
+
+
+@pytest.mark.system
+def test_the_check_reports_its_progress(whole: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.storage.integrity_check.STEP_BYTES", 100)
+    checked: dict[Path, int] = {}
+    check_unlocked(whole, checked.__setitem__)
+    assert len(checked) == 2
+    assert all(100 < size < file.stat().st_size for file, size in checked.items())

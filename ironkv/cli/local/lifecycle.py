@@ -8,20 +8,21 @@ import shlex
 import shutil
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from ironkv import exit_status
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
-from ironkv.admin.local.nodes import FOLLOWER, LEADER, Node
+from ironkv.admin.local.nodes import FOLLOWER, LEADER, Facts, Node
 from ironkv.admin.local.processes import port_is_free
 from ironkv.admin.local.proxy import HOST, LocalProxy, accepts_connections
 from ironkv.cli.failure import Refused
 from ironkv.cli.local.directory import ClusterDirectory, share_secret
 from ironkv.cli.local.status import leader_elsewhere, loading_nodes, wrong_password
 from ironkv.system.process_info import port_holder
+from ironkv.system.progress import CHECKING
 
 GRACE_S = 15.0
 """Default seconds from SIGTERM to SIGKILL."""
@@ -124,7 +125,7 @@ def _wait_until_ready(shard: NodeSet) -> str:
             return leader
         now = time.monotonic()
         before = loading
-        loading = loading_nodes(facts)
+        loading = loading_nodes(facts) or _checking_nodes(shard.nodes, facts)
         if warming or loading != before:
             deadline = now + START_TIMEOUT
         if now >= deadline:
@@ -251,14 +252,18 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
                 let_in = time.monotonic()
             elif time.monotonic() - let_in > PASSWORD_TIMEOUT:
                 raise Refused(locked, exit_status.NO_PERMISSION)
-            now, before, loading = time.monotonic(), loading, loading_nodes(facts)
+            now = time.monotonic()
+            before = loading
+            loading = loading_nodes(facts) or _checking_nodes(expected, facts)
             if len(here) == len(expected) and not locked and not loading:
                 leads = cluster.leader() or leader_elsewhere(facts)
                 if leads and not any(each.recovering for each in here):
                     return True
                 if 2 * len(expected) <= len(cluster.nodes):
                     return True  # without a majority there cannot be a leader
-            if loading and loading != before:
+            # A node that fetches the data ends its warm-up itself if that stands still.
+            is_fetching = any(each.recovering and each.warm_up for each in here)
+            if (loading and loading != before) or (is_fetching and len(here) == len(cluster.nodes)):
                 deadline = now + START_TIMEOUT
             if loading not in ("", shown) and now - reported > REPORT_INTERVAL:
                 reported = now
@@ -270,6 +275,14 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") 
     finally:
         print()
     return False
+
+
+def _checking_nodes(nodes: Sequence[Node], facts: Mapping[str, Facts | None]) -> str:
+    """Return the progress of the nodes that check their files, which only their logs show."""
+    lines = {node.id: node.log_tail(1) for node in nodes if facts[node.id] is None}
+    return "; ".join(
+        f"{name} is {line[line.index(CHECKING) :]}" for name, line in lines.items() if CHECKING in line
+    )
 
 
 def stop(programs: Sequence[BackgroundProgram], grace_s: float) -> list[BackgroundProgram]:

@@ -121,10 +121,15 @@ spec:
             - {name: http, containerPort: 8379}
           # The service must learn that this pod ends before the node refuses new connections.
           lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
+          # A node checks its files before it opens a port. A restart would only begin that again, so it gets a day.
+          startupProbe:
+            httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 43200
           # Succeeds during recovery, without a majority and with a full disk, because a restart would not help.
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
-            initialDelaySeconds: 10
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
